@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_client(true)
         .build_server(true)
         .bytes(".")
-        .codec_path("crate::codec::Codec")
+        .codec_path("crate::codec::ProtobufCodec")
         .extern_path(".google.protobuf.Any", "crate::Any")
         .compile_fds(set)?;
     Ok(())

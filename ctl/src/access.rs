@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use ursa_ctl_client::addresses;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_runtime::{text, tls};
 
@@ -27,7 +27,7 @@ const HEADING: &str = "Control plane";
 /// Flags that choose the control plane and the credentials.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = HEADING)]
-pub struct Access {
+pub struct ConnectionArgs {
     /// Use this context instead of the current one
     #[arg(long, value_name = "NAME", env = "URSACTL_CONTEXT", hide_env_values = true)]
     pub context: Option<String>,
@@ -48,14 +48,14 @@ pub struct Access {
     pub only_shows: bool,
 }
 
-/// The flags of [`Access`] plus `--mesh`, for commands that work on one mesh.
+/// The flags of [`ConnectionArgs`] plus `--mesh`, for commands that work on one mesh.
 #[derive(Args, Clone, Debug, Default)]
-pub struct InMesh {
+pub struct MeshArgs {
     /// The mesh [default: the context's mesh, or `default`]
     #[arg(short, long, value_name = "NAME", env = "URSACTL_MESH", hide_env_values = true, help_heading = None)]
     pub mesh: Option<String>,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 /// Merges a flag that the user can give before or after the subcommand. `early` is the value from before it. `own` is the value from after
@@ -69,7 +69,7 @@ pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, varia
     }
 }
 
-impl Access {
+impl ConnectionArgs {
     /// Applies the flags that the user gave before the subcommand.
     pub(crate) fn take_early(&mut self, early: Early) {
         fill(&mut self.context, early.context, "URSACTL_CONTEXT");
@@ -79,22 +79,22 @@ impl Access {
         fill(&mut self.config, early.config, "URSACTL_CONFIG");
     }
 
-    pub fn open(&self) -> Result<Client> {
+    pub fn open(&self) -> Result<BlockingClient> {
         self.client(&self.resolve()?)
     }
 
-    fn client(&self, context: &Context) -> Result<Client> {
-        let client = Client::new(context)?;
+    fn client(&self, context: &SavedContext) -> Result<BlockingClient> {
+        let client = BlockingClient::new(context)?;
         Ok(if self.only_shows { client.with_stale_reads(warn) } else { client })
     }
 
     /// Returns the chosen context, with the overrides from the flags.
-    pub fn resolve(&self) -> Result<Context> {
+    pub fn resolve(&self) -> Result<SavedContext> {
         let mut context = match (&self.context, &self.address) {
-            (None, Some(_)) => Context::default(),
-            (Some(name), _) => Contexts::read(self.config.as_deref())?.named(name)?.clone(),
+            (None, Some(_)) => SavedContext::default(),
+            (Some(name), _) => ContextStore::read(self.config.as_deref())?.named(name)?.clone(),
             (None, None) => {
-                let contexts = Contexts::read(self.config.as_deref())?;
+                let contexts = ContextStore::read(self.config.as_deref())?;
                 let mut all = contexts.all();
                 // If no context is selected but exactly one exists, use that one.
                 let only = all.next().filter(|_| all.next().is_none());
@@ -110,7 +110,8 @@ impl Access {
             context.forward = None;
         }
         if let Some(file) = &self.ca_file {
-            context.ca = tls::read_pem(file).map_err(|error| Error::usage(format!("--ca-file: {}", ursa_runtime::error::Chain(&error))))?;
+            context.ca =
+                tls::read_pem(file).map_err(|error| Error::usage(format!("--ca-file: {}", ursa_runtime::error::ErrorChain(&error))))?;
         }
         if let Some(token) = self.token()? {
             context.token = token;
@@ -129,14 +130,14 @@ impl Access {
     }
 }
 
-impl InMesh {
+impl MeshArgs {
     /// Returns a client and the default mesh for resources that name none.
-    pub fn open(&self) -> Result<(Client, String)> {
+    pub fn open(&self) -> Result<(BlockingClient, String)> {
         self.open_with(&self.access.resolve()?)
     }
 
-    /// Like [`InMesh::open`], with the context that [`Access::resolve`] has returned.
-    pub(crate) fn open_with(&self, context: &Context) -> Result<(Client, String)> {
+    /// Like [`MeshArgs::open`], with the context that [`ConnectionArgs::resolve`] has returned.
+    pub(crate) fn open_with(&self, context: &SavedContext) -> Result<(BlockingClient, String)> {
         let mesh = self.mesh.clone().or(Some(context.mesh.clone()).filter(|mesh| !mesh.is_empty()));
         let mesh = mesh.unwrap_or_else(|| MESH.to_owned());
         if mesh.trim().is_empty() || mesh.contains('/') {
@@ -167,12 +168,12 @@ mod tests {
             "current: a\ncontexts: [{name: a, addresses: ['a:1'], token: secret, mesh: m}]\n",
         )
         .unwrap();
-        let access = Access {
+        let access = ConnectionArgs {
             config: Some(file),
-            ..Access::default()
+            ..ConnectionArgs::default()
         };
         assert_eq!(access.resolve().unwrap().token, "secret");
-        let elsewhere = Access {
+        let elsewhere = ConnectionArgs {
             address: Some("b:1".to_owned()),
             ..access
         };

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
-use ursa_ctl_client::client::{Client, PAGE};
-use ursa_ctl_client::contexts::Contexts;
+use ursa_ctl_client::client::{BlockingClient, PAGE};
+use ursa_ctl_client::contexts::ContextStore;
 use ursa_ctl_client::error::Result;
 
 use crate::Cli;
-use crate::access::{Access, InMesh};
+use crate::access::{ConnectionArgs, MeshArgs};
 use crate::kinds::{Kinds, part};
 use crate::resource::display_name;
 use crate::terminal::{line, print};
@@ -42,21 +42,21 @@ complete -c ursactl -f -a '(ursactl _complete -- (commandline -opc)[2..-1] (comm
 "#;
 
 #[derive(Args, Clone, Debug)]
-pub struct Completion {
+pub struct CompletionArgs {
     /// The shell. For bash, run `source <(ursactl completion bash)`
     shell: Shell,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Complete {
+pub struct CompleteArgs {
     /// The command line so far. Its last word, which may be empty, is the one to complete
     #[arg(last = true)]
     words: Vec<String>,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
-impl Completion {
+impl CompletionArgs {
     pub fn run(&self) -> Result<()> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "ursactl", &mut script);
@@ -84,7 +84,7 @@ enum WordKind {
     Caller,
 }
 
-impl Complete {
+impl CompleteArgs {
     pub fn run(&self) -> Result<()> {
         let (wanted, flags) = wanted(&self.words);
         let last = self.words.last().map_or("", String::as_str);
@@ -92,7 +92,7 @@ impl Complete {
             return Ok(());
         }
         let flag = |long: &str| flags.iter().find(|(name, _)| name == long).map(|(_, value)| value.clone());
-        let mut place = InMesh {
+        let mut place = MeshArgs {
             mesh: flag("mesh"),
             access: self.access.clone(),
         };
@@ -103,7 +103,7 @@ impl Complete {
         access.token_file = flag("token-file").map(Into::into).or(access.token_file.take());
         access.config = flag("config").map(Into::into).or(access.config.take());
         let found = match wanted {
-            WordKind::Context => Contexts::read(access.config.as_deref())?
+            WordKind::Context => ContextStore::read(access.config.as_deref())?
                 .all()
                 .map(|context| context.name.clone())
                 .collect(),
@@ -118,7 +118,7 @@ impl Complete {
     }
 }
 
-fn suggestions(client: &mut Client, mesh: &str, wanted: &WordKind, last: &str) -> Result<BTreeSet<String>> {
+fn suggestions(client: &mut BlockingClient, mesh: &str, wanted: &WordKind, last: &str) -> Result<BTreeSet<String>> {
     let kinds = Kinds::read(client)?;
     let mut names = |word: &str, prefix: &str| -> Result<BTreeSet<String>> {
         let kind = kinds.find(word)?;

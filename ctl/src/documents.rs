@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_model::{kind::Encoding, labels, read};
+use ursa_model::{kind::SpecEncoding, labels, read};
 use ursa_runtime::{document, text};
 
 use self::sources::{MAX_FILE, Sources};
@@ -366,7 +366,7 @@ fn check_keys(resource: &Map<String, Value>, kind: &Kind) -> Result<()> {
     let known = [IDENTITY.as_slice(), &BESIDE_IDENTITY].concat();
     let model = kind.name.parse::<ursa_model::Kind>();
     // The other kinds have the fields of their specs at the top level.
-    let has_spec = model.is_ok_and(|kind| kind.descriptor().encoding == Encoding::Json);
+    let has_spec = model.is_ok_and(|kind| kind.descriptor().encoding == SpecEncoding::Json);
     let is_misplaced =
         |key: &str| key.contains('/') || read::nearest(key, &["mesh", "labels", "namespace", "metadata", "annotations"]).is_some();
     match resource

@@ -2,13 +2,13 @@
 //! computes the health with the same rules.
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::Result;
-use ursa_diagnosis::check::{Report, up_to_date::own_version};
-use ursa_diagnosis::health::{self, Health, State};
-use ursa_diagnosis::services::{self, Proxies, Services};
+use ursa_diagnosis::check::{HealthReport, up_to_date::own_version};
+use ursa_diagnosis::health::{self, HealthState, HealthStatus};
+use ursa_diagnosis::services::{self, ReadyProxies, ServiceHealthList};
 use ursa_model::Timestamp;
-use ursa_model::kind::mesh_identity::{Condition, MeshIdentityStatus};
+use ursa_model::kind::mesh_identity::{MeshIdentityStatus, StatusCondition};
 use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::DataplaneInsight, zone::Zone, zone_insight::ZoneInsight};
 
 use crate::durations::age;
@@ -22,8 +22,8 @@ use crate::terminal::Colour;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Overview {
-    health: Option<Health>,
-    pub proxies: Option<Proxies>,
+    health: Option<HealthStatus>,
+    pub proxies: Option<ReadyProxies>,
     pub dataplane: Option<Dataplane>,
     pub dataplane_insight: Option<DataplaneInsight>,
     zone: Option<Zone>,
@@ -53,12 +53,12 @@ impl Overview {
     /// Parses an overview. If its format is unknown, the state is `unknown` and the reason says so.
     pub(crate) fn of(resource: &Value) -> Self {
         typed(resource).unwrap_or_else(|error| Self {
-            health: Some(Health::new(State::Unknown, error.to_string())),
+            health: Some(HealthStatus::new(HealthState::Unknown, error.to_string())),
             ..Self::default()
         })
     }
 
-    pub(crate) fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> HealthStatus {
         match self {
             Self { health: Some(health), .. } => health.clone(),
             Self { spec: Some(spec), .. } => services::by_published_state(spec.state),
@@ -105,21 +105,21 @@ impl Overview {
 }
 
 /// The colour of a state.
-pub(crate) fn colour(state: State) -> Colour {
+pub(crate) fn colour(state: HealthState) -> Colour {
     match state {
-        State::Online => Colour::Green,
-        State::Degraded => Colour::Yellow,
-        State::Behind | State::Failing | State::Offline => Colour::Red,
-        State::Idle | State::Unknown => Colour::Faint,
+        HealthState::Online => Colour::Green,
+        HealthState::Degraded => Colour::Yellow,
+        HealthState::Behind | HealthState::Failing | HealthState::Offline => Colour::Red,
+        HealthState::Idle | HealthState::Unknown => Colour::Faint,
     }
 }
 
-pub(crate) fn cell(state: State) -> Cell {
+pub(crate) fn cell(state: HealthState) -> Cell {
     Cell::from(state.name()).colour(colour(state))
 }
 
 /// Formats the reason for a state, and how long ago it arose.
-pub(crate) fn reason(health: &Health) -> String {
+pub(crate) fn reason(health: &HealthStatus) -> String {
     match &health.since {
         Some(since) => format!("{} {} ago", health.reason, age(since)),
         None => health.reason.clone(),
@@ -128,7 +128,7 @@ pub(crate) fn reason(health: &Health) -> String {
 
 /// Adds the control plane's health verdict, which includes call statistics, to each zone or MeshService. Does nothing for other
 /// types, or if the control plane does not report health.
-pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
+pub(crate) fn judge(client: &mut BlockingClient, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
     let path = match kind {
         "Zone" => "/_health".to_owned(),
         "MeshService" => format!("/_health/services?mesh={}", part(mesh)),
@@ -137,10 +137,13 @@ pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut
     let Some(answer) = client.find(&path)? else { return Ok(()) };
     let mut verdicts = std::collections::BTreeMap::new();
     if kind == "Zone" {
-        let zones = typed::<Report>(&answer)?.zones.into_iter();
+        let zones = typed::<HealthReport>(&answer)?.zones.into_iter();
         verdicts.extend(zones.map(|zone| ((String::new(), zone.name), (zone.health, None))));
     } else {
-        let own = typed::<Services>(&answer)?.items.into_iter().filter(|one| one.service.kind == kind);
+        let own = typed::<ServiceHealthList>(&answer)?
+            .items
+            .into_iter()
+            .filter(|one| one.service.kind == kind);
         verdicts.extend(own.map(|one| ((one.mesh, one.name), (one.health, one.proxies))));
     }
     for resource in resources {
@@ -154,7 +157,7 @@ pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut
 /// Returns a message for each status condition that is `False`. All kinds write their conditions as a MeshIdentity does.
 pub(crate) fn of_conditions(resource: &Value) -> Vec<String> {
     let conditions = status::<MeshIdentityStatus>(resource).unwrap_or_default().conditions;
-    let message = |one: &Condition| format!("{}: {}", one.kind, if one.message.is_empty() { &one.reason } else { &one.message });
+    let message = |one: &StatusCondition| format!("{}: {}", one.kind, if one.message.is_empty() { &one.reason } else { &one.message });
     conditions.iter().filter(|one| one.status == "False").map(message).collect()
 }
 
@@ -169,10 +172,10 @@ mod tests {
         let mut proxy = json!({"dataplane": {"networking": {"inbound": inbound}}, "dataplaneInsight": open});
         assert_eq!(
             Overview::of(&proxy).health(),
-            Health::new(State::Degraded, "inbound 81 is not ready")
+            HealthStatus::new(HealthState::Degraded, "inbound 81 is not ready")
         );
         proxy["health"] = json!({"state": "unknown", "reason": "zone west is not connected"});
-        assert_eq!(Overview::of(&proxy).health().state, State::Unknown);
+        assert_eq!(Overview::of(&proxy).health().state, HealthState::Unknown);
         assert_eq!(Overview::of(&json!({"zone": {"enabled": false}})).health().reason, "it is disabled");
         assert!(Overview::of(&json!({"dataplane": 7})).health().reason.contains("cannot parse"));
     }

@@ -2,8 +2,8 @@
 use serde::Deserialize;
 use ursa_api::kuma_2;
 pub(crate) use ursa_client::part;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use crate::resource::{NAMESPACE, ZONE, label, meta};
 
@@ -42,7 +42,7 @@ pub(crate) struct Kinds(Vec<Kind>);
 impl Target {
     /// Resolves a display name to the stored name. At the global control plane, a resource from a zone has a longer name than the one its author gave
     /// it.
-    pub(crate) fn locate(mut self, client: &mut Client) -> Result<Self> {
+    pub(crate) fn locate(mut self, client: &mut BlockingClient) -> Result<Self> {
         let Some(name) = self.name.clone() else { return Ok(self) };
         if client.find(&self.kind.item(&self.mesh, &name))?.is_some() {
             return Ok(self);
@@ -64,7 +64,7 @@ impl Target {
                     [] => String::new(),
                     near => format!("; did you mean {}?", near.join(" or ")),
                 };
-                Err(Error::new(Exit::NotFound, format!("there is no {title}{hint}")))
+                Err(Error::new(FailureExitCode::NotFound, format!("there is no {title}{hint}")))
             }
             [one] => {
                 self.name = Some(meta(one).name.to_owned());
@@ -159,7 +159,7 @@ fn refuse_kuma_2(word: &str) -> Result<()> {
 }
 
 impl Kinds {
-    pub(crate) fn read(client: &mut Client) -> Result<Self> {
+    pub(crate) fn read(client: &mut BlockingClient) -> Result<Self> {
         let mut answer = client.get("/_resources")?;
         let kinds = serde_json::from_value(answer["resources"].take());
         let kinds = kinds.map_err(|_| {

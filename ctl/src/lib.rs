@@ -35,13 +35,13 @@ mod validation;
 mod views;
 mod wait;
 
-use access::{Access, InMesh};
+use access::{ConnectionArgs, MeshArgs};
 use commands::{
     add, alarms, allow, apply, auth, ca, check, cluster, context, delete, deny, describe, edit, events, explain, get, gui, history,
     inspect, install, lock, pair::PairFlags, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_runtime::version;
 
 /// Manage Ursa's control planes.
@@ -52,7 +52,7 @@ pub struct Cli {
     #[command(flatten)]
     early: Early,
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CtlCommand,
 }
 
 /// Connection flags given before the command. They are hidden here, and each command's help shows them.
@@ -73,108 +73,108 @@ pub(crate) struct Early {
 }
 
 #[derive(Subcommand)]
-pub enum Command {
+pub enum CtlCommand {
     /// Show resources as a table, YAML or JSON
-    Get(get::Get),
+    Get(get::GetArgs),
     /// Show the details of a resource and, if it does not work, the reason
-    Describe(describe::Describe),
+    Describe(describe::DescribeArgs),
     /// Create or update resources from files
-    Apply(apply::Apply),
+    Apply(apply::ApplyArgs),
     /// Show what `apply` would change, or what has changed since a revision
-    Diff(apply::Diff),
+    Diff(apply::DiffArgs),
     /// Change a resource in an editor
-    Edit(edit::Edit),
+    Edit(edit::EditArgs),
     /// Delete resources
-    Delete(delete::Delete),
+    Delete(delete::DeleteArgs),
     /// Make one mesh of Kubernetes clusters, and log in to it
-    Install(install::Install),
+    Install(install::InstallArgs),
     /// Take the sidecars out of all Pods, and remove Ursa from clusters
-    Uninstall(uninstall::Uninstall),
+    Uninstall(uninstall::UninstallArgs),
     /// Give the Pods of namespaces their sidecars; all callers pass until `lock`
-    Add(add::Add),
+    Add(add::AddNamespacesArgs),
     /// Let only the callers that were seen or allowed call a namespace
-    Lock(lock::Lock),
+    Lock(lock::LockArgs),
     /// Let a caller call a service, and wait until that is in effect
-    Allow(allow::Allow),
+    Allow(allow::AllowArgs),
     /// Forbid a caller to call a service, or all services, whatever else allows it, and wait until that is in effect everywhere
-    Deny(deny::Deny),
+    Deny(deny::DenyArgs),
     /// Show and control rollouts: changes that go to the zones in waves
     #[command(subcommand)]
-    Rollout(rollout::Rollout),
+    Rollout(rollout::RolloutCommand),
     /// Show who calls whom, what fails, and which change caused it
-    Traffic(traffic::Traffic),
+    Traffic(traffic::TrafficArgs),
     /// Like `traffic`, refreshed every 2 seconds; or the calls to a service by path, instance or caller
-    Top(top::Top),
+    Top(top::TopArgs),
     /// Show the single requests and connections to a service, as they happen
-    Tap(tap::Tap),
+    Tap(tap::TapArgs),
     /// List and acknowledge alarms: bad calls, failed checks and rollbacks
     #[command(aliases = ["alarm", "alerts"])]
-    Alarms(alarms::Alarms),
+    Alarms(alarms::AlarmsArgs),
     /// Suggest permissions, timeouts, or the services and outside hosts that each workload needs to reach, based on the last week's calls
-    Suggest(suggest::Suggest),
+    Suggest(suggest::SuggestArgs),
     /// Show or follow events
-    Events(events::Events),
+    Events(events::EventsArgs),
     /// Serve the control plane's GUI to a browser on this machine
     #[command(alias = "dashboard")]
-    Gui(gui::Gui),
+    Gui(gui::GuiArgs),
     /// Show the zones: whether they are connected and have the newest changes
-    Zones(zones::Zones),
+    Zones(zones::ZonesArgs),
     /// Enroll, drain or undrain a zone, or handle its pending deletions
     #[command(subcommand)]
-    Zone(zones::Zone),
+    Zone(zones::ZoneCommand),
     /// Show whether each proxy is connected and, if it is not, the reason
     #[command(aliases = ["dataplanes", "proxy-status", "ps"])]
-    Proxies(get::Proxies),
+    Proxies(get::ProxiesArgs),
     /// Check whether a proxy can call a service; if not, show where the call fails and how to fix it
-    Why(why::Why),
+    Why(why::WhyArgs),
     /// Run a program of yours in the running demo, with a sidecar; needs no root
-    Run(commands::run::Run),
+    Run(commands::run::RunWorkloadArgs),
     /// Check the control plane, its zones and its proxies, and suggest fixes
     #[command(alias = "analyze")]
-    Check(check::Check),
+    Check(check::CheckArgs),
     /// Write one file with checks, events, versions, settings and proxies' configuration, without secrets
-    SupportBundle(support_bundle::SupportBundle),
+    SupportBundle(support_bundle::SupportBundleArgs),
     /// Show who may call whom, and which policy decides it
-    Inspect(inspect::Inspect),
+    Inspect(inspect::InspectArgs),
     /// Show who changed what
-    History(history::History),
+    History(history::HistoryArgs),
     /// Roll resources back to an earlier revision
-    Rollback(history::Rollback),
+    Rollback(history::RollbackArgs),
     /// Issue, list or revoke the tokens of users, zones and proxies
     #[command(subcommand, alias = "generate")]
-    Token(token::Token),
+    Token(token::TokenCommand),
     /// Show your identity and permissions
     #[command(subcommand)]
-    Auth(auth::Auth),
+    Auth(auth::AuthCommand),
     /// Show and rotate the certificate authorities of a mesh
     #[command(subcommand)]
-    Ca(ca::Ca),
+    Ca(ca::CaCommand),
     /// Show and manage the nodes of a control plane
     #[command(subcommand)]
-    Cluster(cluster::Cluster),
+    Cluster(cluster::ClusterCommand),
     /// Check an upgrade, and upgrade the clusters and the proxies
     #[command(subcommand)]
-    Upgrade(upgrade::Upgrade),
+    Upgrade(upgrade::UpgradeCommand),
     /// Move the proxies of a running Kuma 2 to Ursa, one at a time
     #[command(subcommand)]
-    Move(commands::moving::Move),
+    Move(commands::moving::MoveCommand),
     /// Install and manage Ursa on this machine: a control plane or sidecars
     #[command(subcommand)]
-    Vm(ursa_installer::Command),
+    Vm(ursa_installer::VmCommand),
     /// Add a control plane as a context, and switch to it
-    Login(context::Login),
+    Login(context::LoginArgs),
     /// List the saved control planes, or switch between them
     #[command(subcommand, alias = "config")]
     Context(context::ContextCommand),
     /// Show the types of resources that the control plane has
     #[command(alias = "api-resources")]
-    Types(get::Types),
+    Types(get::ApiResourcesArgs),
     /// Convert the files of Kuma 2, and report what changes; needs no control plane
-    Migrate(commands::migrate::Migrate),
+    Migrate(commands::migrate::MigrateArgs),
     /// Describe a type of resource and its fields; needs no control plane
-    Explain(explain::Explain),
+    Explain(explain::ExplainArgs),
     /// Print a shell completion script for commands, types and names
-    Completion(completion::Completion),
+    Completion(completion::CompletionArgs),
     /// Show the help of a command
     Help {
         /// The command, such as `token user`
@@ -183,21 +183,21 @@ pub enum Command {
     },
     /// Print completions for the last word of a command line; the scripts of `completion` call it
     #[command(name = "_complete", hide = true)]
-    Complete(completion::Complete),
+    Complete(completion::CompleteArgs),
     /// Show the versions of this program and of the control plane
-    Version(Version),
+    Version(VersionArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Version {
+pub struct VersionArgs {
     /// Show only the version of ursactl
     #[arg(long)]
     client: bool,
     #[command(flatten)]
-    access: Access,
+    access: ConnectionArgs,
 }
 
-impl Command {
+impl CtlCommand {
     /// Applies the flags that the user gave before the subcommand. If the same flag also follows the subcommand, that later value wins.
     fn with(mut self, early: Early) -> Self {
         let only_shows = matches!(
@@ -205,41 +205,41 @@ impl Command {
             Self::Get(_) | Self::Describe(_) | Self::Zones(_) | Self::Why(_) | Self::History(_) | Self::SupportBundle(_)
         ) || matches!(&self, Self::Alarms(alarms) if alarms.only_shows())
             || matches!(&self, Self::Proxies(proxies) if !proxies.forget);
-        let place: Option<&mut InMesh> = match &mut self {
-            Self::Get(get::Get { place, .. })
-            | Self::Describe(describe::Describe { place, .. })
-            | Self::Apply(apply::Apply { place, .. })
-            | Self::Diff(apply::Diff { place, .. })
-            | Self::Edit(edit::Edit { place, .. })
-            | Self::Delete(delete::Delete { place, .. })
-            | Self::Add(add::Add { place, .. })
-            | Self::Lock(lock::Lock { place, .. })
-            | Self::Allow(allow::Allow {
+        let place: Option<&mut MeshArgs> = match &mut self {
+            Self::Get(get::GetArgs { place, .. })
+            | Self::Describe(describe::DescribeArgs { place, .. })
+            | Self::Apply(apply::ApplyArgs { place, .. })
+            | Self::Diff(apply::DiffArgs { place, .. })
+            | Self::Edit(edit::EditArgs { place, .. })
+            | Self::Delete(delete::DeleteArgs { place, .. })
+            | Self::Add(add::AddNamespacesArgs { place, .. })
+            | Self::Lock(lock::LockArgs { place, .. })
+            | Self::Allow(allow::AllowArgs {
                 flags: PairFlags { place, .. },
                 ..
             })
-            | Self::Deny(deny::Deny {
+            | Self::Deny(deny::DenyArgs {
                 flags: PairFlags { place, .. },
                 ..
             })
-            | Self::Events(events::Events { place, .. })
-            | Self::Traffic(traffic::Traffic { place, .. })
-            | Self::Tap(tap::Tap { place, .. })
-            | Self::Top(top::Top {
-                traffic: traffic::Traffic { place, .. },
+            | Self::Events(events::EventsArgs { place, .. })
+            | Self::Traffic(traffic::TrafficArgs { place, .. })
+            | Self::Tap(tap::TapArgs { place, .. })
+            | Self::Top(top::TopArgs {
+                traffic: traffic::TrafficArgs { place, .. },
                 ..
             })
-            | Self::Suggest(suggest::Suggest { place, .. })
-            | Self::Proxies(get::Proxies { place, .. })
-            | Self::Inspect(inspect::Inspect { place, .. })
-            | Self::Why(why::Why { place, .. })
-            | Self::SupportBundle(support_bundle::SupportBundle { place, .. })
-            | Self::History(history::History { place, .. })
-            | Self::Rollback(history::Rollback { place, .. })
-            | Self::Auth(auth::Auth::CanI(auth::CanI { place, .. })) => Some(place),
+            | Self::Suggest(suggest::SuggestArgs { place, .. })
+            | Self::Proxies(get::ProxiesArgs { place, .. })
+            | Self::Inspect(inspect::InspectArgs { place, .. })
+            | Self::Why(why::WhyArgs { place, .. })
+            | Self::SupportBundle(support_bundle::SupportBundleArgs { place, .. })
+            | Self::History(history::HistoryArgs { place, .. })
+            | Self::Rollback(history::RollbackArgs { place, .. })
+            | Self::Auth(auth::AuthCommand::CanI(auth::CanIArgs { place, .. })) => Some(place),
             Self::Token(token) => token.place(),
             Self::Rollout(rollout) => Some(rollout.place()),
-            Self::Upgrade(upgrade::Upgrade::Proxies(proxies)) => Some(&mut proxies.place),
+            Self::Upgrade(upgrade::UpgradeCommand::Proxies(proxies)) => Some(&mut proxies.place),
             Self::Ca(ca) => Some(ca.place()),
             Self::Move(step) => Some(step.place()),
             _ => None,
@@ -251,14 +251,14 @@ impl Command {
             return self;
         }
         let access = match &mut self {
-            Self::Check(check::Check { access, .. })
-            | Self::Upgrade(upgrade::Upgrade::Check(upgrade::Check { access, .. }))
-            | Self::Login(context::Login { access, .. })
-            | Self::Complete(completion::Complete { access, .. }) => access,
-            Self::Zones(zones::Zones { access, .. })
-            | Self::Gui(gui::Gui { access, .. })
-            | Self::Types(get::Types { access })
-            | Self::Version(Version { access, .. }) => access,
+            Self::Check(check::CheckArgs { access, .. })
+            | Self::Upgrade(upgrade::UpgradeCommand::Check(upgrade::UpgradeCheckArgs { access, .. }))
+            | Self::Login(context::LoginArgs { access, .. })
+            | Self::Complete(completion::CompleteArgs { access, .. }) => access,
+            Self::Zones(zones::ZonesArgs { access, .. })
+            | Self::Gui(gui::GuiArgs { access, .. })
+            | Self::Types(get::ApiResourcesArgs { access })
+            | Self::Version(VersionArgs { access, .. }) => access,
             Self::Alarms(alarms) => alarms.access(early.mesh.clone()),
             Self::Token(token) => token.access(),
             Self::Zone(zone) => zone.access(),
@@ -268,9 +268,9 @@ impl Command {
                 access::fill(context.config(), early.config, "URSACTL_CONFIG");
                 return self;
             }
-            Self::Install(install::Install { config, .. })
-            | Self::Uninstall(uninstall::Uninstall { config, .. })
-            | Self::Upgrade(upgrade::Upgrade::Clusters(upgrade::Clusters { config, .. })) => {
+            Self::Install(install::InstallArgs { config, .. })
+            | Self::Uninstall(uninstall::UninstallArgs { config, .. })
+            | Self::Upgrade(upgrade::UpgradeCommand::Clusters(upgrade::UpgradeClustersArgs { config, .. })) => {
                 access::fill(config, early.config, "URSACTL_CONFIG");
                 return self;
             }
@@ -305,17 +305,20 @@ pub fn run(cli: Cli) -> ExitCode {
     } = &cli.early;
     let names_a_place = context.is_some() || mesh.is_some() || address.is_some();
     let done = match cli.command.with(cli.early) {
-        Command::Install(_) | Command::Uninstall(_) | Command::Upgrade(upgrade::Upgrade::Clusters(_)) if names_a_place => {
+        CtlCommand::Install(_) | CtlCommand::Uninstall(_) | CtlCommand::Upgrade(upgrade::UpgradeCommand::Clusters(_)) if names_a_place => {
             Err(Error::usage("name the clusters after the command, and no flags before it"))
         }
-        Command::Run(_) if names_a_place => Err(Error::usage("`run` works only in the demo's mesh: leave out the flags before it")),
-        Command::Vm(command) => return ursa_installer::run(command, check::problems),
+        CtlCommand::Run(_) if names_a_place => Err(Error::usage("`run` works only in the demo's mesh: leave out the flags before it")),
+        CtlCommand::Vm(command) => return ursa_installer::run(command, check::problems),
         command => dispatch(&command),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            if !matches!(error.exit(), Exit::Closed | Exit::Differs | Exit::No) {
+            if !matches!(
+                error.exit(),
+                FailureExitCode::Closed | FailureExitCode::Differs | FailureExitCode::No
+            ) {
                 let error = safe(&error.to_string());
                 terminal::raw_note(&format!("{}: {error}", Paint::stderr().paint(Colour::Red, "error")));
             }
@@ -324,57 +327,57 @@ pub fn run(cli: Cli) -> ExitCode {
     }
 }
 
-fn dispatch(command: &Command) -> Result<()> {
+fn dispatch(command: &CtlCommand) -> Result<()> {
     match command {
-        Command::Get(get) => get.run(),
-        Command::Describe(describe) => describe.run(),
-        Command::Apply(apply) => apply.run(),
-        Command::Diff(diff) => diff.run(),
-        Command::Edit(edit) => edit.run(),
-        Command::Delete(delete) => delete.run(),
-        Command::Install(install) => install.run(),
-        Command::Uninstall(uninstall) => uninstall.run(),
-        Command::Add(add) => add.run(),
-        Command::Lock(lock) => lock.run(),
-        Command::Allow(allow) => allow.run(),
-        Command::Deny(deny) => deny.run(),
-        Command::Rollout(rollout) => rollout.run(),
-        Command::Ca(ca) => ca.run(),
-        Command::Move(step) => step.run(),
-        Command::Events(events) => events.run(),
-        Command::Traffic(traffic) => traffic.run(),
-        Command::Tap(tap) => tap.run(),
-        Command::Top(top) => top.run(),
-        Command::Alarms(alarms) => alarms.run(),
-        Command::Suggest(suggest) => suggest.run(),
-        Command::Gui(gui) => gui.run(),
-        Command::Zones(zones) => zones.run(),
-        Command::Zone(zone) => zone.run(),
-        Command::Proxies(proxies) => proxies.run(),
-        Command::Inspect(inspect) => inspect.run(),
-        Command::Why(why) => why.run(),
-        Command::Run(run) => run.run(),
-        Command::Check(check) => check.run(),
-        Command::SupportBundle(bundle) => bundle.run(),
-        Command::History(history) => history.run(),
-        Command::Rollback(rollback) => rollback.run(),
-        Command::Token(token) => token.run(),
-        Command::Cluster(cluster) => cluster.run(),
-        Command::Upgrade(upgrade::Upgrade::Check(check)) => check.run(),
-        Command::Upgrade(upgrade::Upgrade::Clusters(clusters)) => clusters.run(),
-        Command::Upgrade(upgrade::Upgrade::Proxies(proxies)) => proxies.run(),
-        Command::Auth(auth) => auth.run(),
-        Command::Login(login) => login.run(),
-        Command::Context(context) => context.run(),
-        Command::Types(types) => types.run(),
-        Command::Migrate(migrate) => migrate.run(),
-        Command::Explain(explain) => explain.run(),
-        Command::Completion(completion) => completion.run(),
-        Command::Complete(complete) => complete.run(),
-        Command::Help { words } => help(words),
-        Command::Version(version) => version.run(),
+        CtlCommand::Get(get) => get.run(),
+        CtlCommand::Describe(describe) => describe.run(),
+        CtlCommand::Apply(apply) => apply.run(),
+        CtlCommand::Diff(diff) => diff.run(),
+        CtlCommand::Edit(edit) => edit.run(),
+        CtlCommand::Delete(delete) => delete.run(),
+        CtlCommand::Install(install) => install.run(),
+        CtlCommand::Uninstall(uninstall) => uninstall.run(),
+        CtlCommand::Add(add) => add.run(),
+        CtlCommand::Lock(lock) => lock.run(),
+        CtlCommand::Allow(allow) => allow.run(),
+        CtlCommand::Deny(deny) => deny.run(),
+        CtlCommand::Rollout(rollout) => rollout.run(),
+        CtlCommand::Ca(ca) => ca.run(),
+        CtlCommand::Move(step) => step.run(),
+        CtlCommand::Events(events) => events.run(),
+        CtlCommand::Traffic(traffic) => traffic.run(),
+        CtlCommand::Tap(tap) => tap.run(),
+        CtlCommand::Top(top) => top.run(),
+        CtlCommand::Alarms(alarms) => alarms.run(),
+        CtlCommand::Suggest(suggest) => suggest.run(),
+        CtlCommand::Gui(gui) => gui.run(),
+        CtlCommand::Zones(zones) => zones.run(),
+        CtlCommand::Zone(zone) => zone.run(),
+        CtlCommand::Proxies(proxies) => proxies.run(),
+        CtlCommand::Inspect(inspect) => inspect.run(),
+        CtlCommand::Why(why) => why.run(),
+        CtlCommand::Run(run) => run.run(),
+        CtlCommand::Check(check) => check.run(),
+        CtlCommand::SupportBundle(bundle) => bundle.run(),
+        CtlCommand::History(history) => history.run(),
+        CtlCommand::Rollback(rollback) => rollback.run(),
+        CtlCommand::Token(token) => token.run(),
+        CtlCommand::Cluster(cluster) => cluster.run(),
+        CtlCommand::Upgrade(upgrade::UpgradeCommand::Check(check)) => check.run(),
+        CtlCommand::Upgrade(upgrade::UpgradeCommand::Clusters(clusters)) => clusters.run(),
+        CtlCommand::Upgrade(upgrade::UpgradeCommand::Proxies(proxies)) => proxies.run(),
+        CtlCommand::Auth(auth) => auth.run(),
+        CtlCommand::Login(login) => login.run(),
+        CtlCommand::Context(context) => context.run(),
+        CtlCommand::Types(types) => types.run(),
+        CtlCommand::Migrate(migrate) => migrate.run(),
+        CtlCommand::Explain(explain) => explain.run(),
+        CtlCommand::Completion(completion) => completion.run(),
+        CtlCommand::Complete(complete) => complete.run(),
+        CtlCommand::Help { words } => help(words),
+        CtlCommand::Version(version) => version.run(),
         // `ursactl vm` prints its own messages and has its own exit codes.
-        Command::Vm(_) => Ok(()),
+        CtlCommand::Vm(_) => Ok(()),
     }
 }
 
@@ -391,7 +394,7 @@ fn help(words: &[String]) -> Result<()> {
     print(&command.bin_name(path).render_long_help().to_string())
 }
 
-impl Version {
+impl VersionArgs {
     fn run(&self) -> Result<()> {
         print(&format!("ursactl {}\n", version::TEXT))?;
         if self.client {
@@ -399,7 +402,7 @@ impl Version {
         }
         // Without a control plane, print only this program's version.
         let Ok(mut client) = self.access.open() else { return Ok(()) };
-        let index: ursa_api::index::Index = client.read_as("/")?;
+        let index: ursa_api::index::ApiIndex = client.read_as("/")?;
         let (reported, address) = (safe(&index.version), client.address());
         print(&match reported.rsplit_once(".ursa.") {
             Some((_, own)) => format!("control plane {own} at {address} ({reported} for Kuma's tools)\n"),

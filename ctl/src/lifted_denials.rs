@@ -2,7 +2,7 @@
 use serde_json::Value;
 use ursa_diagnosis::listed;
 use ursa_model::Kind;
-use ursa_model::kind::mesh_traffic_permission::{Access, DENIAL, MeshTrafficPermission};
+use ursa_model::kind::mesh_traffic_permission::{DENIAL, MeshTrafficPermission, PermissionMatch};
 
 use crate::resource::{label, meta, spec};
 
@@ -11,7 +11,7 @@ pub(crate) fn is_denial(resource: &Value) -> bool {
     meta(resource).kind == Kind::MeshTrafficPermission.name() && !label(resource, DENIAL).is_empty()
 }
 
-fn denied(resource: &Value) -> Vec<Access> {
+fn denied(resource: &Value) -> Vec<PermissionMatch> {
     let rules = spec::<MeshTrafficPermission>(resource).into_iter().flat_map(|spec| spec.rules);
     rules.flat_map(|rule| rule.default.deny).collect()
 }
@@ -22,7 +22,7 @@ pub(crate) fn warning(stored: &Value, next: Option<&Value>) -> Option<String> {
     let mut lifted = Some(stored).filter(|stored| meta(stored).kind == kind).map(denied)?;
     let kept = next.map(denied).unwrap_or_default();
     lifted.retain(|entry| !kept.contains(entry));
-    let describe = |entry: &Access| {
+    let describe = |entry: &PermissionMatch| {
         let words = [
             entry.spiffe_id.as_ref().map(|id| id.value.clone()),
             entry.sni.as_ref().map(|sni| sni.value.clone()),

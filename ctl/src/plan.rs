@@ -2,14 +2,14 @@
 use hyper::Method;
 use serde_json::Value;
 use ursa_api::writes::ChangesetResult;
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_diagnosis::listed;
-use ursa_questions::survey::{ClosedConnections, ProxyGroup, Survey, ZonePlan};
+use ursa_questions::survey::{ClosedConnections, ProxyGroup, ZonePlan, ZoneReplies};
 
 use crate::terminal::{Colour, Paint, line, safe, warn};
 
 /// Warns of the connections that a denial will close. Call it before the write. It never fails, because a denial must not wait for a plan.
-pub(crate) fn warn_of_closes(client: &mut Client, changeset: &Value) {
+pub(crate) fn warn_of_closes(client: &mut BlockingClient, changeset: &Value) {
     let answer = client.call(Method::POST, "/changesets?plan=true", Some(changeset));
     let reason = match answer
         .and_then(|answer| typed::<ChangesetResult>(&answer.body))
@@ -25,7 +25,7 @@ pub(crate) fn warn_of_closes(client: &mut Client, changeset: &Value) {
 }
 
 /// Returns the warnings of [`warn_of_closes`]: the ports whose connections close, and the zones that cannot tell or cannot close them.
-fn closing_warnings(plan: &Survey<ZonePlan>) -> Vec<String> {
+fn closing_warnings(plan: &ZoneReplies<ZonePlan>) -> Vec<String> {
     let (mut places, mut warnings) = (String::new(), Vec::new());
     for ZonePlan { zone, groups, .. } in &plan.zones {
         for group in groups.iter().filter(|group| group.close_count > 0) {
@@ -76,7 +76,7 @@ fn counted(list: &[String], count: usize) -> String {
 }
 
 /// Formats the `plan` field of the response to `POST /changesets?plan=true`.
-pub(crate) fn lines(plan: &Survey<ZonePlan>, paint: Paint) -> String {
+pub(crate) fn lines(plan: &ZoneReplies<ZonePlan>, paint: Paint) -> String {
     let mut out = String::new();
     for zone in &plan.zones {
         let title = format!("Zone {}: {} of {} proxies change", zone.zone, zone.changed, zone.proxies);

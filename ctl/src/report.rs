@@ -1,5 +1,5 @@
 //! Formats findings: a verdict, a message and advice. Does no I/O.
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_diagnosis::{CheckFinding, CheckStatus};
 
 use crate::terminal::{Colour, Paint, line};
 use crate::text::wrap;
@@ -10,12 +10,12 @@ const INDENT: usize = 9;
 const LEAST: usize = 40;
 
 /// Formats a finding. `width` is the terminal's width, if the text must fit.
-pub(crate) fn render(finding: &Finding, width: Option<usize>, paint: Paint) -> String {
+pub(crate) fn render(finding: &CheckFinding, width: Option<usize>, paint: Paint) -> String {
     let (word, colour) = match finding.verdict {
-        Verdict::Ok => ("ok", Colour::Green),
-        Verdict::Warning => ("warning", Colour::Yellow),
-        Verdict::Failed => ("failed", Colour::Red),
-        Verdict::Unknown => ("unknown", Colour::Faint),
+        CheckStatus::Ok => ("ok", Colour::Green),
+        CheckStatus::Warning => ("warning", Colour::Yellow),
+        CheckStatus::Failed => ("failed", Colour::Red),
+        CheckStatus::Unknown => ("unknown", Colour::Faint),
     };
     let room = width.map_or(usize::MAX, |width| width.saturating_sub(INDENT).max(LEAST));
     let mut text = paint.paint(colour, word) + &" ".repeat(INDENT - word.len());
@@ -38,12 +38,12 @@ mod tests {
 
     #[test]
     fn finding_is_rendered_with_advice_below_it() {
-        let finding = Finding::new(Verdict::Failed, "web-1 is away\u{1b}[2J", "Start it");
+        let finding = CheckFinding::new(CheckStatus::Failed, "web-1 is away\u{1b}[2J", "Start it");
         assert_eq!(
             render(&finding, None, Paint(false)),
             "failed   web-1 is away\\u{1b}[2J\n         -> Start it\n"
         );
-        let long = render(&Finding::ok("a ".repeat(40).trim_end()), Some(60), Paint(false));
+        let long = render(&CheckFinding::ok("a ".repeat(40).trim_end()), Some(60), Paint(false));
         assert!(long.lines().count() == 2 && long.lines().all(|line| line.len() <= 60), "{long}");
     }
 }

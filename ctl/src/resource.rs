@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Result};
 pub(crate) use ursa_model::labels::{DISPLAY_NAME, K8S_NAMESPACE as NAMESPACE, WORKLOAD, ZONE};
-use ursa_model::{Labels, Origin, labels};
+use ursa_model::{Labels, ResourceOrigin, labels};
 
 /// Fields that the control plane adds to a resource. The control plane ignores these fields when a client writes them.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
@@ -63,7 +63,7 @@ pub(crate) fn display_name(resource: &Value) -> &str {
 /// Returns the resource as a user would write it, without the fields that the control plane adds. The labels that it computes are
 /// removed too, unless the resource passed as `beside` also has them. A zone label that a user wrote stays.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
-    let has_own_zone = label(resource, labels::ORIGIN) == Origin::Global.as_str()
+    let has_own_zone = label(resource, labels::ORIGIN) == ResourceOrigin::Global.as_str()
         && typed::<Labels>(&resource["labels"]).is_ok_and(|all| labels::has_handwritten_zone(&all));
     let mut resource = resource.clone();
     let Some(map) = resource.as_object_mut() else { return resource };

@@ -1,7 +1,7 @@
 //! Finds the revision that each proxy runs, for `ursactl proxies` and `ursactl describe`.
 use serde_json::{Value, json};
-use ursa_api::{in_effect::InEffect, index::Index};
-use ursa_ctl_client::client::Client;
+use ursa_api::{in_effect::PropagationStatus, index::ApiIndex};
+use ursa_ctl_client::client::BlockingClient;
 
 use crate::health::Overview;
 use crate::resource::{DISPLAY_NAME, NAMESPACE, ZONE, label, meta};
@@ -11,11 +11,11 @@ pub(crate) const FIELD: &str = "runsRevision";
 
 /// Adds the revision that it runs to the overview of each connected proxy. It is a revision of the control plane that `client` asks. A
 /// proxy whose revision is not known gets `unknown`. Adds nothing if the control plane is Kuma, or of an earlier version.
-pub(crate) fn add(client: &mut Client, proxies: &mut [Value]) {
-    let Ok(all) = client.read_as::<InEffect>("/_in-effect") else {
+pub(crate) fn add(client: &mut BlockingClient, proxies: &mut [Value]) {
+    let Ok(all) = client.read_as::<PropagationStatus>("/_in-effect") else {
         return;
     };
-    let is_global = client.read_as::<Index>("/").is_ok_and(|index| index.mode == "global");
+    let is_global = client.read_as::<ApiIndex>("/").is_ok_and(|index| index.mode == "global");
     for proxy in proxies {
         if Overview::of(proxy).connection().open_since.is_none() {
             continue;

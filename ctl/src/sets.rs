@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::{index::Index, writes::ChangesetResult};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::{index::ApiIndex, writes::ChangesetResult};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_model::labels::{ORIGIN, is_label_value};
 
 use crate::documents::{Document, Files, Input};
@@ -83,7 +83,7 @@ impl Pruned {
 }
 
 /// Returns the titles of the resources that the control plane deletes together with `pruned`, such as everything in a Mesh.
-pub(crate) fn dependents(client: &mut Client, pruned: &[Pruned], force: bool) -> Result<Vec<String>> {
+pub(crate) fn dependents(client: &mut BlockingClient, pruned: &[Pruned], force: bool) -> Result<Vec<String>> {
     let owners: Vec<String> = pruned.iter().filter(|one| !one.kind.is_in_mesh()).map(Pruned::title).collect();
     if owners.is_empty() {
         return Ok(Vec::new());
@@ -126,7 +126,13 @@ impl Set {
     }
 
     /// Reads the files. Returns their resources, and the stored resources that `--prune` deletes.
-    pub(crate) fn read(&self, client: &mut Client, kinds: &Kinds, files: &Files, mesh: &str) -> Result<(Vec<Document>, Vec<Pruned>)> {
+    pub(crate) fn read(
+        &self,
+        client: &mut BlockingClient,
+        kinds: &Kinds,
+        files: &Files,
+        mesh: &str,
+    ) -> Result<(Vec<Document>, Vec<Pruned>)> {
         let Some(name) = self.name.as_ref().filter(|_| self.prune) else {
             return Ok((files.in_order(kinds, mesh)?, Vec::new()));
         };
@@ -138,9 +144,9 @@ impl Set {
 
     /// Returns the members of the set `name` that are not `kept`. Resources that were synced from another control plane are skipped, even if they have
     /// the set's label.
-    fn pruned(&self, client: &mut Client, kinds: &Kinds, name: &str, kept: &[Document]) -> Result<Vec<Pruned>> {
+    fn pruned(&self, client: &mut BlockingClient, kinds: &Kinds, name: &str, kept: &[Document]) -> Result<Vec<Pruned>> {
         let kept: BTreeSet<(&str, &str, &str)> = kept.iter().map(|one| (&*one.kind.name, &*one.mesh, &*one.name)).collect();
-        let origin = client.read_as::<Index>("/")?.mode;
+        let origin = client.read_as::<ApiIndex>("/")?.mode;
         if origin.is_empty() {
             return Err(Error::failed("--prune needs a control plane of Ursa"));
         }
@@ -150,7 +156,7 @@ impl Set {
                 &format!("{}?filter%5Blabels.{}%5D={}", kind.list(""), part(LABEL), part(name)),
                 usize::MAX,
             ) {
-                Err(error) if error.exit() == Exit::Denied => {
+                Err(error) if error.exit() == FailureExitCode::Denied => {
                     unread.push(kind.name.as_str());
                     continue;
                 }

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use console::Term;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use crate::text::cut;
 
@@ -84,7 +84,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => Error::new(Exit::Closed, "the output was closed"),
+        ErrorKind::BrokenPipe => Error::new(FailureExitCode::Closed, "the output was closed"),
         _ => Error::failed(format!("cannot write the output: {error}")),
     })
 }
@@ -92,7 +92,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
 /// Prints the progress of a command that changes something. A closed output is ignored, so that the work continues.
 pub(crate) fn print_step(text: &str) -> Result<()> {
     match print(text) {
-        Err(error) if error.exit() == Exit::Closed => Ok(()),
+        Err(error) if error.exit() == FailureExitCode::Closed => Ok(()),
         printed => printed,
     }
 }

@@ -1,22 +1,22 @@
 //! Runs this version's validation on resources that a control plane has stored.
 use serde_json::{Value, json};
-use ursa_backend::validation::{Candidate, earlier};
+use ursa_backend::validation::{CandidateResource, earlier};
 use ursa_ctl_client::client::typed;
-use ursa_model::{Kind, Labels, Violations, kind::Encoding};
+use ursa_model::{FieldViolations, Kind, Labels, kind::SpecEncoding};
 
 use crate::resource::{display_name, meta};
 
 /// Returns the violations for which this version would refuse the resource if it were new.
-pub(crate) fn violations(kind: Kind, resource: &Value) -> Violations {
+pub(crate) fn violations(kind: Kind, resource: &Value) -> FieldViolations {
     let (labels, empty): (Labels, _) = (typed(&resource["labels"]).unwrap_or_default(), json!({}));
-    earlier::violations(&Candidate {
+    earlier::violations(&CandidateResource {
         kind,
         mesh: meta(resource).mesh,
         name: display_name(resource),
         labels: &labels,
         spec: match kind.descriptor().encoding {
-            Encoding::Json => resource.get("spec").unwrap_or(&empty),
-            Encoding::Proto(_) => resource,
+            SpecEncoding::Json => resource.get("spec").unwrap_or(&empty),
+            SpecEncoding::Proto(_) => resource,
         },
     })
 }

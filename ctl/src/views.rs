@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use ursa_ctl_client::client::typed;
 use ursa_model::kind::mesh_service::MeshServiceStatus;
-use ursa_model::kind::mesh_traffic_permission::{Access, MeshTrafficPermission, SpiffeIdMatchType};
-use ursa_model::kind::rollout::{Phase, RolloutStatus};
+use ursa_model::kind::mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch, SpiffeIdMatchType};
+use ursa_model::kind::rollout::{RolloutPhase, RolloutStatus};
 use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 
 use crate::durations::age;
@@ -186,7 +186,7 @@ fn target(policy: &Value) -> String {
 }
 
 /// Returns the entries of a permission that allow calls, and those that deny calls.
-fn entries(permission: &Value) -> [Vec<Access>; 2] {
+fn entries(permission: &Value) -> [Vec<PermissionMatch>; 2] {
     let (mut allow, mut deny) = (Vec::new(), Vec::new());
     for rule in typed::<MeshTrafficPermission>(&permission["spec"]).unwrap_or_default().rules {
         allow.extend(rule.default.allow.into_iter().chain(rule.default.allow_with_shadow_deny));
@@ -205,7 +205,7 @@ fn decision(permission: &Value) -> Cell {
 }
 
 /// Formats the callers of an entry, such as `web`, `web.shop (GET /cart)` or `spiffe://default.*`.
-fn caller(entry: &Access) -> String {
+fn caller(entry: &PermissionMatch) -> String {
     let name = match &entry.spiffe_id {
         None => "*".to_owned(),
         Some(id) if id.kind == SpiffeIdMatchType::Prefix => format!("{}*", id.value),
@@ -231,12 +231,12 @@ fn callers(permission: &Value) -> String {
 }
 
 /// The phase of a rollout, in its colour.
-pub(crate) fn phase(phase: Phase) -> Cell {
+pub(crate) fn phase(phase: RolloutPhase) -> Cell {
     let cell = Cell::from(format!("{phase:?}"));
     match phase {
-        Phase::Succeeded => cell.colour(Colour::Green),
-        Phase::Paused => cell.colour(Colour::Yellow),
-        Phase::TakenBack => cell.colour(Colour::Red),
+        RolloutPhase::Succeeded => cell.colour(Colour::Green),
+        RolloutPhase::Paused => cell.colour(Colour::Yellow),
+        RolloutPhase::TakenBack => cell.colour(Colour::Red),
         _ => cell,
     }
 }

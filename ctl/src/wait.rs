@@ -1,11 +1,11 @@
 //! Waits until the zones have a change and their proxies run it, and shows the progress. It long-polls the control plane.
 use std::time::Duration;
 
-use ursa_api::applied::{Applied, ZoneRefusal, ZoneState};
-use ursa_api::history::Name;
-use ursa_api::in_effect::InEffect;
-use ursa_ctl_client::client::{Answer, Client, runtime, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::applied::{ZoneRefusal, ZoneSyncState, ZonesApplied};
+use ursa_api::history::TypedResourceName;
+use ursa_api::in_effect::PropagationStatus;
+use ursa_ctl_client::client::{ApiResponse, BlockingClient, runtime, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_runtime::lease::Deadline;
 use ursa_traffic::verdict::Assessment;
 
@@ -23,7 +23,7 @@ pub(crate) struct Scope {
     /// Selects the disconnected proxies to wait for. If it is empty, all count.
     query: String,
     /// The command's resources. The wait fails if a zone refuses one.
-    resources: Vec<Name>,
+    resources: Vec<TypedResourceName>,
 }
 
 impl Scope {
@@ -36,7 +36,7 @@ impl Scope {
             _ => String::new(),
         };
         let names = all.iter().map(|key| key.map(str::to_owned));
-        let resources = names.map(|[kind, mesh, name]| Name { kind, mesh, name }).collect();
+        let resources = names.map(|[kind, mesh, name]| TypedResourceName { kind, mesh, name }).collect();
         Self { query, resources }
     }
 
@@ -95,18 +95,18 @@ pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
 
 impl Wait {
     /// With `--wait`, waits for the revision that `change` has made.
-    pub(crate) fn after(&self, client: &mut Client, change: &Answer) -> Result<()> {
+    pub(crate) fn after(&self, client: &mut BlockingClient, change: &ApiResponse) -> Result<()> {
         self.after_writes(client, 1, change)
     }
 
     /// With `--wait`, waits for the writes of a command. `last` is the answer to the last of its `count` writes. Unless there is exactly
     /// one, it waits for all changes so far: a command that is repeated after a timeout writes nothing, and must not succeed for that.
-    pub(crate) fn after_writes(&self, client: &mut Client, count: usize, last: &Answer) -> Result<()> {
+    pub(crate) fn after_writes(&self, client: &mut BlockingClient, count: usize, last: &ApiResponse) -> Result<()> {
         self.after_writes_in(client, count, last, &Scope::default())
     }
 
     /// Like [`Wait::after_writes`], but does not wait for disconnected proxies outside of `scope`.
-    pub(crate) fn after_writes_in(&self, client: &mut Client, count: usize, last: &Answer, scope: &Scope) -> Result<()> {
+    pub(crate) fn after_writes_in(&self, client: &mut BlockingClient, count: usize, last: &ApiResponse, scope: &Scope) -> Result<()> {
         let Some(until) = self.wait else { return Ok(()) };
         let deadline = Deadline::after(self.timeout);
         let (revision, query) = match count {
@@ -124,19 +124,21 @@ impl Wait {
         let has_zones = zones.is_some();
         if until == Until::Zones {
             let message = "the change is made, but this control plane has no zones to wait for: leave out `zones` after --wait";
-            return has_zones.then_some(()).ok_or_else(|| Error::new(Exit::NotFound, message));
+            return has_zones
+                .then_some(())
+                .ok_or_else(|| Error::new(FailureExitCode::NotFound, message));
         }
         if for_proxies(client, &revision, query, deadline, until)? {
             return Ok(());
         }
         let advice = if has_zones { ". Use --wait=zones there" } else { "" };
         let message = "the change is made. What the proxies run is not known: the control plane is Kuma, or of an earlier version";
-        Err(Error::new(Exit::NotFound, format!("{message}{advice}")))
+        Err(Error::new(FailureExitCode::NotFound, format!("{message}{advice}")))
     }
 }
 
 /// Fails if a zone refuses one of the command's own resources. Other refusals cause only warnings.
-fn require_accepted(zones: &[ZoneState], is_own: impl Fn(&ZoneRefusal) -> bool) -> Result<()> {
+fn require_accepted(zones: &[ZoneSyncState], is_own: impl Fn(&ZoneRefusal) -> bool) -> Result<()> {
     let own = Vec::from_iter(zones.iter().flat_map(|zone| zone.refusals(&is_own)));
     if own.is_empty() {
         zones
@@ -147,13 +149,13 @@ fn require_accepted(zones: &[ZoneState], is_own: impl Fn(&ZoneRefusal) -> bool) 
     }
     let advice = "The log of the global control plane says why. Correct the resource, or upgrade the zone";
     Err(Error::new(
-        Exit::Late,
+        FailureExitCode::Late,
         format!("the change is stored, but {}. {advice}", line(&own.join("; "))),
     ))
 }
 
 /// Long-polls a route once. Returns `None` if the control plane does not have the route.
-fn poll<T: serde::de::DeserializeOwned>(client: &mut Client, route: &str, revision: &str, deadline: Deadline) -> Result<Option<T>> {
+fn poll<T: serde::de::DeserializeOwned>(client: &mut BlockingClient, route: &str, revision: &str, deadline: Deadline) -> Result<Option<T>> {
     let step = deadline.remaining().min(STEP).as_millis().max(1);
     let answer = client.find(&format!("{route}?{revision}wait={step}ms"));
     let answer = answer.and_then(|answer| answer.as_ref().map(typed).transpose());
@@ -170,14 +172,14 @@ fn pause(deadline: Deadline) -> Result<()> {
 ///
 /// A wait for the proxies also goes on for a zone that disconnects meanwhile, because its proxies keep serving calls without the change.
 /// While no zone is connected, nothing can be checked, so it waits for the first one.
-fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Until) -> Result<Option<Applied>> {
+fn for_zones(client: &mut BlockingClient, revision: &str, deadline: Deadline, until: Until) -> Result<Option<ZonesApplied>> {
     let (mut progress, mut awaited) = (Progress::default(), Vec::new());
     loop {
-        let Some(applied) = poll::<Applied>(client, "/zones/_applied", revision, deadline)? else {
+        let Some(applied) = poll::<ZonesApplied>(client, "/zones/_applied", revision, deadline)? else {
             return Ok(None);
         };
         let (zones, revision) = (&applied.zones, applied.revision);
-        let has_left = |zone: &ZoneState| until != Until::Zones && !zone.applied && awaited.contains(&zone.name);
+        let has_left = |zone: &ZoneSyncState| until != Until::Zones && !zone.applied && awaited.contains(&zone.name);
         awaited = Vec::from_iter(
             names(zones, |zone| zone.is_pending() || has_left(zone))
                 .into_iter()
@@ -192,21 +194,21 @@ fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Unt
         }
         if deadline.has_passed() {
             let message = format!("revision {revision} is not in {behind} yet; delivery continues in the background");
-            return Err(Error::new(Exit::Late, message));
+            return Err(Error::new(FailureExitCode::Late, message));
         }
         progress.show(&format!("revision {revision}: waiting for {behind}"));
-        if !zones.iter().any(ZoneState::is_pending) {
+        if !zones.iter().any(ZoneSyncState::is_pending) {
             pause(deadline)?;
         }
     }
 }
 
 /// Waits until the affected proxies run a revision. Returns `false` if the control plane does not know what proxies run.
-fn for_proxies(client: &mut Client, revision: &str, scope: &str, deadline: Deadline, until: Until) -> Result<bool> {
-    let (mut progress, mut earlier) = (Progress::default(), InEffect::default());
+fn for_proxies(client: &mut BlockingClient, revision: &str, scope: &str, deadline: Deadline, until: Until) -> Result<bool> {
+    let (mut progress, mut earlier) = (Progress::default(), PropagationStatus::default());
     let (mut query, mut had_unreached) = (revision, false);
     let answer = loop {
-        let Some(mut answer) = poll::<InEffect>(client, "/_in-effect", query, deadline)? else {
+        let Some(mut answer) = poll::<PropagationStatus>(client, "/_in-effect", query, deadline)? else {
             return Ok(false);
         };
         let has_unreached = answer.unreached.as_ref().is_some_and(|all| !all.is_empty());
@@ -242,7 +244,7 @@ fn for_proxies(client: &mut Client, revision: &str, scope: &str, deadline: Deadl
         Assessment::Unknown { .. } if until == Until::All => {
             let message = "the change is stored, but some proxies may still run without it: connect or stop them. If a lost one is gone for good, \
                 run `ursactl proxies --forget NAME`. Disable a zone that is gone";
-            return Err(Error::new(Exit::Late, message));
+            return Err(Error::new(FailureExitCode::Late, message));
         }
         Assessment::Good { .. } | Assessment::Unknown { .. } => return Ok(true),
         Assessment::Bad { .. } if answer.is_pending() => "delivery continues in the background, and `ursactl proxies` shows it",
@@ -251,17 +253,17 @@ fn for_proxies(client: &mut Client, revision: &str, scope: &str, deadline: Deadl
         }
     };
     Err(Error::new(
-        Exit::Late,
+        FailureExitCode::Late,
         format!("the change is stored, but not all proxies run it: {advice}"),
     ))
 }
 
-fn names(zones: &[ZoneState], which: impl Fn(&ZoneState) -> bool) -> Vec<&str> {
+fn names(zones: &[ZoneSyncState], which: impl Fn(&ZoneSyncState) -> bool) -> Vec<&str> {
     zones.iter().filter(|zone| which(zone)).map(|zone| zone.name.as_str()).collect()
 }
 
 /// Prints which zones have stored the change, and which zones the command could not wait for, such as offline zones.
-fn told(zones: &[ZoneState], revision: u64) {
+fn told(zones: &[ZoneSyncState], revision: u64) {
     let applied = names(zones, |zone| zone.applied);
     note(&match applied.as_slice() {
         [] => format!("Revision {revision} is not known to be in any zone."),

@@ -2,8 +2,8 @@
 //! rewrite them.
 use std::path::Path;
 
-use ursa_diagnosis::{Code, Sent};
-use ursa_model::labels::table::{self, Form, Rule, Writer};
+use ursa_diagnosis::{AlarmTrigger, FindingCode};
+use ursa_model::labels::table::{self, LabelOrAnnotation, LabelWriteRule, LabelWriter};
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
 
@@ -31,15 +31,15 @@ fn manual_has_the_table_of_labels() {
     let page = std::fs::read_to_string(&path).unwrap();
     let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN;
     for (writer, who) in [
-        (Writer::User, "you set"),
-        (Writer::Computed, "a write computes"),
-        (Writer::Ursa, "Ursa sets"),
+        (LabelWriter::User, "you set"),
+        (LabelWriter::Computed, "a write computes"),
+        (LabelWriter::Ursa, "Ursa sets"),
     ] {
-        for (form, title) in [(Form::Label, "Labels"), (Form::Annotation, "Annotations")] {
+        for (form, title) in [(LabelOrAnnotation::Label, "Labels"), (LabelOrAnnotation::Annotation, "Annotations")] {
             let mut rows = String::new();
             for key in table::all().iter().filter(|key| key.writer == writer && key.form == form) {
-                let bold = if key.has(Rule::Protects) { "**" } else { "" };
-                let stays = if key.has(Rule::Stays) { " (stays)" } else { "" };
+                let bold = if key.has(LabelWriteRule::Protects) { "**" } else { "" };
+                let stays = if key.has(LabelWriteRule::Stays) { " (stays)" } else { "" };
                 rows += &format!("| {bold}`{}`{bold}{stays} | {} | {}", key.name, key.on.join(", "), key.meaning);
                 if !key.values.is_empty() {
                     rows += &format!(" Values: {}.", key.values.join(", "));
@@ -65,12 +65,12 @@ fn manual_has_the_codes_of_findings() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/reference/findings.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN + "\n| code | meaning | sent |\n|---|---|---|\n";
-    for code in Code::ALL {
+    for code in FindingCode::ALL {
         let sent = match code.sent() {
-            Sent::Failures => "failures".to_owned(),
-            Sent::Warnings => "all".to_owned(),
-            Sent::AsWarning => "as warnings".to_owned(),
-            Sent::Never(reason) => format!("no: {reason}"),
+            AlarmTrigger::Failures => "failures".to_owned(),
+            AlarmTrigger::Warnings => "all".to_owned(),
+            AlarmTrigger::AsWarning => "as warnings".to_owned(),
+            AlarmTrigger::Never(reason) => format!("no: {reason}"),
         };
         wanted += &format!("| `{}` | {} | {sent} |\n", code.name(), code.meaning());
     }

@@ -6,7 +6,7 @@ use clap::builder::BoolishValueParser;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_proxy::{ProxyArgs, ProxyConfig};
-use ursa_runtime::config::{Error, Problems};
+use ursa_runtime::config::{ConfigProblems, Error};
 
 use crate::transparent::STDIN;
 
@@ -92,7 +92,7 @@ impl Default for Config {
 }
 
 impl Config {
-    fn check(&self, problems: &mut Problems) {
+    fn check(&self, problems: &mut ConfigProblems) {
         let own = self.dataplane.is_some() || self.dataplane_file.is_some();
         let (name, mesh) = (self.name.as_deref(), self.mesh.as_deref());
         problems.check(!own || (name.is_none() && mesh.is_none()), || {
@@ -126,7 +126,7 @@ impl Config {
 
 /// Flags of `dataplane run`, and kuma-dp's environment names for them.
 #[derive(Clone, Debug, clap::Args)]
-pub struct RunArgs {
+pub struct DataplaneRunArgs {
     /// File with this proxy's Dataplane (YAML or JSON), which may have {{ variables }}; - reads standard input
     #[arg(
         short = 'd',
@@ -256,7 +256,7 @@ fn variable(text: &str) -> Result<(String, String), String> {
     }
 }
 
-impl RunArgs {
+impl DataplaneRunArgs {
     /// Loads and checks the settings. Precedence, highest first: flags, environment, file, defaults.
     ///
     /// # Errors
@@ -299,12 +299,12 @@ impl RunArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Cli, Command};
+    use crate::{Cli, DataplaneCommand};
     use clap::{CommandFactory, Parser};
 
     fn load(arguments: &[&str]) -> Result<Config, String> {
         let cli = Cli::try_parse_from([&["dataplane", "run"], arguments].concat()).map_err(|error| error.to_string())?;
-        let Command::Run(args) = cli.command else {
+        let DataplaneCommand::Run(args) = cli.command else {
             return Err("another command".into());
         };
         args.load().map_err(|error| error.to_string())

@@ -11,11 +11,11 @@
 use clap::{CommandFactory, Parser, Subcommand};
 use ursa_proxy::args::warn_of_unknown_kuma_variables;
 use ursa_proxy::control_plane::IpFamilyMode;
-use ursa_proxy::envoy::{GUARD_COMMAND, Guarded};
+use ursa_proxy::envoy::{EnvoyGuardArgs, GUARD_COMMAND};
 use ursa_proxy::host::has_ipv6;
-use ursa_proxy::hot_restart::{TAKE_OVER_COMMAND, TakeOver};
-use ursa_proxy::pre_stop::PreStop;
-use ursa_proxy::program::{Companion, Host};
+use ursa_proxy::hot_restart::{TAKE_OVER_COMMAND, TakeOverArgs};
+use ursa_proxy::pre_stop::PreStopArgs;
+use ursa_proxy::program::{CompanionTasks, HostEnvironment};
 use ursa_proxy::{ProxySpec, program};
 use ursa_runtime::{ExitStatus, version};
 
@@ -26,10 +26,10 @@ mod own_variables;
 mod resource;
 mod transparent;
 
-pub use cni::{AgentArgs, AgentError};
-pub use config::{Config, RunArgs};
-pub use resource::Dataplane;
-pub use transparent::Redirection;
+pub use cni::{AgentError, CniAgentArgs};
+pub use config::{Config, DataplaneRunArgs};
+pub use resource::DataplaneDocument;
+pub use transparent::RedirectionSettings;
 
 /// Runs the sidecar Envoy of one workload and joins it to the mesh.
 #[derive(Debug, Parser)]
@@ -37,31 +37,31 @@ pub use transparent::Redirection;
 pub struct Cli {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: DataplaneCommand,
 }
 
 /// Subcommands of `dataplane`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum DataplaneCommand {
     /// Run the proxy until it is told to stop (SIGTERM or Ctrl-C), then drain it
     #[command(after_help = AFTER_RUN, after_long_help = AFTER_RUN)]
-    Run(Box<RunArgs>),
+    Run(Box<DataplaneRunArgs>),
     /// Send this machine's traffic through its sidecar (Linux, root), or stop doing so
     #[command(subcommand)]
-    TransparentProxy(ursa_redirect::Command),
+    TransparentProxy(ursa_redirect::TransparentProxyCommand),
     /// Redirect the Pods of a Kubernetes node, for the CNI plugin; the chart ursa-zone runs it
-    CniAgent(AgentArgs),
+    CniAgent(CniAgentArgs),
     /// Print the version
     Version,
     /// Exec Envoy, so that it exits when the given parent process does
     #[command(hide = true, name = GUARD_COMMAND)]
-    EnvoyGuard(Guarded),
+    EnvoyGuard(EnvoyGuardArgs),
     /// Start the process that takes over in a hot restart
     #[command(hide = true, name = TAKE_OVER_COMMAND)]
-    TakeOver(TakeOver),
+    TakeOver(TakeOverArgs),
     /// Tell the sidecar of this Pod to drain its inbound connections; the kubelet runs it
     #[command(hide = true)]
-    PreStop(PreStop),
+    PreStop(PreStopArgs),
 }
 
 /// Key in the dynamic metadata of a sidecar that reports whether its machine redirects all outbound connections.
@@ -101,7 +101,7 @@ pub enum Error {
 ///
 /// # Errors
 /// The program cannot start. Later failures are reported by the exit status.
-pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
+pub fn run(args: &DataplaneRunArgs) -> Result<ExitStatus, Error> {
     let mut config = args.load()?;
     let redirection = transparent::read(&config)?;
     // Set here so that the printed configuration shows the effective value.
@@ -117,7 +117,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
         resolv_conf: config.resolv_conf.clone(),
     });
     let awaited = config.cni_flags.clone().map(|flags| (spec.name.clone(), flags));
-    let companion: Companion = Box::new(|beside| {
+    let companion: CompanionTasks = Box::new(|beside| {
         if let Some((pod, flags)) = awaited {
             cni::wait_for_redirection(&beside, pod, flags);
         }
@@ -130,7 +130,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
         &config,
         config.proxy.clone(),
         spec,
-        Host {
+        HostEnvironment {
             hot_restart: args.hot_restart,
             ..args.proxy.host()
         },
@@ -142,7 +142,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
 ///
 /// # Errors
 /// The given resource is not a valid Dataplane.
-pub fn spec(config: &Config, redirection: &Redirection) -> Result<ProxySpec, Error> {
+pub fn spec(config: &Config, redirection: &RedirectionSettings) -> Result<ProxySpec, Error> {
     let resource = resource::read(config)?;
     let (mesh, name) = match &resource {
         Some(dataplane) => (dataplane.mesh.clone(), dataplane.name.clone()),
@@ -158,7 +158,7 @@ pub fn spec(config: &Config, redirection: &Redirection) -> Result<ProxySpec, Err
         ipv6: config.ipv6_enabled,
         max_memory_bytes: config.max_memory_bytes,
         transparent_proxy: redirection.transparent_proxy.clone(),
-        captures_all: || ursa_redirect::Machine::default().captures_all(),
+        captures_all: || ursa_redirect::MachineInspector::default().captures_all(),
         dynamic_metadata: [(REPORTS_CAPTURE.to_owned(), "true".to_owned())].into(),
         dns_port: redirection.dns_port,
         ..ProxySpec::new(mesh, name)

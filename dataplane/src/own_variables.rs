@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use ursa_proxy::control_plane::ControlPlane;
+use ursa_proxy::control_plane::ControlPlaneAddress;
 
 use crate::Config;
 
@@ -16,13 +16,13 @@ const HOSTNAME: &str = "own.hostname";
 /// Error: the value of an `own.*` template variable cannot be detected.
 #[derive(Debug, thiserror::Error)]
 #[error("the value of {name} cannot be found; give it with --dataplane-var {name}=VALUE")]
-pub struct NotFound {
+pub struct OwnVariableError {
     name: &'static str,
     source: io::Error,
 }
 
 /// Returns the template variables of `config`. Also adds each `own.*` variable that `template` uses and `config` does not set.
-pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, String>, NotFound> {
+pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, String>, OwnVariableError> {
     let mut variables = config.dataplane_vars.clone();
     for name in [ADDRESS, HOSTNAME] {
         if template.contains(name) && !variables.contains_key(name) {
@@ -30,7 +30,7 @@ pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, St
                 ADDRESS => address(&config.proxy.control_plane.addresses),
                 _ => hostname(),
             };
-            variables.insert(name.to_owned(), value.map_err(|source| NotFound { name, source })?);
+            variables.insert(name.to_owned(), value.map_err(|source| OwnVariableError { name, source })?);
         }
     }
     Ok(variables)
@@ -54,7 +54,7 @@ fn address(control_planes: &[String]) -> io::Result<String> {
 }
 
 fn source_towards(url: &str) -> io::Result<IpAddr> {
-    let url = url.parse::<ControlPlane>().map_err(io::Error::other)?.to_string();
+    let url = url.parse::<ControlPlaneAddress>().map_err(io::Error::other)?.to_string();
     let source = |peer: SocketAddr| {
         let any: IpAddr = if peer.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()

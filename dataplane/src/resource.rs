@@ -22,7 +22,7 @@ const STDIN: &str = "-";
 
 /// The Dataplane that a proxy sends to its control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dataplane {
+pub struct DataplaneDocument {
     /// Mesh of the Dataplane.
     pub mesh: String,
     /// Name of the Dataplane.
@@ -44,7 +44,7 @@ pub enum Error {
     Template { reason: String },
     /// The value of a variable about this machine cannot be found.
     #[error(transparent)]
-    OwnVariable(#[from] own_variables::NotFound),
+    OwnVariable(#[from] own_variables::OwnVariableError),
     /// The text is neither YAML nor JSON.
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
@@ -57,7 +57,7 @@ pub enum Error {
 ///
 /// # Errors
 /// The input cannot be read, or is not a Dataplane.
-pub(crate) fn read(config: &Config) -> Result<Option<Dataplane>, Error> {
+pub(crate) fn read(config: &Config) -> Result<Option<DataplaneDocument>, Error> {
     let template = match (&config.dataplane_file, &config.dataplane) {
         (Some(path), _) => read_file(path)?,
         (None, Some(text)) => text.clone(),
@@ -109,7 +109,7 @@ fn tree(variables: &BTreeMap<String, String>) -> Variable {
     Variable::from_pairs(leaves)
 }
 
-fn parse(text: &str) -> Result<Dataplane, Error> {
+fn parse(text: &str) -> Result<DataplaneDocument, Error> {
     let other = |reason: String| Error::Other { reason };
     let value = match document::from_yaml(text).map_err(|reason| Error::Document { reason })? {
         Value::Object(value) => value,
@@ -129,7 +129,7 @@ fn parse(text: &str) -> Result<Dataplane, Error> {
     if kind != TYPE {
         return Err(other(format!("its `type` is {kind:?}, not {TYPE:?}")));
     }
-    Ok(Dataplane {
+    Ok(DataplaneDocument {
         mesh: field("mesh")?,
         name: field("name")?,
         json: Value::Object(value).to_string(),
@@ -260,7 +260,7 @@ networking:
         std::fs::write(&path, [0x74, 0x80]).unwrap();
         let error = read(&config).unwrap_err();
         assert!(
-            ursa_runtime::error::Chain(&error).to_string().contains("it is not text"),
+            ursa_runtime::error::ErrorChain(&error).to_string().contains("it is not text"),
             "{error:?}"
         );
         assert_eq!(read(&Config::default()).unwrap(), None);

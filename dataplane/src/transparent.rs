@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use ursa_proxy::control_plane::{DNS_PORT, Flow, IpFamilyMode, TransparentProxy};
+use ursa_proxy::control_plane::{DNS_PORT, IpFamilyMode, RedirectedFlow, TransparentProxy};
 use ursa_runtime::{document, text};
 
 use crate::Config;
@@ -17,7 +17,7 @@ pub(crate) const STDIN: &str = "-";
 
 /// The traffic redirection settings of this proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Redirection {
+pub struct RedirectionSettings {
     /// The settings that are sent to the control plane. `None` if nothing is redirected.
     pub transparent_proxy: Option<TransparentProxy>,
     /// Port of the resolver for names of the mesh. `None` if the resolver is off.
@@ -39,7 +39,7 @@ pub enum Error {
 ///
 /// # Errors
 /// A configuration is unreadable or invalid.
-pub(crate) fn read(config: &Config) -> Result<Redirection, Error> {
+pub(crate) fn read(config: &Config) -> Result<RedirectionSettings, Error> {
     let mut proxy = TransparentProxy::default();
     let mut dns = Given::default();
     let mut is_on = config.transparent_proxy;
@@ -59,8 +59,8 @@ pub(crate) fn read(config: &Config) -> Result<Redirection, Error> {
         .or(dns.enabled.filter(|_| is_on))
         .unwrap_or(is_on || config.bind_outbounds);
     let port = config.dns_proxy_port.or(dns.port).unwrap_or(DNS_PORT);
-    proxy.redirect.dns = Flow { enabled: dns_is_on, port };
-    Ok(Redirection {
+    proxy.redirect.dns = RedirectedFlow { enabled: dns_is_on, port };
+    Ok(RedirectionSettings {
         transparent_proxy: is_on.then_some(proxy),
         dns_port: dns_is_on.then_some(port),
     })
@@ -79,7 +79,7 @@ impl Given {
         self.port = newer.port.or(self.port);
     }
 
-    fn change(self, flow: &mut Flow) {
+    fn change(self, flow: &mut RedirectedFlow) {
         flow.enabled = self.enabled.unwrap_or(flow.enabled);
         flow.port = self.port.unwrap_or(flow.port);
     }
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn default_config_redirects_nothing() {
-        assert_eq!(read(&Config::default()).unwrap(), Redirection::default());
-        assert_eq!(read(&config(&["", " "])).unwrap(), Redirection::default());
+        assert_eq!(read(&Config::default()).unwrap(), RedirectionSettings::default());
+        assert_eq!(read(&config(&["", " "])).unwrap(), RedirectionSettings::default());
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use testing::{App, BODY, FakeControlPlane, Program, Reply, TOKEN, get, static_bootstrap};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use ursa_runtime::Tasks;
+use ursa_runtime::TaskGroup;
 use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_dataplane");
@@ -26,7 +26,7 @@ const GOAWAY: u8 = 7;
 /// The volume and the application of a Pod, and the ports of its sidecar.
 struct Pod {
     dir: TempDir,
-    _tasks: Tasks,
+    _tasks: TaskGroup,
     app: App,
     arguments: Vec<String>,
     ready: SocketAddr,
@@ -39,7 +39,7 @@ impl Pod {
     /// Returns `None` without an Envoy. `change` edits the bootstrap.
     async fn new(change: impl FnOnce(&mut Value)) -> Option<Self> {
         let envoy = ursa_test_kit::envoy::find()?;
-        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
+        let (dir, tasks) = (tempfile::tempdir().unwrap(), TaskGroup::new());
         let app = App::start(&tasks).await;
         let [ready, inbound, inbound_tcp, outbound] = [(); 4].map(|()| network::next_address());
         let socket = dir.path().join("w/admin.sock");

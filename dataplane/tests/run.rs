@@ -14,8 +14,8 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testing::{App, FakeControlPlane, Program, Reply, TOKEN, get, static_bootstrap};
-use ursa_proxy::admin::{Admin, AdminAddress};
-use ursa_runtime::{OnExit, Tasks, serve};
+use ursa_proxy::admin::{AdminAddress, EnvoyAdminClient};
+use ursa_runtime::{OnExit, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_dataplane");
@@ -26,7 +26,7 @@ const DATAPLANE: &str = "{type: Dataplane, mesh: default, name: {{ name }}, netw
 /// A temporary folder with everything that one proxy needs.
 struct Site {
     dir: TempDir,
-    tasks: Tasks,
+    tasks: TaskGroup,
     ready: SocketAddr,
 }
 
@@ -36,7 +36,7 @@ impl Site {
         std::fs::write(dir.path().join("token"), format!("{TOKEN}\n")).unwrap();
         Self {
             dir,
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
             ready: network::next_address(),
         }
     }
@@ -275,7 +275,7 @@ async fn xds_rejection_reason_is_logged_by_dataplane() {
         site.tasks.clone(),
     );
     site.tasks.spawn("refusing", OnExit::Ignore, |cancel| {
-        serve::http(listener, app, serve::Limits::default(), owner, cancel)
+        serve::http(listener, app, serve::ListenerLimits::default(), owner, cancel)
     });
 
     let listen = network::next_address();
@@ -381,7 +381,7 @@ async fn envoy_does_not_outlive_a_killed_program() {
         .await;
     let mut program = site.run(&cp, &envoy);
     wait::until("ready", async || site.is_ready().await).await;
-    let admin = Admin::new(AdminAddress::Unix(site.socket()));
+    let admin = EnvoyAdminClient::new(AdminAddress::Unix(site.socket()));
     assert!(admin.ready().await.unwrap().live);
     signal(&program, Signal::SIGKILL);
     assert!(!program.ended().await.success());

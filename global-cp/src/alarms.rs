@@ -28,16 +28,16 @@ use anyhow::Context as _;
 use futures::future::join3;
 use tokio::sync::watch;
 use tracing::{debug, warn};
-use ursa_backend::{Backend, Freshness};
-use ursa_diagnosis::{Finding, Subject, Verdict, listed};
+use ursa_backend::{ApiBackend, ReadFreshness};
+use ursa_diagnosis::{CheckFinding, CheckStatus, FindingSubject, listed};
 use ursa_model::{Kind, Timestamp};
-use ursa_plane::{Host, Plane};
-use ursa_questions::{question, survey::Survey};
-use ursa_rest::{Error, PlaneSource};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
+use ursa_questions::{question, survey::ZoneReplies};
+use ursa_rest::{Error, SelfCheckSource};
 use ursa_runtime::{CancellationToken, heartbeat, tasks::OnExit};
-use ursa_state::{Catalog, Changeset, RequestId, Revision, View};
+use ursa_state::{Changeset, RequestId, ResourceCatalog, Revision, StoreView};
 
-pub use self::settings::Notifications;
+pub use self::settings::NotificationsConfig;
 use self::{
     delivery::Delivery,
     ledger::Ledger,
@@ -54,8 +54,8 @@ const ACTOR: &str = "alarms";
 
 /// The state that the tasks and the routes share.
 struct Alarms {
-    plane: Plane,
-    own_state: PlaneSource,
+    plane: ControlPlane,
+    own_state: SelfCheckSource,
     node: u64,
     receivers: Vec<Arc<Receiver>>,
     interval: Duration,
@@ -65,7 +65,7 @@ struct Alarms {
 }
 
 /// Starts the tasks that track and send alarms, and adds their routes and their check to the API. `gui` is the URL for links.
-pub(crate) fn start(host: &Host, node: u64, settings: &Notifications, gui: &str) -> anyhow::Result<()> {
+pub(crate) fn start(host: &ControlPlaneProcess, node: u64, settings: &NotificationsConfig, gui: &str) -> anyhow::Result<()> {
     let mut receivers = Vec::new();
     for (name, receiver) in &settings.receivers {
         let receiver = Receiver::new(name, receiver, gui).with_context(|| format!("notifications.receivers.{name}"))?;
@@ -101,20 +101,24 @@ pub(crate) fn start(host: &Host, node: u64, settings: &Notifications, gui: &str)
     Ok(())
 }
 
-fn idle_selectors(selectors: &Selectors, catalog: &Catalog) -> Vec<Finding> {
+fn idle_selectors(selectors: &Selectors, catalog: &ResourceCatalog) -> Vec<CheckFinding> {
     let advice = "Correct `notifications.receivers` of the global control plane; `ursactl get services -A` lists the names";
     let found = selectors.iter().filter_map(|(name, selector)| {
-        Some(Finding::new(Verdict::Warning, selector.warning(name, catalog)?, advice).about(Subject::named("Receiver", name)))
+        Some(
+            CheckFinding::new(CheckStatus::Warning, selector.warning(name, catalog)?, advice)
+                .about(FindingSubject::named("Receiver", name)),
+        )
     });
     found.collect()
 }
 
-fn failing_receivers(ledger: Result<Ledger, Error>) -> Vec<Finding> {
+fn failing_receivers(ledger: Result<Ledger, Error>) -> Vec<CheckFinding> {
     let advice = "Ursa keeps trying. Check `notifications.receivers` of the global control plane, then run `ursactl alarms test`";
     // The check `records` reports an unreadable ledger.
     let Ok(ledger) = ledger else { return Vec::new() };
     let failing = ledger.failures.iter().map(|(name, why)| {
-        Finding::new(Verdict::Warning, format!("Notifications do not reach {name}: {why}"), advice).about(Subject::named("Receiver", name))
+        CheckFinding::new(CheckStatus::Warning, format!("Notifications do not reach {name}: {why}"), advice)
+            .about(FindingSubject::named("Receiver", name))
     });
     let all: BTreeSet<String> = ledger.nodes.values().flat_map(|node| node.receivers.clone()).collect();
     let lacking = ledger.nodes.iter().filter(|(_, node)| node.receivers != all).map(|(id, node)| {
@@ -122,24 +126,24 @@ fn failing_receivers(ledger: Result<Ledger, Error>) -> Vec<Finding> {
             "While node {id} leads, nothing is sent to {}",
             listed(all.difference(&node.receivers))
         );
-        Finding::new(Verdict::Warning, message, "Give all nodes the same `notifications.receivers`")
-            .about(Subject::named("Node", &id.to_string()))
+        CheckFinding::new(CheckStatus::Warning, message, "Give all nodes the same `notifications.receivers`")
+            .about(FindingSubject::named("Node", &id.to_string()))
     });
     failing.chain(lacking).collect()
 }
 
 impl Alarms {
-    async fn catalog(&self, freshness: Freshness) -> Result<Catalog, Error> {
+    async fn catalog(&self, freshness: ReadFreshness) -> Result<ResourceCatalog, Error> {
         self.plane.catalog(freshness).await.map_err(|why| Error::unavailable(&why))
     }
 
     /// Runs the checks here and in all zones, and returns what is wrong now.
-    async fn observe(&self, catalog: &Catalog) -> Result<Observation, Error> {
+    async fn observe(&self, catalog: &ResourceCatalog) -> Result<Observation, Error> {
         let zones = self.plane.respondent().ok_or_else(|| Error::try_later("this node is starting"))?;
         let (evidence, own, zones) = Box::pin(join3(
-            ursa_rest::health_evidence(&self.plane, catalog, None, None, Some(ursa_traffic::Query::default())),
+            ursa_rest::health_evidence(&self.plane, catalog, None, None, Some(ursa_traffic::TrafficQuery::default())),
             (self.own_state)(),
-            Survey::ask(&*zones, question::Checks { mesh: None }),
+            ZoneReplies::ask(&*zones, question::ChecksQuery { mesh: None }),
         ))
         .await;
         let (evidence, nodes) = (evidence?, Ledger::read(&catalog.durable)?.nodes);
@@ -150,7 +154,7 @@ impl Alarms {
     /// Changes the stored ledger. `change` runs again if another write came between. Nothing is written if it changes nothing.
     async fn update<T>(&self, actor: &str, mut change: impl FnMut(&mut Ledger) -> Result<T, Error>) -> Result<(T, Revision), Error> {
         for _ in 0..MAX_ATTEMPTS {
-            let view = self.catalog(Freshness::Linearizable).await?.durable;
+            let view = self.catalog(ReadFreshness::Linearizable).await?.durable;
             let before = Ledger::read(&view)?;
             let mut ledger = before.clone();
             let result = change(&mut ledger)?;
@@ -160,7 +164,7 @@ impl Alarms {
             let id = RequestId(uuid::Uuid::new_v4().as_u128());
             let mut set = Changeset::atomic(id, Timestamp::now(), vec![ledger.write(&view)?]);
             set.actor = actor.to_owned();
-            let applied = Backend::propose(&self.plane, set).await;
+            let applied = ApiBackend::propose(&self.plane, set).await;
             let applied = applied.map_err(|why| ursa_rest::propose_error(&why, id))?;
             if applied.rejected.is_none() {
                 return Ok((result, applied.revision));
@@ -182,7 +186,7 @@ impl Alarms {
         let mut ticker = heartbeat::every(self.interval, cancel);
         let (mut leading, mut of_store) = (None, Tracker::new(self.settle, self.selectors()));
         let mut has_failed = false;
-        let has_work = |view: &View| !self.receivers.is_empty() || Ledger::is_stored(view);
+        let has_work = |view: &StoreView| !self.receivers.is_empty() || Ledger::is_stored(view);
         while views.wait_for(has_work).await.is_ok() {
             let rollback = problems::last_rollback(&self.plane.store.view());
             let failure = self.pass(&mut leading).await.err();
@@ -216,7 +220,7 @@ impl Alarms {
             Ok(())
         };
         self.update(ACTOR, add_report).await?;
-        let catalog = self.catalog(Freshness::Linearizable).await?;
+        let catalog = self.catalog(ReadFreshness::Linearizable).await?;
         let Some((_, term)) = self.plane.lead().await else { return Ok(()) };
         leading.take_if(|(known, _)| *known != term);
         let (_, tracker) = leading.get_or_insert_with(|| (term, Tracker::new(self.settle, self.selectors())));

@@ -5,17 +5,17 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use tracing::info;
-use ursa_backend::Site;
-use ursa_plane::{Host, HostConfig};
-use ursa_rest::{GuiFiles, Info};
+use ursa_backend::ControlPlaneMode;
+use ursa_plane::{ControlPlaneProcess, ProcessConfig};
+use ursa_rest::{GuiFiles, ServerInfo};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
     tasks::{ExitStatus, OnExit},
-    tls::Versions,
+    tls::TlsVersions,
 };
-use ursa_state::Role;
-use ursa_sync::{KdsServer, Metrics, ServerConfig, ServerParts, TokenAuth};
+use ursa_state::ControlPlaneRole;
+use ursa_sync::{KdsServer, ServerConfig, ServerParts, SyncMetrics, TokenAuth};
 
 use crate::{alarms, config::Config, multi_zone};
 
@@ -37,9 +37,9 @@ pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatu
 }
 
 /// Opens the store and the diagnostics port.
-async fn open(config: &Config) -> Result<(Host, ReadinessGuard)> {
-    let host_config = HostConfig {
-        role: Role::Global,
+async fn open(config: &Config) -> Result<(ControlPlaneProcess, ReadinessGuard)> {
+    let host_config = ProcessConfig {
+        role: ControlPlaneRole::Global,
         zone: None,
         data_dir: config.data_dir.clone(),
         node_id: config.node.id,
@@ -52,16 +52,16 @@ async fn open(config: &Config) -> Result<(Host, ReadinessGuard)> {
         listeners: Default::default(),
         addresses: vec![config.api.address, config.kds.address],
     };
-    let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+    let (mut host, serving) = ControlPlaneProcess::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
     host.production.accepts_any_zone = !config.kds.require_zone_token;
     host.production.lacks_receiver = config.notifications.lacks_receiver();
     Ok((host, serving))
 }
 
 /// Continues the start once the store is open: creates the default resources, then starts the servers.
-async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGuard) -> Result<()> {
+async fn serve(host: &ControlPlaneProcess, config: &Config, gui: GuiFiles, serving: ReadinessGuard) -> Result<()> {
     host.keep_history(&config.history);
-    host.ensure_defaults(&Site::Global).await?;
+    host.ensure_defaults(&ControlPlaneMode::Global).await?;
 
     let views = host.plane.store.subscribe();
     let auth = if config.kds.require_zone_token {
@@ -69,13 +69,13 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     } else {
         TokenAuth::optional(views)
     };
-    let metrics = Metrics::default();
+    let metrics = SyncMetrics::default();
     metrics.register(&mut host.registry.lock());
     let group = host.group().context("a global has a group")?;
     let kds = KdsServer::in_group(
         ServerConfig {
             instance_id: host.instance_id.clone(),
-            version: Info::DEFAULT_VERSION.to_owned(),
+            version: ServerInfo::DEFAULT_VERSION.to_owned(),
             health_check_interval: HEALTH_CHECK,
         },
         ServerParts {
@@ -101,7 +101,7 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     kds.keep_events(host.events_of_zones());
     let draining = kds.clone();
     host.on_stop(move || draining.drain());
-    host.serve_https("kds", config.kds.address, kds.router(), &["h2"], Versions::Tls12AndTls13)
+    host.serve_https("kds", config.kds.address, kds.router(), &["h2"], TlsVersions::Tls12AndTls13)
         .await?;
     host.tasks.spawn("kds-content", OnExit::Shutdown, move |cancel| kds.run(cancel));
 
@@ -109,7 +109,7 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     host.serve_api(
         config.api.address,
         config.kds.address.port(),
-        Site::Global,
+        ControlPlaneMode::Global,
         &config.reported_version,
         shown,
         gui,
@@ -124,7 +124,7 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
 mod tests {
     use serde_json::json;
     use ursa_model::{Kind, ResourceKey, Timestamp};
-    use ursa_state::{Changeset, Op, Put, RequestId};
+    use ursa_state::{Changeset, PutOp, RequestId, WriteOp};
     use ursa_test_kit::{network, wait};
 
     use super::*;
@@ -142,7 +142,7 @@ mod tests {
         let (host, serving) = open(&config).await.unwrap();
         let (store, key) = (&host.plane.store, ResourceKey::new(Kind::Secret, "default", "password").unwrap());
         let write = async |data: &str| {
-            let put = Put {
+            let put = PutOp {
                 key: key.clone(),
                 labels: Default::default(),
                 spec: json!({"data": data}),
@@ -150,7 +150,7 @@ mod tests {
                 owner: None,
                 expect: Default::default(),
             };
-            let set = Changeset::atomic(RequestId::default(), Timestamp::now(), vec![Op::Put(put)]);
+            let set = Changeset::atomic(RequestId::default(), Timestamp::now(), vec![WriteOp::Put(put)]);
             store.propose(set).await.unwrap().revision
         };
         write("b2xk").await;

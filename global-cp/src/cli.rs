@@ -6,18 +6,18 @@ use clap::{Parser, Subcommand};
 use ursa_plane::commands::{backup, restore, token};
 use ursa_runtime::version;
 
-use crate::{config::Overrides, encryption, kubernetes, member, pending_deletions, pki, recover};
+use crate::{config::GlobalConfigOverrides, encryption, kubernetes, member, pending_deletions, pki, recover};
 
 /// The global control plane of Ursa: keeps the meshes' resources and syncs them to the zones.
 #[derive(Parser)]
 #[command(name = "global-cp", version = version::TEXT, arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
-    pub command: Command,
+    pub command: GlobalCpCommand,
 }
 
 #[derive(Subcommand)]
-pub enum Command {
+pub enum GlobalCpCommand {
     /// Run the control plane until SIGTERM or Ctrl-C.
     Run {
         /// Configuration file (YAML). Every setting can also be given as URSA_<SECTION>__<KEY>.
@@ -27,30 +27,30 @@ pub enum Command {
         #[arg(long)]
         check: bool,
         #[command(flatten)]
-        overrides: Overrides,
+        overrides: GlobalConfigOverrides,
     },
     /// Create the CA and node certificates for a control plane with several nodes.
     #[command(subcommand)]
-    Pki(pki::Command),
+    Pki(pki::PkiCommand),
     /// Manage pending deletions: resources that were missing when a zone reconnected.
     #[command(subcommand)]
-    HeldRemovals(pending_deletions::Command),
+    HeldRemovals(pending_deletions::HeldRemovalsCommand),
     /// List, add, promote, remove or move nodes, or transfer leadership.
     #[command(subcommand)]
-    Member(member::Command),
+    Member(member::MemberCommand),
     /// Helper commands for Pods on Kubernetes; the chart calls them.
     #[command(subcommand)]
-    Kubernetes(kubernetes::Command),
+    Kubernetes(kubernetes::KubernetesCommand),
     /// Show a node's encryption at rest, or rotate its data key.
     #[command(subcommand)]
-    Encryption(encryption::Command),
+    Encryption(encryption::EncryptionCommand),
     /// Write an encrypted backup of a running control plane.
-    Backup(backup::Args),
+    Backup(backup::BackupArgs),
     /// Restore a backup into the data folder of a new control plane's first node.
-    Restore(restore::Args),
+    Restore(restore::RestoreArgs),
     /// Continue with this node alone after most nodes are permanently lost; first shows what data may be lost.
-    Recover(recover::Args),
+    Recover(recover::RecoverArgs),
     /// Issue an administrator's token without the API.
     #[command(subcommand)]
-    Token(token::Command),
+    Token(token::AdminTokenCommand),
 }

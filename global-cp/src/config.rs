@@ -8,32 +8,35 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use ursa_plane::commands::{NodeConfig, NodeSettings, check};
-use ursa_plane::config::{Cluster, Encryption, Events, History, Links, Listen, Login, Node, Store, Tls, everywhere};
+use ursa_plane::config::{
+    AuthConfig, ClusterSettings, EncryptionConfig, EventsConfig, HistoryConfig, LinksConfig, ListenConfig, NodeIdConfig, ServerTlsConfig,
+    StoreLimits, everywhere,
+};
 use ursa_runtime::{config, telemetry};
 
-use crate::alarms::Notifications;
+use crate::alarms::NotificationsConfig;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// The folder for all data of this node. Default `/var/lib/ursa/global-cp`.
     pub data_dir: PathBuf,
-    pub node: Node,
+    pub node: NodeIdConfig,
     /// The other nodes of this control plane. By default there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<Cluster>,
-    pub api: Listen,
-    pub kds: Kds,
-    pub login: Login,
+    pub cluster: Option<ClusterSettings>,
+    pub api: ListenConfig,
+    pub kds: KdsConfig,
+    pub login: AuthConfig,
     /// Links to logs, traces and dashboards, which the GUI shows beside a service.
-    pub links: Links,
-    pub history: History,
-    pub events: Events,
-    pub notifications: Notifications,
-    pub store: Store,
-    pub diagnostics: Listen,
-    pub tls: Tls,
-    pub encryption: Encryption,
+    pub links: LinksConfig,
+    pub history: HistoryConfig,
+    pub events: EventsConfig,
+    pub notifications: NotificationsConfig,
+    pub store: StoreLimits,
+    pub diagnostics: ListenConfig,
+    pub tls: ServerTlsConfig,
+    pub encryption: EncryptionConfig,
     pub telemetry: telemetry::Config,
     /// The version that `GET /` reports, which kumactl compares with its own. If empty, this program's version is reported.
     pub reported_version: String,
@@ -44,7 +47,7 @@ pub struct Config {
 
 /// Settings that can be given as flags.
 #[derive(clap::Args, Serialize)]
-pub struct Overrides {
+pub struct GlobalConfigOverrides {
     /// The folder for all data of this node.
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +56,7 @@ pub struct Overrides {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Kds {
+pub struct KdsConfig {
     /// Address and port to listen on for zones. Default `0.0.0.0:5685`, which is every address of the machine.
     pub address: SocketAddr,
     /// Whether zones must present a token that is bound to their name. Default true. Switch it off only for stock Kuma zones,
@@ -65,19 +68,19 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             data_dir: "/var/lib/ursa/global-cp".into(),
-            node: Node::default(),
+            node: NodeIdConfig::default(),
             cluster: None,
-            api: Listen::everywhere(5682),
-            login: Login::default(),
-            links: Links::default(),
-            kds: Kds::default(),
-            history: History::default(),
-            events: Events::default(),
-            notifications: Notifications::default(),
-            store: Store::default(),
-            diagnostics: Listen::everywhere(5680),
-            tls: Tls::default(),
-            encryption: Encryption::default(),
+            api: ListenConfig::everywhere(5682),
+            login: AuthConfig::default(),
+            links: LinksConfig::default(),
+            kds: KdsConfig::default(),
+            history: HistoryConfig::default(),
+            events: EventsConfig::default(),
+            notifications: NotificationsConfig::default(),
+            store: StoreLimits::default(),
+            diagnostics: ListenConfig::everywhere(5680),
+            tls: ServerTlsConfig::default(),
+            encryption: EncryptionConfig::default(),
             telemetry: telemetry::Config::default(),
             reported_version: String::new(),
             shutdown_grace: Duration::from_secs(10),
@@ -85,7 +88,7 @@ impl Default for Config {
     }
 }
 
-impl Default for Kds {
+impl Default for KdsConfig {
     fn default() -> Self {
         Self {
             address: everywhere(5685),
@@ -99,7 +102,7 @@ impl NodeConfig for Config {
 
     fn read(file: Option<&Path>, data_dir: Option<&Path>, is_checked: bool) -> anyhow::Result<NodeSettings> {
         let data_dir = data_dir.map(Path::to_owned);
-        let config = config::load::<Self>(file, Overrides { data_dir })?;
+        let config = config::load::<Self>(file, GlobalConfigOverrides { data_dir })?;
         Ok(if is_checked { config.validate()? } else { config }.node_settings())
     }
 }
@@ -132,7 +135,7 @@ impl Config {
 
     /// Checks the configuration, and reports all problems together.
     pub fn validate(self) -> Result<Self, config::Error> {
-        let mut problems = config::Problems::new();
+        let mut problems = config::ConfigProblems::new();
         problems.check(self.node.id > 0, || "node.id must be 1 or greater".into());
         problems.check(!self.data_dir.as_os_str().is_empty(), || "data_dir must be set".into());
         self.tls.validate(&mut problems);

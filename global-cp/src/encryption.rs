@@ -5,17 +5,17 @@ use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
 use serde_json::Value;
-use ursa_plane::commands::admin::Access;
+use ursa_plane::commands::admin::AdminConnectionArgs;
 
 use crate::config::Config;
 
 /// Subcommands of `global-cp encryption`. Each affects only the node that it calls.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum EncryptionCommand {
     /// Show which data key is in use, and what is still to be encrypted with it.
     Status {
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Create a new data key for the called node, re-encrypt its data, and drop the old key.
     ///
@@ -25,7 +25,7 @@ pub enum Command {
         #[arg(long)]
         no_wait: bool,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
 }
 
@@ -33,14 +33,14 @@ pub enum Command {
 ///
 /// # Errors
 /// Fails if the control plane is unreachable or refuses the request.
-pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
+pub fn run(command: &EncryptionCommand) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match command {
-            Command::Status { access } => {
+            EncryptionCommand::Status { access } => {
                 let now = access.open::<Config>()?.call(Method::GET, "/encryption", None).await?;
                 print!("{}", shown(&now));
             }
-            Command::Rotate { no_wait, access } => {
+            EncryptionCommand::Rotate { no_wait, access } => {
                 let admin = access.open::<Config>()?;
                 let mut now = admin.call(Method::POST, "/encryption/rotate", None).await?;
                 let key = now["key"].clone();

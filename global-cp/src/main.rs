@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use ursa_global_cp::{
     app,
-    cli::{Cli, Command},
+    cli::{Cli, GlobalCpCommand},
     config::Config,
     encryption, kubernetes, member, pending_deletions, pki, recover,
 };
@@ -20,21 +20,21 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     ursa_plane::exit_code(|| {
         let (file, check, overrides) = match Cli::parse().command {
-            Command::Run { config, check, overrides } => (config, check, overrides),
-            Command::Pki(command) => return pki::run(&command),
-            Command::HeldRemovals(command) => return wait(pending_deletions::run(command)),
-            Command::Member(command) => return wait(member::run(command)),
-            Command::Kubernetes(command) => {
+            GlobalCpCommand::Run { config, check, overrides } => (config, check, overrides),
+            GlobalCpCommand::Pki(command) => return pki::run(&command),
+            GlobalCpCommand::HeldRemovals(command) => return wait(pending_deletions::run(command)),
+            GlobalCpCommand::Member(command) => return wait(member::run(command)),
+            GlobalCpCommand::Kubernetes(command) => {
                 telemetry::init(&telemetry::Config::default());
                 return wait(kubernetes::run(&command));
             }
-            Command::Encryption(command) => return wait(encryption::run(&command)),
-            Command::Backup(args) => return wait(backup::run::<Config>(&args)),
-            Command::Restore(args) => return wait(restore::run::<Config>(&args)),
-            Command::Token(command) => return wait(token::run::<Config>(&command)),
-            Command::Recover(args) => match wait(recover::run(&args))? {
-                recover::Outcome::Done => return Ok(()),
-                recover::Outcome::NotAccepted => std::process::exit(recover::NOT_ACCEPTED),
+            GlobalCpCommand::Encryption(command) => return wait(encryption::run(&command)),
+            GlobalCpCommand::Backup(args) => return wait(backup::run::<Config>(&args)),
+            GlobalCpCommand::Restore(args) => return wait(restore::run::<Config>(&args)),
+            GlobalCpCommand::Token(command) => return wait(token::run::<Config>(&command)),
+            GlobalCpCommand::Recover(args) => match wait(recover::run(&args))? {
+                recover::RecoverOutcome::Done => return Ok(()),
+                recover::RecoverOutcome::NotAccepted => std::process::exit(recover::NOT_ACCEPTED),
             },
         };
         let config = config::load::<Config>(file.as_deref(), &overrides)?.validate()?;

@@ -6,19 +6,19 @@ use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
 use ursa_api::cluster::{ClusterView, MemberView};
-use ursa_client::Change;
-use ursa_plane::commands::admin::Access;
+use ursa_client::AdminChange;
+use ursa_plane::commands::admin::AdminConnectionArgs;
 use ursa_runtime::address;
 
 use crate::config::Config;
 
 /// Subcommands of `global-cp member`. Each is safe to repeat. The control plane refuses a change that would lose its quorum, and says why.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum MemberCommand {
     /// List the members with their addresses, roles and health.
     List {
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Add a node, and print the token that it joins with.
     ///
@@ -35,7 +35,7 @@ pub enum Command {
         #[arg(long, value_name = "TIME", default_value = "1h")]
         valid_for: String,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Make a new node a voting member, once it has caught up.
     Promote {
@@ -44,13 +44,13 @@ pub enum Command {
         #[arg(long, value_name = "N")]
         instead_of: Option<u64>,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Remove a member permanently. Its id is never used again.
     Remove {
         id: u64,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Change the address of a member.
     Move {
@@ -59,7 +59,7 @@ pub enum Command {
         #[arg(long = "member-address", value_name = "HOST:PORT", value_parser = address)]
         at: String,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Transfer leadership to another member.
     Transfer {
@@ -67,7 +67,7 @@ pub enum Command {
         #[arg(long, value_name = "N")]
         to: Option<u64>,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
 }
 
@@ -79,19 +79,19 @@ fn address(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Fails if the control plane is unreachable or refuses the request.
-pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
+pub fn run(command: MemberCommand) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let (access, change) = match command {
-            Command::List { access } => {
+            MemberCommand::List { access } => {
                 let cluster = access.open::<Config>()?.call(Method::GET, "/cluster", None).await?;
                 print!("{}", shown(&serde_json::from_value(cluster)?));
                 return Ok(());
             }
-            Command::Add { id, at, valid_for, access } => (access, Change::AddNode(id, at, valid_for)),
-            Command::Promote { id, instead_of, access } => (access, Change::PromoteNode(id, instead_of)),
-            Command::Remove { id, access } => (access, Change::RemoveNode(id)),
-            Command::Move { id, at, access } => (access, Change::MoveNode(id, at)),
-            Command::Transfer { to, access } => (access, Change::TransferLead(to)),
+            MemberCommand::Add { id, at, valid_for, access } => (access, AdminChange::AddNode(id, at, valid_for)),
+            MemberCommand::Promote { id, instead_of, access } => (access, AdminChange::PromoteNode(id, instead_of)),
+            MemberCommand::Remove { id, access } => (access, AdminChange::RemoveNode(id)),
+            MemberCommand::Move { id, at, access } => (access, AdminChange::MoveNode(id, at)),
+            MemberCommand::Transfer { to, access } => (access, AdminChange::TransferLead(to)),
         };
         let answer = access.open::<Config>()?.change(&change).await?;
         match answer["token"].as_str() {

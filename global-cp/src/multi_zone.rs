@@ -11,18 +11,18 @@ use std::{
 use futures::future::BoxFuture;
 use serde_json::json;
 use tracing::debug;
-use ursa_backend::Backend;
+use ursa_backend::ApiBackend;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
     kind::mesh_service::{MAX_PORTS, MeshService},
-    labels::{self, Site},
-    service_labels::{Group, MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE, conflict_order},
+    labels::{self, WritingControlPlane},
+    service_labels::{MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE, MultiZoneServiceKey, conflict_order},
 };
-use ursa_plane::Plane;
+use ursa_plane::ControlPlane;
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_state::{
-    Basis, Changeset, Expect, Op, Put, RequestId, Revision, View,
-    events::{Reason, Recorder, Report},
+    Changeset, CommitCondition, PutOp, RequestId, Revision, StoreView, WriteOp, WritePrecondition,
+    events::{EventReason, EventRecorder, NewEvent},
 };
 
 /// Maximum number of resources in one changeset. The remaining resources are written in the next changeset.
@@ -31,19 +31,19 @@ const AT_ONCE: usize = 500;
 /// The writes that make the generated MeshMultiZoneServices match the labelled services.
 #[derive(Debug, Default)]
 struct Corrections {
-    ops: Vec<Op>,
+    ops: Vec<WriteOp>,
     /// The labelled services that could not be added to a MeshMultiZoneService, each with the reason.
     left_out: BTreeSet<(ResourceKey, String)>,
 }
 
-fn wanted(view: &View) -> Corrections {
+fn wanted(view: &StoreView) -> Corrections {
     let mut wanted = Corrections::default();
-    let mut groups: BTreeMap<(&str, Group<'_>), Vec<&Resource>> = BTreeMap::new();
+    let mut groups: BTreeMap<(&str, MultiZoneServiceKey<'_>), Vec<&Resource>> = BTreeMap::new();
     for service in view
         .list(Kind::MeshService)
         .filter(|service| service.label(MULTI_ZONE) == Some("true"))
     {
-        match Group::of_service(service) {
+        match MultiZoneServiceKey::of_service(service) {
             Some(group) => groups.entry((service.mesh(), group)).or_default().push(service),
             None => {
                 let why = format!("it needs the label {MULTI_ZONE_NAMESPACE} with its namespace, which an upgraded zone sets by itself");
@@ -56,21 +56,26 @@ fn wanted(view: &View) -> Corrections {
         .into_iter()
         .filter_map(generate)
         .filter(|put| put.owner.as_ref().is_some_and(|mesh| view.get(mesh).is_some()));
-    let puts: BTreeMap<ResourceKey, Put> = puts.map(|put| (put.key.clone(), put)).collect();
+    let puts: BTreeMap<ResourceKey, PutOp> = puts.map(|put| (put.key.clone(), put)).collect();
     let stored = view.list(Kind::MeshMultiZoneService);
-    let gone = stored.filter(|stored| Group::of_generated(stored).is_some() && !puts.contains_key(&stored.key));
-    wanted.ops.extend(gone.map(|stored| Op::delete(stored.key.clone())));
-    let differs = |put: &Put| {
+    let gone = stored.filter(|stored| MultiZoneServiceKey::of_generated(stored).is_some() && !puts.contains_key(&stored.key));
+    wanted.ops.extend(gone.map(|stored| WriteOp::delete(stored.key.clone())));
+    let differs = |put: &PutOp| {
         view.get(&put.key)
             .is_none_or(|stored| stored.labels != put.labels || stored.spec != put.spec)
     };
-    wanted.ops.extend(puts.into_values().filter(differs).map(Op::Put));
+    wanted.ops.extend(puts.into_values().filter(differs).map(WriteOp::Put));
     wanted
 }
 
 /// Builds the MeshMultiZoneService for a group of services, with the ports of all of them. If several services have the same port, the
 /// first one by [`conflict_order`] decides the port's protocol.
-fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_out: &mut BTreeSet<(ResourceKey, String)>) -> Option<Put> {
+fn generated(
+    mesh: &str,
+    group: MultiZoneServiceKey<'_>,
+    mut services: Vec<&Resource>,
+    left_out: &mut BTreeSet<(ResourceKey, String)>,
+) -> Option<PutOp> {
     services.sort_by_cached_key(|service| conflict_order(service));
     let is_exported = services.iter().any(|service| service.label(labels::EXPORTED) == Some("true"));
     let mut protocols: BTreeMap<u32, String> = BTreeMap::new();
@@ -104,18 +109,18 @@ fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_ou
     let own = own.into_iter().chain(is_exported.then_some((labels::EXPORTED, "true")));
     let own: Labels = own.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let (kind, name) = (Kind::MeshMultiZoneService, group.resource_name());
-    Some(Put {
+    Some(PutOp {
         key: ResourceKey::new(kind, mesh, &name).ok()?,
-        labels: labels::computed(Site::Global, kind, mesh, &name, own, None),
+        labels: labels::computed(WritingControlPlane::Global, kind, mesh, &name, own, None),
         spec: (kind.descriptor().canonical)(spec).ok()?,
         status: None,
         owner: ResourceKey::mesh_itself(mesh).ok(),
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
 /// Whether any input of [`wanted`] has changed after `revision`.
-fn inputs_changed(view: &View, revision: Revision) -> bool {
+fn inputs_changed(view: &StoreView, revision: Revision) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let changes = revisions
         .flat_map(|revision| &revision.changes)
@@ -128,7 +133,7 @@ fn inputs_changed(view: &View, revision: Revision) -> bool {
 }
 
 /// Keeps the generated resources up to date until cancelled.
-pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+pub(crate) fn run(plane: ControlPlane, events: EventRecorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut views = plane.store.subscribe_if(inputs_changed);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -139,7 +144,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
                 let Corrections { ops, left_out } = wanted(&view);
                 for (key, why) in left_out.difference(&reported) {
                     let message = format!("it does not join the services of other zones: {why}");
-                    events.record(Report::new(Reason::ResourceRefused, key.into(), message));
+                    events.record(NewEvent::new(EventReason::ResourceRefused, key.into(), message));
                 }
                 (is_due, reported) = (!ops.is_empty(), left_out);
             }
@@ -162,7 +167,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
 }
 
 /// Writes the pending changes to the generated MeshMultiZoneServices, if this node is the leader.
-async fn store(plane: &Plane) {
+async fn store(plane: &ControlPlane) {
     let Some((catalog, term)) = plane.lead().await else { return };
     let ops = Vec::from_iter(wanted(&catalog.durable).ops.into_iter().take(AT_ONCE));
     if ops.is_empty() {
@@ -170,7 +175,7 @@ async fn store(plane: &Plane) {
     }
     let mut set = Changeset::each(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), ops);
     set.actor = MULTI_ZONE_GENERATOR.to_owned();
-    if let Err(error) = plane.propose_on(Basis::Leader { term }, set).await {
+    if let Err(error) = plane.propose_on(CommitCondition::Leader { term }, set).await {
         debug!(%error, "multi-zone services are not stored yet");
     }
 }
@@ -180,23 +185,23 @@ mod tests {
     use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
     use serde_json::Value;
     use ursa_model::service_labels::EXPORT_PART;
-    use ursa_state::State;
+    use ursa_state::StoreState;
 
     use super::*;
 
-    fn put(key: ResourceKey, labels: Value, spec: Value) -> Op {
-        Op::Put(Put {
+    fn put(key: ResourceKey, labels: Value, spec: Value) -> WriteOp {
+        WriteOp::Put(PutOp {
             key,
             labels: serde_json::from_value(labels).unwrap(),
             spec,
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })
     }
 
     /// Builds a write of a service `web` whose multi-zone namespace label is `shop`. `namespace` is its real Kubernetes namespace.
-    fn web(zone: &str, namespace: Option<&str>, ports: &[(u32, &str)]) -> Op {
+    fn web(zone: &str, namespace: Option<&str>, ports: &[(u32, &str)]) -> WriteOp {
         let mut labels = json!({labels::DISPLAY_NAME: "web", labels::ZONE: zone, MULTI_ZONE: "true", MULTI_ZONE_NAMESPACE: "shop"});
         if let Some(namespace) = namespace {
             labels[labels::K8S_NAMESPACE] = namespace.into();
@@ -212,21 +217,21 @@ mod tests {
     #[test]
     fn oldest_export_decides_the_protocol_even_if_its_service_came_later() {
         let exported = |zone: &str, year: u16, protocol: &str| {
-            let Op::Put(mut put) = web(zone, None, &[(80, protocol)]) else {
+            let WriteOp::Put(mut put) = web(zone, None, &[(80, protocol)]) else {
                 unreachable!()
             };
             let export = URL_SAFE_NO_PAD.encode(json!({"created": format!("{year}-01-01T00:00:00Z")}).to_string());
             put.labels.insert(format!("{EXPORT_PART}0"), format!("x{export}x"));
-            Op::Put(put)
+            WriteOp::Put(put)
         };
-        let view = State::default().view().preview(vec![exported("a", 2027, "tcp")]).unwrap().0;
+        let view = StoreState::default().view().preview(vec![exported("a", 2027, "tcp")]).unwrap().0;
         let view = view.preview(vec![exported("b", 2026, "http")]).unwrap().0;
         assert_eq!(Vec::from_iter(wanted(&view).left_out.iter().map(|(key, _)| key.name())), ["a"]);
     }
 
     #[test]
     fn services_of_one_name_and_namespace_get_one_resource_while_they_exist() {
-        let after = |view: &View, ops: Vec<Op>| view.preview(ops).unwrap().0;
+        let after = |view: &StoreView, ops: Vec<WriteOp>| view.preview(ops).unwrap().0;
         let services = vec![
             web("a", Some("shop"), &[(80, "http")]),
             web("b", None, &[(80, "http"), (81, "grpc")]),
@@ -234,19 +239,24 @@ mod tests {
             web("d", Some("other"), &[(83, "tcp")]),
         ];
         let mesh = put(ResourceKey::mesh_itself("default").unwrap(), json!({}), json!({}));
-        let view = after(State::default().view(), services.clone());
+        let view = after(StoreState::default().view(), services.clone());
         assert_eq!(wanted(&view).ops, [], "there is no mesh yet");
         let view = after(&view, vec![mesh]);
         let Corrections { ops, left_out } = wanted(&view);
         assert_eq!(Vec::from_iter(left_out.iter().map(|(key, _)| key.name())), ["c", "d"]);
-        let [Op::Put(generated)] = ops.as_slice() else { panic!("{ops:?}") };
+        let [WriteOp::Put(generated)] = ops.as_slice() else {
+            panic!("{ops:?}")
+        };
         assert_eq!(
             generated.spec["ports"],
             json!([{"port": 80, "appProtocol": "http"}, {"port": 81, "appProtocol": "grpc"}])
         );
         let view = after(&view, ops.clone());
         assert_eq!(wanted(&view).ops, []);
-        let view = after(&view, services.iter().map(|service| Op::delete(service.key().clone())).collect());
-        assert_eq!(wanted(&view).ops, [Op::delete(generated.key.clone())]);
+        let view = after(
+            &view,
+            services.iter().map(|service| WriteOp::delete(service.key().clone())).collect(),
+        );
+        assert_eq!(wanted(&view).ops, [WriteOp::delete(generated.key.clone())]);
     }
 }

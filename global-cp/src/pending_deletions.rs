@@ -6,20 +6,20 @@ use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
 use serde_json::Value;
-use ursa_client::Change;
-use ursa_plane::commands::admin::Access;
+use ursa_client::AdminChange;
+use ursa_plane::commands::admin::AdminConnectionArgs;
 
 use crate::config::Config;
 
 /// Subcommands of `global-cp held-removals`.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum HeldRemovalsCommand {
     /// List pending deletions by zone and kind, with when they began and when they are due.
     ///
     /// A zone that reconnects with fewer resources may have lost its store, so the missing resources are not deleted at once.
     List {
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Carry out a zone's pending deletions now, because the zone has really deleted the resources.
     Confirm {
@@ -29,14 +29,14 @@ pub enum Command {
         #[arg(long, value_name = "KIND")]
         kind: Option<String>,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
     /// Hold a zone's current and future pending deletions until `confirm`, or until the label ursa.io/held-removals is removed from its Zone.
     Keep {
         /// Name of the zone; `global` at a zone control plane.
         zone: String,
         #[command(flatten)]
-        access: Access,
+        access: AdminConnectionArgs,
     },
 }
 
@@ -44,16 +44,16 @@ pub enum Command {
 ///
 /// # Errors
 /// Fails if the control plane is unreachable or refuses the request.
-pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
+pub fn run(command: HeldRemovalsCommand) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let (access, change) = match command {
-            Command::List { access } => {
+            HeldRemovalsCommand::List { access } => {
                 let pending = access.open::<Config>()?.call(Method::GET, "/held-removals", None).await?;
                 print!("{}", shown(&pending));
                 return Ok(());
             }
-            Command::Confirm { zone, kind, access } => (access, Change::ConfirmDeletions(zone, kind)),
-            Command::Keep { zone, access } => (access, Change::CancelDeletions(zone)),
+            HeldRemovalsCommand::Confirm { zone, kind, access } => (access, AdminChange::ConfirmDeletions(zone, kind)),
+            HeldRemovalsCommand::Keep { zone, access } => (access, AdminChange::CancelDeletions(zone)),
         };
         let answer = access.open::<Config>()?.change(&change).await?;
         println!("{}", change.told(&answer));

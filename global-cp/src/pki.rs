@@ -21,22 +21,22 @@ const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Subcommands of `global-cp pki`.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum PkiCommand {
     /// Make the cluster's CA: DIR/ca.crt and DIR/ca.key.
     ///
     /// Once per cluster. Every node trusts ca.crt, and so do the clients of the REST API and the zones unless `tls` is configured.
     /// ca.key signs the nodes' certificates and nothing else: keep it away from the nodes.
-    Init(Init),
+    Init(PkiInitArgs),
     /// Make one node's certificate: OUT/node.crt, OUT/node.key and a copy of ca.crt.
     ///
     /// The node presents it to the other nodes, and serves the REST API and zone sync with it unless `tls` is configured.
     /// Give it only to that node: anyone who has it can act as that node.
-    Node(Node),
+    Node(PkiNodeArgs),
 }
 
 /// Flags of `pki init`.
 #[derive(Args)]
-pub struct Init {
+pub struct PkiInitArgs {
     /// Folder for ca.crt and ca.key; made if it does not exist.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -47,7 +47,7 @@ pub struct Init {
 
 /// Flags of `pki node`.
 #[derive(Args)]
-pub struct Node {
+pub struct PkiNodeArgs {
     /// Folder with the ca.crt and ca.key that `pki init` made.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
@@ -70,15 +70,15 @@ pub struct Node {
 ///
 /// # Errors
 /// Fails if a file already exists, a file cannot be read or written, or the CA cannot issue the certificate. No file is overwritten.
-pub fn run(command: &Command) -> Result<()> {
+pub fn run(command: &PkiCommand) -> Result<()> {
     let now = OffsetDateTime::now_utc();
     match command {
-        Command::Init(init) => init.run(now),
-        Command::Node(node) => node.run(now),
+        PkiCommand::Init(init) => init.run(now),
+        PkiCommand::Node(node) => node.run(now),
     }
 }
 
-impl Init {
+impl PkiInitArgs {
     fn run(&self, now: OffsetDateTime) -> Result<()> {
         let material = ClusterCa::generate(&self.cluster, now)?;
         write_all(
@@ -94,7 +94,7 @@ impl Init {
     }
 }
 
-impl Node {
+impl PkiNodeArgs {
     fn run(&self, now: OffsetDateTime) -> Result<()> {
         let material = CaMaterial {
             cert_pem: read(&self.ca.join(CA_CERT))?,

@@ -15,30 +15,30 @@ use futures::future::BoxFuture;
 use ursa_model::Timestamp;
 use ursa_runtime::config;
 use ursa_store::{
-    backup::recover::{self, Survey},
-    disk::{Disk, RealDisk},
+    backup::recover::{self, DataFolderReport},
+    disk::{FileSystem, RealDisk},
 };
 
-use crate::config::{Config, Overrides};
+use crate::config::{Config, GlobalConfigOverrides};
 
 /// Exit code if the command showed the possible data loss, but the user did not pass `--accept-data-loss`.
 pub const NOT_ACCEPTED: i32 = 3;
 
 /// Result of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum RecoverOutcome {
     Done,
     NotAccepted,
 }
 
 /// Flags of `global-cp recover`.
 #[derive(clap::Args)]
-pub struct Args {
+pub struct RecoverArgs {
     /// Configuration file of this node, which will continue alone.
     #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    overrides: Overrides,
+    overrides: GlobalConfigOverrides,
     /// Data folder of another surviving node, or a copy of it, to find out which has the most data. May be given several times.
     #[arg(long, value_name = "DIR")]
     compare: Vec<PathBuf>,
@@ -54,11 +54,11 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if a data folder is unreadable, in use or unsuitable. Nothing was changed in that case, and the message says what to do.
-pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
+pub fn run(args: &RecoverArgs) -> BoxFuture<'_, Result<RecoverOutcome>> {
     Box::pin(async move {
         let config = config::load::<Config>(args.config.as_deref(), &args.overrides)?.validate()?;
         let store = config.node_settings().store_config()?;
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let disk: Arc<dyn FileSystem> = Arc::new(RealDisk);
         config.node_settings().require_own_folder()?;
         let mine = recover::survey(&store, &disk, None)
             .await
@@ -108,7 +108,7 @@ pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
                 "\nNothing was changed. To go on with this node alone and accept the loss, copy {} away first (`cp -a`): what follows cannot be undone, but a copy can be recovered again. Then run the same command with --accept-data-loss.",
                 config.data_dir.display()
             );
-            return Ok(Outcome::NotAccepted);
+            return Ok(RecoverOutcome::NotAccepted);
         }
         let (history, origin) = recover::recover(&store, &disk, Timestamp::now()).await?;
         println!(
@@ -118,7 +118,7 @@ pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
         println!(
             "Start it with `global-cp run`. The other nodes are refused with their old folders: empty them, set `cluster.first_start: wait`, and they join."
         );
-        Ok(Outcome::Done)
+        Ok(RecoverOutcome::Done)
     })
 }
 
@@ -131,7 +131,7 @@ fn unreadable(dir: &Path) -> String {
 }
 
 /// Returns a message that explains why recovery is unsafe, if the responding nodes suggest that the cluster still has a majority.
-fn quorum(survey: &Survey, answering: &BTreeSet<u64>) -> Option<String> {
+fn quorum(survey: &DataFolderReport, answering: &BTreeSet<u64>) -> Option<String> {
     let (mine, voters) = (survey.node, &survey.voters);
     let strangers: Vec<u64> = answering
         .iter()
@@ -165,7 +165,7 @@ fn written(dir: &Path) -> Option<Timestamp> {
     Some(Timestamp(u64::try_from(since.as_millis()).ok()?))
 }
 
-fn shown(survey: &Survey) -> String {
+fn shown(survey: &DataFolderReport) -> String {
     let id = |id: Option<ursa_store::log::EntryId>| id.map_or_else(|| "none".to_owned(), |id| format!("{} of term {}", id.index, id.term));
     let members: Vec<String> = survey
         .members
@@ -199,7 +199,7 @@ fn shown(survey: &Survey) -> String {
 }
 
 /// Describes the data that may be lost if the cluster is recovered from this data folder.
-fn loss(mine: &Survey) -> String {
+fn loss(mine: &DataFolderReport) -> String {
     let doubtful = match mine.doubtful {
         0 => "Every entry here is known to be committed.".to_owned(),
         count => format!(
@@ -225,9 +225,9 @@ mod tests {
 
     use super::*;
 
-    /// Builds the `Survey` of a data folder, for a cluster with the given voters and a non-voting member with id 6.
-    fn survey(mine: u64, voters: &[u64]) -> Survey {
-        Survey {
+    /// Builds the `DataFolderReport` of a data folder, for a cluster with the given voters and a non-voting member with id 6.
+    fn survey(mine: u64, voters: &[u64]) -> DataFolderReport {
+        DataFolderReport {
             dir: PathBuf::new(),
             node: mine,
             history: HistoryId::default(),

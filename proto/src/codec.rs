@@ -13,15 +13,15 @@ const BUFFER: usize = 1024;
 const YIELD_THRESHOLD: usize = 32 * 1024;
 
 /// A protobuf codec for tonic whose buffers start at 1 KiB, so that idle streams use little memory.
-pub struct Codec<T, U>(PhantomData<(T, U)>);
+pub struct ProtobufCodec<T, U>(PhantomData<(T, U)>);
 
-impl<T, U> Default for Codec<T, U> {
+impl<T, U> Default for ProtobufCodec<T, U> {
     fn default() -> Self {
         Self(PhantomData)
     }
 }
 
-impl<T, U> TonicCodec for Codec<T, U>
+impl<T, U> TonicCodec for ProtobufCodec<T, U>
 where
     T: Message + Send + 'static,
     U: Message + Default + Send + 'static,

@@ -7,10 +7,10 @@ use ursa_plane::commands::{backup, restore, token, wait};
 use ursa_runtime::{config, telemetry, tls};
 use ursa_zone_cp::{
     app,
-    cli::{Cli, Command},
+    cli::{Cli, ZoneCpCommand},
     config::Config,
 };
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 
 /// Use mimalloc, because a control plane allocates many small objects from all threads and runs for
 /// months. The system allocator would take a sixth of the CPU time under load, and more memory.
@@ -20,11 +20,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     ursa_plane::exit_code(|| {
         let (file, check, overrides) = match Cli::parse().command {
-            Command::Run { config, check, overrides } => (config, check, overrides),
-            Command::Backup(args) => return wait(backup::run::<Config>(&args)),
-            Command::Restore(args) => return wait(restore::run::<Config>(&args)),
-            Command::Token(command) => return wait(token::run::<Config>(&command)),
-            Command::Crds => {
+            ZoneCpCommand::Run { config, check, overrides } => (config, check, overrides),
+            ZoneCpCommand::Backup(args) => return wait(backup::run::<Config>(&args)),
+            ZoneCpCommand::Restore(args) => return wait(restore::run::<Config>(&args)),
+            ZoneCpCommand::Token(command) => return wait(token::run::<Config>(&command)),
+            ZoneCpCommand::Crds => {
                 print!("{}", ursa_zone_kubernetes::crds::yaml());
                 return Ok(());
             }
@@ -35,8 +35,8 @@ fn main() -> ExitCode {
             return config.check_files();
         }
         telemetry::init(&config.telemetry);
-        let parts = app::Parts {
-            generator: Arc::new(Encoder::default()),
+        let parts = app::ZoneComponents {
+            generator: Arc::new(ProxyConfigEncoder::default()),
             gui: ursa_gui::FILES,
         };
         tokio::runtime::Builder::new_multi_thread()

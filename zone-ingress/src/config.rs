@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_model::ZoneName;
 use ursa_proxy::{ProxyArgs, ProxyConfig};
-use ursa_runtime::config::{Error, Problems};
+use ursa_runtime::config::{ConfigProblems, Error};
 
 /// Default port of the ingress. Kuma's zone ingress uses the same port.
 const PORT: u16 = 10001;
@@ -63,7 +63,7 @@ impl Default for Config {
 }
 
 impl Config {
-    fn check(&self, problems: &mut Problems) {
+    fn check(&self, problems: &mut ConfigProblems) {
         problems.check(self.meshes.len() == 1 && self.meshes.iter().all(|mesh| !mesh.is_empty()), || {
             format!("meshes: exactly one, not {:?}; run a zone-ingress per mesh", self.meshes)
         });
@@ -116,7 +116,7 @@ fn is_host(text: &str) -> bool {
 
 /// Flags of `zone-ingress run`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct RunArgs {
+pub struct IngressRunArgs {
     /// IP address of this host that the ingress listens on
     #[arg(long, value_name = "IP", help_heading = "Zone ingress")]
     address: Option<IpAddr>,
@@ -158,7 +158,7 @@ pub struct RunArgs {
     pub proxy: ProxyArgs,
 }
 
-impl RunArgs {
+impl IngressRunArgs {
     /// Loads and validates the settings. Flags override the environment, which overrides the file.
     ///
     /// # Errors
@@ -187,12 +187,12 @@ impl RunArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Cli, Command};
+    use crate::{Cli, IngressCommand};
     use clap::{CommandFactory, Parser};
 
     fn load(arguments: &[&str]) -> Result<Config, String> {
         let cli = Cli::try_parse_from([&["zone-ingress", "run"], arguments].concat()).map_err(|error| error.to_string())?;
-        let Command::Run(args) = cli.command else {
+        let IngressCommand::Run(args) = cli.command else {
             return Err("another command".into());
         };
         args.load().map_err(|error| error.to_string())

@@ -13,7 +13,7 @@
 
 use clap::{CommandFactory, Parser, Subcommand};
 use ursa_proxy::args::warn_of_unknown_kuma_variables;
-use ursa_proxy::envoy::{GUARD_COMMAND, Guarded};
+use ursa_proxy::envoy::{EnvoyGuardArgs, GUARD_COMMAND};
 use ursa_proxy::program;
 use ursa_runtime::{ExitStatus, version};
 
@@ -21,7 +21,7 @@ mod config;
 mod resource;
 mod tunnels;
 
-pub use config::{Config, RunArgs};
+pub use config::{Config, IngressRunArgs};
 pub use resource::{ADVERTISED_ADDRESS, ADVERTISED_PORT, spec};
 
 /// Runs the Envoy through which other zones reach this one.
@@ -30,20 +30,20 @@ pub use resource::{ADVERTISED_ADDRESS, ADVERTISED_PORT, spec};
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: IngressCommand,
 }
 
 /// Subcommands of `zone-ingress`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum IngressCommand {
     /// Run the proxy until SIGTERM or Ctrl-C, then drain it
     #[command(after_help = AFTER_RUN, after_long_help = AFTER_RUN)]
-    Run(Box<RunArgs>),
+    Run(Box<IngressRunArgs>),
     /// Print the version
     Version,
     /// Run Envoy so that it exits when its parent process does
     #[command(hide = true, name = GUARD_COMMAND)]
-    EnvoyGuard(Guarded),
+    EnvoyGuard(EnvoyGuardArgs),
 }
 
 const AFTER_RUN: &str = "\
@@ -68,7 +68,7 @@ pub enum Error {
 ///
 /// # Errors
 /// The program cannot start. Later failures are reported by the exit status.
-pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
+pub fn run(args: &IngressRunArgs) -> Result<ExitStatus, Error> {
     let config = args.load()?;
     warn_of_unknown_kuma_variables(&Cli::command());
     // Each call through a tunnel has a socket in this process.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use ursa_model::labels::WORKLOAD;
 use ursa_model::relay::{RELAY, THROUGH_PROXY, TUNNELS};
 use ursa_proxy::ProxySpec;
-use ursa_runtime::outbound::Connector;
+use ursa_runtime::outbound::TcpConnector;
 
 use crate::Config;
 
@@ -42,7 +42,7 @@ fn dataplane(config: &Config, mesh: &str) -> Value {
     }
     let mut labels = config.labels.clone();
     labels.insert(WORKLOAD.to_owned(), config.workload.clone());
-    let uses_proxy = config.relay.is_some() && Connector::from_environment().has_proxy();
+    let uses_proxy = config.relay.is_some() && TcpConnector::from_environment().has_proxy();
     labels.insert(TUNNELS.to_owned(), if uses_proxy { THROUGH_PROXY } else { "direct" }.to_owned());
     labels.extend(config.relay.clone().map(|relay| (RELAY.to_owned(), relay)));
     json!({

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use testing::{FakeControlPlane, Program, Reply, get, static_bootstrap};
-use ursa_runtime::Tasks;
+use ursa_runtime::TaskGroup;
 use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_zone-ingress");
@@ -23,7 +23,7 @@ async fn missing_address_flag_exits_with_an_explanation() {
 
 #[tokio::test]
 async fn missing_token_error_suggests_the_token_command() {
-    let (dir, tasks, ready) = (tempfile::tempdir().unwrap(), Tasks::new(), network::next_address());
+    let (dir, tasks, ready) = (tempfile::tempdir().unwrap(), TaskGroup::new(), network::next_address());
     let reply = Reply::new(422, "Dataplane Token is required");
     let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [reply]).await;
     let version = "echo 'envoy  version: abc/1.40.0/Clean/RELEASE/BoringSSL'";
@@ -50,7 +50,7 @@ async fn ingress_starts_and_sends_its_advertised_address() {
     };
     let (dir, tasks, ready, listen) = (
         tempfile::tempdir().unwrap(),
-        Tasks::new(),
+        TaskGroup::new(),
         network::next_address(),
         network::next_address(),
     );

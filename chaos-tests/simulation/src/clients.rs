@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ursa_model::{ResourceKey, Timestamp};
-use ursa_state::{Applied, Basis, Changeset, Expect, Op, OpResult, Put, RequestId, Revision, View};
+use ursa_state::{ApplyOutcome, Changeset, CommitCondition, OpResult, PutOp, RequestId, Revision, StoreView, WriteOp, WritePrecondition};
 use ursa_store::{Error, LeaderWriteError};
 
 pub use self::succession::Caller;
@@ -50,12 +50,12 @@ struct OwnView {
     newest: Revision,
     /// Index of the read in the recorded history.
     nth: usize,
-    basis: Basis,
-    view: View,
+    basis: CommitCondition,
+    view: StoreView,
 }
 
 /// Returns the number that is stored under `key` in the store snapshot `view`, if there is one.
-pub fn value(view: &View, key: &ResourceKey) -> Value {
+pub fn value(view: &StoreView, key: &ResourceKey) -> Value {
     view.get(key)?.spec.get("n")?.as_u64()
 }
 
@@ -173,14 +173,14 @@ impl Client {
 
     /// Chooses a precondition for a write, based on `view`. A write gets a precondition with probability 3/4 if it is based on a node's
     /// local state (`early`), and 1/4 otherwise.
-    fn condition(&mut self, view: &View, key: &ResourceKey, early: bool) -> Expect {
+    fn condition(&mut self, view: &StoreView, key: &ResourceKey, early: bool) -> WritePrecondition {
         let depends = self.rng.random_range(0..4_u8) < if early { 3 } else { 1 };
         let exactly = self.rng.random_range(0..4_u8) > 0;
         match view.get(key) {
-            _ if !depends => Expect::Any,
-            None => Expect::Absent,
-            Some(found) if exactly => Expect::Version(found.version),
-            Some(_) => Expect::Present,
+            _ if !depends => WritePrecondition::Any,
+            None => WritePrecondition::Absent,
+            Some(found) if exactly => WritePrecondition::Version(found.version),
+            Some(_) => WritePrecondition::Present,
         }
     }
 
@@ -201,7 +201,7 @@ impl Client {
         own_view: OwnView,
         name: &str,
         set: &Changeset,
-    ) -> Option<Result<Applied, LeaderWriteError>> {
+    ) -> Option<Result<ApplyOutcome, LeaderWriteError>> {
         let OwnView {
             newest,
             nth,
@@ -251,9 +251,9 @@ impl Client {
         };
         let condition = Condition { key: key.clone(), expect };
         let op = if delete {
-            Op::Delete { key, expect }
+            WriteOp::Delete { key, expect }
         } else {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key,
                 labels: Default::default(),
                 spec: serde_json::json!({ "n": number, "text": "x".repeat(self.rng.random_range(0..=self.behaviour.padding)) }),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ursa_store::disk::{Disk, DiskFile, is_refusal};
+use ursa_store::disk::{DiskFile, FileSystem, is_refusal};
 use ursa_store::testing::SimDisk;
 
 use crate::effects::EffectCounter;
@@ -53,7 +53,7 @@ impl NodeDisk {
     }
 }
 
-impl Disk for NodeDisk {
+impl FileSystem for NodeDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         self.disk.create_dir(dir)
     }

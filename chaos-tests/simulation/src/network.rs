@@ -19,8 +19,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use ursa_runtime::CancellationToken;
-use ursa_runtime::tasks::{OnExit, Tasks};
-use ursa_store::testing::{Listener, SimDisk, Transport, TransportError};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_store::testing::{PeerListener, PeerTransport, SimDisk, TransportError};
 
 use self::links::Links;
 pub use self::links::{Link, LinkFault};
@@ -99,8 +99,8 @@ struct State {
 struct Port {
     process: Process,
     /// The store's listener, or `None` while the store is being opened.
-    listener: Option<Listener>,
-    tasks: Tasks,
+    listener: Option<PeerListener>,
+    tasks: TaskGroup,
 }
 
 /// Carries the calls of one process to the other nodes.
@@ -127,7 +127,7 @@ impl Network {
     }
 
     /// Connects a process that has just started. It can send calls, but does not receive any yet.
-    pub fn plug(&self, process: &Process, tasks: &Tasks) -> Arc<dyn Transport> {
+    pub fn plug(&self, process: &Process, tasks: &TaskGroup) -> Arc<dyn PeerTransport> {
         let port = Port {
             process: process.clone(),
             listener: None,
@@ -141,7 +141,7 @@ impl Network {
     }
 
     /// Starts to deliver calls to the node.
-    pub fn listen(&self, node: u64, listener: Listener) {
+    pub fn listen(&self, node: u64, listener: PeerListener) {
         if let Some(port) = self.state.lock().ports.get_mut(&node) {
             port.listener = Some(listener);
         }
@@ -276,7 +276,7 @@ fn digest(bytes: &[u8]) -> u32 {
     (hasher.finish() & 0xffff_ffff) as u32
 }
 
-impl Transport for NodeTransport {
+impl PeerTransport for NodeTransport {
     fn send(&self, to: u64, method: &'static str, messages: Vec<Bytes>) -> BoxFuture<'_, Result<Bytes, TransportError>> {
         Box::pin(async move {
             self.process.process_pause.over().await;

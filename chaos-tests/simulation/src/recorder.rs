@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use ursa_state::{Expect, Revision};
+use ursa_state::{Revision, WritePrecondition};
 
 use crate::effects::Effects;
 use crate::oracles::conditions::Condition;
@@ -197,7 +197,12 @@ impl Recorder {
         let recorded = self.0.lock();
         let told = |of: fn(&WriteOutcome) -> bool| recorded.writes.iter().filter(move |(_, told)| of(told));
         let conditional = told(|told| matches!(told, WriteOutcome::Done(_) | WriteOutcome::Unchanged(_)));
-        let depends = |id: &String| recorded.conditions.get(id).is_some_and(|condition| condition.expect != Expect::Any);
+        let depends = |id: &String| {
+            recorded
+                .conditions
+                .get(id)
+                .is_some_and(|condition| condition.expect != WritePrecondition::Any)
+        };
         RunCounters {
             acknowledged: recorded.acknowledged,
             reads: recorded.reads,

@@ -9,9 +9,9 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 use ursa_pki::node::{ClusterCa, ClusterName, NODE_LIFE};
-use ursa_runtime::tasks::{OnExit, Tasks};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_state::Revision;
-use ursa_store::{NodeTls, Timings, log};
+use ursa_store::{NodeTls, RaftTimings, log};
 
 use crate::clients::{Caller, Client, ClientBehaviour};
 use crate::effects::EffectCounter;
@@ -159,15 +159,15 @@ fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, 
     let segment_bytes = pick(rng, &[2 << 10, 16 << 10, 1 << 20]);
     let settings = Settings {
         nodes,
-        timings: Timings {
+        timings: RaftTimings {
             snapshot_every,
-            ..Timings::default()
+            ..RaftTimings::default()
         },
-        log: log::Options {
+        log: log::LogOptions {
             segment_bytes,
             room_bytes: segment_bytes / 8,
             cache_bytes: usize::try_from(pick(rng, &[256, 16 << 10, 1 << 20])).unwrap_or(256),
-            ..log::Options::default()
+            ..log::LogOptions::default()
         },
         sync_time: Duration::from_micros(200)..ms(sync),
         propose_timeout: ms(pick(rng, &[1000, 3000, 10_000])),
@@ -320,7 +320,7 @@ async fn run_phases(
 }
 
 /// Spawns a client's `work` as a task, which runs until `busy` is cancelled.
-fn until_cancelled(busy: &Tasks, work: impl Future<Output = ()> + Send + 'static) {
+fn until_cancelled(busy: &TaskGroup, work: impl Future<Output = ()> + Send + 'static) {
     busy.spawn("client", OnExit::Ignore, |cancel| async move {
         tokio::select! {
             biased;

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use tokio_stream::StreamExt;
 use ursa_model::{Resource, ResourceKey};
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Revision, RevisionChanges, View};
+use ursa_state::{Revision, RevisionChanges, StoreView};
 
 use crate::oracles::agreement::Agreement;
 use crate::pause;
@@ -42,7 +42,7 @@ impl Mirror {
     ///
     /// # Errors
     /// Returns a description of the rule that the stream of changes violated.
-    pub fn follow(&mut self, view: &View, mut told: impl FnMut(&RevisionChanges)) -> Result<(), String> {
+    pub fn follow(&mut self, view: &StoreView, mut told: impl FnMut(&RevisionChanges)) -> Result<(), String> {
         if view.revision() < self.at {
             return Err(format!("the view went back from revision {} to {}", self.at, view.revision()));
         }
@@ -152,13 +152,13 @@ impl Watcher {
 #[cfg(test)]
 mod tests {
     use ursa_model::Timestamp;
-    use ursa_state::{Changeset, Command, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp};
     use ursa_store::testing::edited;
 
     use super::*;
 
-    fn put(name: &str, n: u64) -> Op {
-        Op::Put(Put {
+    fn put(name: &str, n: u64) -> WriteOp {
+        WriteOp::Put(PutOp {
             key: ResourceKey::mesh_itself(name).unwrap(),
             labels: Default::default(),
             spec: serde_json::json!({ "n": n }),
@@ -168,18 +168,18 @@ mod tests {
         })
     }
 
-    fn apply(state: &mut State, index: u64, op: Op) {
+    fn apply(state: &mut StoreState, index: u64, op: WriteOp) {
         let set = Changeset::atomic(RequestId(u128::from(index)), Timestamp(index), vec![op]);
-        state.apply(index, &Command::Change(set));
+        state.apply(index, &StoreCommand::Change(set));
     }
 
-    fn delete(name: &str) -> Op {
-        Op::delete(ResourceKey::mesh_itself(name).unwrap())
+    fn delete(name: &str) -> WriteOp {
+        WriteOp::delete(ResourceKey::mesh_itself(name).unwrap())
     }
 
     #[test]
     fn mirror_follows_changes_across_compaction() {
-        let (mut state, mut copy, mut told) = (State::default(), Mirror::default(), Vec::new());
+        let (mut state, mut copy, mut told) = (StoreState::default(), Mirror::default(), Vec::new());
         for index in 1..=9 {
             apply(&mut state, index, if index % 3 == 0 { delete("a") } else { put("a", index) });
             if index % 2 == 0 {
@@ -187,19 +187,19 @@ mod tests {
             }
         }
         assert_eq!(told, [1, 2, 3, 4, 5, 6, 7, 8]);
-        state.apply(10, &Command::Compact { floor: 9 });
+        state.apply(10, &StoreCommand::Compact { floor: 9 });
         copy.follow(state.view(), |_| panic!("it is forgotten")).unwrap();
         assert_eq!(copy.at, 9);
     }
 
     /// Returns a state whose history is damaged: `lose` removes parts from its snapshot.
-    fn damaged(state: &State, lose: impl Fn(&mut Vec<serde_json::Value>)) -> State {
+    fn damaged(state: &StoreState, lose: impl Fn(&mut Vec<serde_json::Value>)) -> StoreState {
         edited(state, |document| lose(document["changes"].as_array_mut().unwrap())).unwrap()
     }
 
     #[test]
     fn mirror_detects_gaps_repeats_and_lost_deletes() {
-        let mut state = State::default();
+        let mut state = StoreState::default();
         let ops = [put("a", 1), put("b", 1), delete("a"), put("b", 2)];
         ops.into_iter().zip(1..).for_each(|(op, index)| apply(&mut state, index, op));
         Mirror::default().follow(state.view(), |_| {}).unwrap();

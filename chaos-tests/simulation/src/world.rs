@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_stream::{Stream, StreamExt};
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::{OnExit, Tasks};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_store::testing::SimDisk;
-use ursa_store::{NodeTls, Store, Timings, log};
+use ursa_store::{NodeTls, RaftTimings, Store, log};
 
 pub use self::end::End;
 pub use crate::changes::Changes;
@@ -42,8 +42,8 @@ pub struct Running {
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub nodes: u64,
-    pub timings: Timings,
-    pub log: log::Options,
+    pub timings: RaftTimings,
+    pub log: log::LogOptions,
     pub sync_time: std::ops::Range<Duration>,
     pub propose_timeout: Duration,
     /// Encryption at rest is on.
@@ -87,7 +87,7 @@ pub struct World {
     /// What the injected faults did.
     pub effects: EffectCounter,
     /// Tasks that run beside the nodes.
-    pub tasks: Tasks,
+    pub tasks: TaskGroup,
     seed: u64,
     nodes: Arc<Mutex<BTreeMap<u64, Node>>>,
     /// Number of pending requests that may cause a change of leader.
@@ -112,7 +112,7 @@ struct Node {
     bad_disk: u32,
     /// Number of active faults that make the node's disk refuse writes. The store must not stop because of these.
     full_disk: u32,
-    tasks: Tasks,
+    tasks: TaskGroup,
 }
 
 /// Address of a node in the list of members. The simulated network uses ids instead.
@@ -138,7 +138,7 @@ impl Node {
             down_for: Duration::ZERO,
             bad_disk: 0,
             full_disk: 0,
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
         }
     }
 }
@@ -163,7 +163,7 @@ impl World {
             trace,
             votes,
             effects,
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
             seed,
             nodes: Arc::new(Mutex::new(nodes)),
             handing_over: Arc::default(),

@@ -25,7 +25,7 @@ use tonic::{
     transport::{Channel, Endpoint, Server},
 };
 use tower::ServiceExt;
-use ursa_backend::{Backend, Freshness, ProposeError, Site as RestSite, Unavailable, bootstrap};
+use ursa_backend::{ApiBackend, ControlPlaneMode, ProposeError, ReadFreshness, StoreUnavailable, bootstrap};
 use ursa_model::{Kind, Timestamp, ZoneName, kind::ALL};
 use ursa_proto::{
     discovery::{
@@ -33,30 +33,33 @@ use ursa_proto::{
     },
     kds::kds_sync_service_client::KdsSyncServiceClient,
 };
-use ursa_rest::{Api, Info};
-use ursa_runtime::{OnExit, Stages, Tasks};
-use ursa_state::{Applied, Catalog, Changeset, Command, HistoryId, Observed, RequestId, Role, State, View, events::Recorder};
+use ursa_rest::{ApiContext, ServerInfo};
+use ursa_runtime::{OnExit, PropagationLog, TaskGroup};
+use ursa_state::{
+    ApplyOutcome, Changeset, ControlPlaneRole, HistoryId, ObservedTier, RequestId, ResourceCatalog, StoreCommand, StoreState, StoreView,
+    events::EventRecorder,
+};
 use ursa_sync::{
-    Denied, KdsServer, Metrics, ServerConfig, ServerParts, Sink, SinkError, Source, ZoneAuth,
-    peer::{Features, Identity},
-    receiver::{self, Receiver},
+    ChangesetSink, KdsServer, ResourceSource, ServerConfig, ServerParts, SinkError, SyncMetrics, ZoneAuth, ZoneAuthDenied,
+    peer::{LocalNodeInfo, PeerFeatures},
+    receiver::{self, KdsReceiver},
     scope,
 };
 use ursa_zone_cp::{
-    connections::Connections,
+    connections::ProxyRegistry,
     dp::{
-        ads::{AdsServer, Registrar},
-        insight::Insights,
+        ads::{AdsServer, DataplaneRegistrar},
+        insight::InsightRecorder,
     },
-    ingresses::Reachability,
+    ingresses::IngressReachability,
     metrics::XdsMetrics,
-    reconcile::Reconciler,
-    to_store::Propose,
-    traffic::Traffic,
+    reconcile::ZoneReconciler,
+    to_store::ChangesetProposer,
+    traffic::TrafficCollector,
 };
-use ursa_zone_envoy::Encoder;
-use ursa_zone_world::world::World;
-use ursa_zone_xds::{server::Server as Xds, snapshot::XdsType};
+use ursa_zone_envoy::ProxyConfigEncoder;
+use ursa_zone_world::world::ZoneSnapshot;
+use ursa_zone_xds::{server::AdsGrpcService, snapshot::XdsType};
 
 /// A timeout that is shorter than any timer in the control planes. With tokio's paused clock, it expires as soon as all tasks are idle.
 const NO_TIME: Duration = Duration::from_millis(1);
@@ -66,18 +69,18 @@ const CALLER: &str = "spiffe://default.east.mesh.local/workload/frontend";
 /// A control plane's store in memory.
 #[derive(Clone)]
 struct Memory {
-    role: Role,
-    state: Arc<Mutex<(State, u64)>>,
-    views: watch::Sender<View>,
-    observed: Observed,
+    role: ControlPlaneRole,
+    state: Arc<Mutex<(StoreState, u64)>>,
+    views: watch::Sender<StoreView>,
+    observed: ObservedTier,
 }
 
 impl Memory {
-    fn new(role: Role, history: u128) -> Self {
-        let mut state = State::default();
+    fn new(role: ControlPlaneRole, history: u128) -> Self {
+        let mut state = StoreState::default();
         state.apply(
             1,
-            &Command::Init {
+            &StoreCommand::Init {
                 history: HistoryId(history),
             },
         );
@@ -86,21 +89,21 @@ impl Memory {
             role,
             state: Arc::new(Mutex::new((state, 1))),
             views,
-            observed: Observed::default(),
+            observed: ObservedTier::default(),
         }
     }
 
-    fn change(&self, set: Changeset) -> Applied {
+    fn change(&self, set: Changeset) -> ApplyOutcome {
         let mut guard = self.state.lock();
         let (state, index) = &mut *guard;
         *index += 1;
-        let applied = state.apply(*index, &Command::Change(set));
+        let applied = state.apply(*index, &StoreCommand::Change(set));
         self.views.send_replace(state.view().clone());
         applied
     }
 
-    fn picture(&self) -> Catalog {
-        Catalog {
+    fn picture(&self) -> ResourceCatalog {
+        ResourceCatalog {
             role: self.role,
             durable: self.views.borrow().clone(),
             observed: self.observed.view(),
@@ -108,18 +111,18 @@ impl Memory {
     }
 }
 
-impl Backend for Memory {
-    fn catalog(&self, _: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>> {
+impl ApiBackend for Memory {
+    fn catalog(&self, _: ReadFreshness) -> BoxFuture<'_, Result<ResourceCatalog, StoreUnavailable>> {
         async { Ok(self.picture()) }.boxed()
     }
 
-    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         async { Ok(self.change(set)) }.boxed()
     }
 }
 
-impl Sink for Memory {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+impl ChangesetSink for Memory {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
         async { Ok(self.change(set)) }.boxed()
     }
 
@@ -128,8 +131,8 @@ impl Sink for Memory {
     }
 }
 
-impl Propose for Memory {
-    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<Applied, String>> {
+impl ChangesetProposer for Memory {
+    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<ApplyOutcome, String>> {
         let applied = self.change(set);
         async { Ok(applied) }.boxed()
     }
@@ -139,13 +142,13 @@ impl Propose for Memory {
 struct Everybody;
 
 impl ZoneAuth for Everybody {
-    fn check(&self, _: &ZoneName, _: Option<&str>) -> Result<(), Denied> {
+    fn check(&self, _: &ZoneName, _: Option<&str>) -> Result<(), ZoneAuthDenied> {
         Ok(())
     }
 }
 
 /// Serves `routes` over an in-memory pipe, and returns the client's end.
-fn serve(tasks: &Tasks, routes: Routes) -> DuplexStream {
+fn serve(tasks: &TaskGroup, routes: Routes) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(1024 * 1024);
     tasks.spawn("pipe", OnExit::Ignore, move |_| async move {
         let incoming = tokio_stream::once(Ok::<_, std::io::Error>(ours));
@@ -174,20 +177,20 @@ struct Global {
 }
 
 impl Global {
-    async fn start(tasks: &Tasks) -> Self {
-        let memory = Memory::new(Role::Global, 0xa);
-        let made = bootstrap::ensure_defaults(&memory, &RestSite::Global, &bootstrap::Options::default())
+    async fn start(tasks: &TaskGroup) -> Self {
+        let memory = Memory::new(ControlPlaneRole::Global, 0xa);
+        let made = bootstrap::ensure_defaults(&memory, &ControlPlaneMode::Global, &bootstrap::BootstrapOptions::default())
             .await
             .unwrap();
-        let info = Info {
+        let info = ServerInfo {
             hostname: "global".into(),
-            version: Info::DEFAULT_VERSION.into(),
+            version: ServerInfo::DEFAULT_VERSION.into(),
             instance_id: "1".into(),
             based_on_kuma: None,
         };
-        let stages = Stages::new(1024);
-        let api = ursa_rest::router(Api::new(
-            RestSite::Global,
+        let stages = PropagationLog::new(1024);
+        let api = ursa_rest::router(ApiContext::new(
+            ControlPlaneMode::Global,
             Arc::new(memory.clone()),
             info,
             json!({}),
@@ -200,11 +203,11 @@ impl Global {
                 health_check_interval: Duration::from_secs(10),
             },
             ServerParts {
-                source: Source::new(Role::Global, memory.views.subscribe(), memory.observed.clone()),
+                source: ResourceSource::new(ControlPlaneRole::Global, memory.views.subscribe(), memory.observed.clone()),
                 sink: Arc::new(memory),
                 auth: Arc::new(Everybody),
                 stages,
-                metrics: Metrics::default(),
+                metrics: SyncMetrics::default(),
                 tasks: tasks.clone(),
             },
         );
@@ -234,13 +237,13 @@ impl Global {
 
 /// Runs the zone's side of the GlobalToZoneSync stream, and writes the changes that the receiver accepts to the zone's store.
 async fn sync_down(memory: Memory, channel: Channel) {
-    let mut receiver = Receiver::new(receiver::Config {
-        site: scope::Site::Zone,
-        identity: Identity {
+    let mut receiver = KdsReceiver::new(receiver::KdsReceiverConfig {
+        site: scope::ReceiverRole::Zone,
+        identity: LocalNodeInfo {
             zone: ZONE.into(),
             instance: "z".into(),
             version: "0".into(),
-            ..Identity::default()
+            ..LocalNodeInfo::default()
         },
         kinds: ALL.iter().copied().filter(|k| k.descriptor().flags.requested_by_zone()).collect(),
         progress: true,
@@ -249,26 +252,28 @@ async fn sync_down(memory: Memory, channel: Channel) {
     let (tx, rx) = mpsc::channel(128);
     let mut request = Request::new(ReceiverStream::new(rx));
     request.metadata_mut().insert("client-id", ZONE.parse().unwrap());
-    let features: Vec<&str> = Features::OURS_IN_METADATA.names().collect();
+    let features: Vec<&str> = PeerFeatures::OURS_IN_METADATA.names().collect();
     request.metadata_mut().insert("features", features.join(",").parse().unwrap());
-    let mut actions: VecDeque<_> = receiver.handle(receiver::Event::Start, &memory.picture()).into();
+    let mut actions: VecDeque<_> = receiver.handle(receiver::ReceiverEvent::Start, &memory.picture()).into();
     let mut request = Some(request);
     let mut responses: Option<Streaming<DeltaDiscoveryResponse>> = None;
     loop {
         while let Some(action) = actions.pop_front() {
             match action {
-                receiver::Action::Send(message) => tx.send(message).await.unwrap(),
-                receiver::Action::Apply(batch) => {
+                receiver::ReceiverAction::Send(message) => tx.send(message).await.unwrap(),
+                receiver::ReceiverAction::Apply(batch) => {
                     if !batch.ops.is_empty() || batch.global.is_some() {
                         let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), batch.ops.clone());
                         set.global = batch.global;
                         memory.change(set);
                     }
                     memory.observed.apply(Timestamp::now(), batch.observations);
-                    actions.extend(receiver.handle(receiver::Event::Stored { refused: Vec::new() }, &memory.picture()));
+                    actions.extend(receiver.handle(receiver::ReceiverEvent::Stored { refused: Vec::new() }, &memory.picture()));
                 }
-                receiver::Action::Report(report) => assert!(!matches!(report, receiver::Report::Refused { .. }), "{report:?}"),
-                receiver::Action::Close(why) => panic!("{why}"),
+                receiver::ReceiverAction::Report(report) => {
+                    assert!(!matches!(report, receiver::ReceiverReport::Refused { .. }), "{report:?}")
+                }
+                receiver::ReceiverAction::Close(why) => panic!("{why}"),
             }
         }
         if let Some(request) = request.take() {
@@ -281,7 +286,7 @@ async fn sync_down(memory: Memory, channel: Channel) {
             );
         }
         match responses.as_mut().unwrap().message().await {
-            Ok(Some(response)) => actions.extend(receiver.handle(receiver::Event::Response(response), &memory.picture())),
+            Ok(Some(response)) => actions.extend(receiver.handle(receiver::ReceiverEvent::Response(response), &memory.picture())),
             // The stream has closed, which means that the test is over.
             Ok(None) | Err(_) => return,
         }
@@ -295,17 +300,17 @@ struct Zone {
 }
 
 impl Zone {
-    async fn start(tasks: &Tasks, global: &Global) -> Self {
+    async fn start(tasks: &TaskGroup, global: &Global) -> Self {
         let zone: ZoneName = ZONE.parse().unwrap();
-        let memory = Memory::new(Role::Zone, 0xb);
-        let store: Arc<dyn Propose> = Arc::new(memory.clone());
-        let (worlds, world_views) = watch::channel(Arc::new(World::empty(zone.clone())));
-        let connections = Connections::default();
-        let reconciler = Reconciler {
+        let memory = Memory::new(ControlPlaneRole::Zone, 0xb);
+        let store: Arc<dyn ChangesetProposer> = Arc::new(memory.clone());
+        let (worlds, world_views) = watch::channel(Arc::new(ZoneSnapshot::empty(zone.clone())));
+        let connections = ProxyRegistry::default();
+        let reconciler = ZoneReconciler {
             zone: zone.clone(),
             views: memory.views.subscribe(),
             connections: connections.clone(),
-            reachability: Reachability::default(),
+            reachability: IngressReachability::default(),
             store: store.clone(),
             worlds,
             observed: memory.observed.clone(),
@@ -317,25 +322,25 @@ impl Zone {
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
         let ads = AdsServer {
             hold: Default::default(),
-            registrar: Registrar::new(zone.clone(), memory.views.subscribe(), store),
+            registrar: DataplaneRegistrar::new(zone.clone(), memory.views.subscribe(), store),
             worlds: world_views,
             connections,
-            insights: Insights::new(zone.clone(), "z", memory.observed.clone(), memory.views.subscribe()),
-            generator: Arc::new(Encoder::default()),
+            insights: InsightRecorder::new(zone.clone(), "z", memory.observed.clone(), memory.views.subscribe()),
+            generator: Arc::new(ProxyConfigEncoder::default()),
             metrics: XdsMetrics::default(),
-            stages: Stages::new(1024),
-            events: Recorder::default(),
-            traffic: Traffic::new(zone, &Default::default(), None),
+            stages: PropagationLog::new(1024),
+            events: EventRecorder::default(),
+            traffic: TrafficCollector::new(zone, &Default::default(), None),
             tasks: tasks.clone(),
             require_token: false,
         };
-        let ads = connect(serve(tasks, Routes::new(Xds::new(ads)))).await;
+        let ads = connect(serve(tasks, Routes::new(AdsGrpcService::new(ads)))).await;
         let (down, kds) = (memory.clone(), global.kds.clone());
         tasks.spawn("kds-down", OnExit::Ignore, |_| sync_down(down, kds));
         Self { memory, ads }
     }
 
-    async fn wait(&self, what: &str, f: impl Fn(&View) -> bool) {
+    async fn wait(&self, what: &str, f: impl Fn(&StoreView) -> bool) {
         let mut views = self.memory.views.subscribe();
         at_once(what, views.wait_for(|v| f(v))).await.unwrap();
     }
@@ -419,7 +424,7 @@ async fn at_once<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 #[tokio::test(start_paused = true)]
 async fn change_reaches_xds_without_waiting_for_a_timer() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let global = Global::start(&tasks).await;
     let zone = Zone::start(&tasks, &global).await;
     zone.wait("the mesh reaches the zone", |v| v.list(Kind::Mesh).any(|m| m.name() == "default"))

@@ -1,6 +1,6 @@
 //! The client for a control plane's REST API.
 //!
-//! Input: a [`Context`]. Output: responses as JSON, or an [`Error`] with the control plane's message.
+//! Input: a [`SavedContext`]. Output: responses as JSON, or an [`Error`] with the control plane's message.
 //!
 //! - Each request goes to the first node that responds. A write carries an id, so a retry does not apply it twice.
 //! - The token is only sent over TLS, to a server whose certificate the context's CA has signed.
@@ -11,12 +11,12 @@ use hyper::{Method, StatusCode, Uri, body::Bytes, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
-use ursa_client::{CONNECT, Change, Connection, RESPONSE_TIMEOUT, Request, server_name};
-use ursa_runtime::error::Chain;
+use ursa_client::{AdminChange, BufferedRequest, CONNECT, RESPONSE_TIMEOUT, RestConnection, server_name};
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::tls;
 
-use crate::contexts::Context;
-use crate::error::{Error, Exit, Result};
+use crate::contexts::SavedContext;
+use crate::error::{Error, FailureExitCode, Result};
 use crate::forward::ClusterPort;
 
 mod follow;
@@ -37,7 +37,7 @@ const MAX_ITEMS: usize = 1_000_000;
 
 /// A successful response.
 #[derive(Clone, Debug, Default)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub body: Value,
     /// The body if it is not JSON, such as a token.
@@ -52,14 +52,14 @@ pub struct Answer {
 }
 
 /// A blocking client for one control plane. It fails over between the nodes.
-pub struct Client {
+pub struct BlockingClient {
     runtime: Runtime,
     addresses: Vec<String>,
     forward: Option<ClusterPort>,
     tls: Arc<ClientConfig>,
     token: String,
     /// The connection, kept for the next request.
-    open: Option<Connection>,
+    open: Option<RestConnection>,
     /// Timeout for one response.
     patience: Duration,
     attempts: usize,
@@ -95,14 +95,14 @@ impl From<ursa_client::Error> for AttemptError {
         use ursa_client::Error::{Certificate, Malformed, Port, Unreachable};
         let message = error.to_string();
         match error {
-            Unreachable(_) => Self::Retry(Error::new(Exit::Unreachable, message)),
+            Unreachable(_) => Self::Retry(Error::new(FailureExitCode::Unreachable, message)),
             Port(_) | Certificate(_) | Malformed(_) => Self::Fatal(Error::usage(message)),
         }
     }
 }
 
-impl Client {
-    pub fn new(context: &Context) -> Result<Self> {
+impl BlockingClient {
+    pub fn new(context: &SavedContext) -> Result<Self> {
         Ok(Self {
             runtime: runtime()?,
             addresses: context.addresses.clone(),
@@ -155,7 +155,7 @@ impl Client {
             alone.get("/")
         });
         // "Access denied" is a response, so it shows that the node is reachable.
-        asked.err().filter(|error| error.exit() != Exit::Denied)
+        asked.err().filter(|error| error.exit() != FailureExitCode::Denied)
     }
 
     /// The address of the node that gets the next request.
@@ -167,16 +167,16 @@ impl Client {
         self.call(Method::GET, path, None).map(|answer| answer.body)
     }
 
-    /// Like [`Client::get`], but deserializes the response into `T`. Fails if the response does not match that type.
+    /// Like [`BlockingClient::get`], but deserializes the response into `T`. Fails if the response does not match that type.
     pub fn read_as<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<T> {
         typed(&self.get(path)?)
     }
 
-    /// Like [`Client::get`], but returns `None` for 404.
+    /// Like [`BlockingClient::get`], but returns `None` for 404.
     pub fn find(&mut self, path: &str) -> Result<Option<Value>> {
         match self.get(path) {
             Ok(value) => Ok(Some(value)),
-            Err(error) if error.exit() == Exit::NotFound => Ok(None),
+            Err(error) if error.exit() == FailureExitCode::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -209,17 +209,17 @@ impl Client {
     }
 
     /// Sends one request, with retries. A write is applied only once.
-    pub fn call(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer> {
+    pub fn call(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<ApiResponse> {
         let answer = self.send(&method, path, body, "");
         let (Err(error), StaleReads::Allowed(warn), &Method::GET) = (&answer, self.stale, &method) else {
             return answer;
         };
-        if error.exit() != Exit::Unreachable || !self.was_unavailable {
+        if error.exit() != FailureExitCode::Unreachable || !self.was_unavailable {
             return answer;
         }
         self.stale = StaleReads::InUse;
         let stale = self.send(&method, path, body, "");
-        if stale.as_ref().is_err_and(|error| error.exit() == Exit::Unreachable) {
+        if stale.as_ref().is_err_and(|error| error.exit() == FailureExitCode::Unreachable) {
             self.stale = StaleReads::Allowed(warn);
             return answer;
         }
@@ -231,17 +231,17 @@ impl Client {
     }
 
     /// Sends the request for `change`, and returns the response body.
-    pub fn change(&mut self, change: &Change) -> Result<Value> {
+    pub fn change(&mut self, change: &AdminChange) -> Result<Value> {
         let (method, path, body) = change.request();
         self.call(method, &path, body.as_ref()).map(|answer| answer.body)
     }
 
     /// Replaces a resource if its `ETag` still equals `tag`.
-    pub fn replace(&mut self, path: &str, body: &Value, tag: &str) -> Result<Answer> {
+    pub fn replace(&mut self, path: &str, body: &Value, tag: &str) -> Result<ApiResponse> {
         self.send(&Method::PUT, path, Some(body), tag)
     }
 
-    fn send(&mut self, method: &Method, path: &str, body: Option<&Value>, tag: &str) -> Result<Answer> {
+    fn send(&mut self, method: &Method, path: &str, body: Option<&Value>, tag: &str) -> Result<ApiResponse> {
         let id = format!("{:032x}", rand::random::<u128>().max(1));
         let mut attempt = 1;
         let mut told = None;
@@ -264,7 +264,7 @@ impl Client {
         }
     }
 
-    fn once(&mut self, method: &Method, path: &str, body: Option<&Value>, id: &str, tag: &str) -> Attempt<Answer> {
+    fn once(&mut self, method: &Method, path: &str, body: Option<&Value>, id: &str, tag: &str) -> Attempt<ApiResponse> {
         let id = if *method == Method::GET { "" } else { id };
         let request = self.request(method, path, body, &[("ursa-request-id", id), ("if-match", tag)])?;
         let mut open = match self.open.take() {
@@ -279,7 +279,7 @@ impl Client {
     }
 
     /// Builds a request. `more` holds extra headers; empty ones are omitted.
-    fn request(&self, method: &Method, path: &str, body: Option<&Value>, more: &[(&'static str, &str)]) -> Attempt<Request> {
+    fn request(&self, method: &Method, path: &str, body: Option<&Value>, more: &[(&'static str, &str)]) -> Attempt<BufferedRequest> {
         let mut request = ursa_client::request(self.address(), &self.token, method, path, body)?;
         let stale = if matches!(self.stale, StaleReads::InUse) { "true" } else { "" };
         for (name, value) in [("user-agent", AGENT), ("ursa-stale", stale)].iter().chain(more) {
@@ -290,8 +290,8 @@ impl Client {
         Ok(request)
     }
 
-    /// Converts a response into an [`Answer`] or an error.
-    fn read(&self, head: &Parts, body: &Bytes) -> Attempt<Answer> {
+    /// Converts a response into an [`ApiResponse`] or an error.
+    fn read(&self, head: &Parts, body: &Bytes) -> Attempt<ApiResponse> {
         let value: Option<Value> = serde_json::from_slice(body).ok();
         if !head.status.is_success() {
             let error = refusal::explain(head.status, value.as_ref(), self.address(), &self.token);
@@ -304,7 +304,7 @@ impl Client {
             });
         }
         let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        Ok(Answer {
+        Ok(ApiResponse {
             status: head.status.as_u16(),
             text: if value.is_none() {
                 String::from_utf8_lossy(body).into_owned()
@@ -318,7 +318,7 @@ impl Client {
         })
     }
 
-    fn connect(&self) -> Attempt<Connection> {
+    fn connect(&self) -> Attempt<RestConnection> {
         let limit = if self.addresses.len() > 1 {
             CONNECT_TO_ONE_OF_SEVERAL
         } else {
@@ -330,7 +330,7 @@ impl Client {
             .map(ClusterPort::local_address)
             .transpose()
             .map_err(AttemptError::Retry)?;
-        let opening = Connection::open(
+        let opening = RestConnection::open(
             local.as_deref().unwrap_or(self.address()),
             self.tls.clone(),
             limit.min(self.patience),
@@ -340,7 +340,7 @@ impl Client {
             (Err(error), Some(forward)) if !matches!(error, ursa_client::Error::Certificate(_)) => {
                 forward.reset();
                 Err(AttemptError::Retry(Error::new(
-                    Exit::Unreachable,
+                    FailureExitCode::Unreachable,
                     format!("through kubectl's context {}: {error}", forward.context),
                 )))
             }
@@ -379,14 +379,14 @@ fn path_of(link: &str) -> Option<String> {
 /// Builds a TLS configuration that trusts the context's CA, or this machine's CAs if the context has none. With the context's CA, the
 /// server's certificate may be issued for any node of the context. This is needed because a zone's standby nodes forward connections to the
 /// active node.
-pub fn tls_config(context: &Context) -> Result<Arc<ClientConfig>> {
+pub fn tls_config(context: &SavedContext) -> Result<Arc<ClientConfig>> {
     if !context.ca.is_empty() {
         let names = context.addresses.iter().filter_map(|address| server_name(address).ok());
         let config = tls::server_verifier_of(context.ca.as_bytes(), names.collect());
         let config = config.and_then(|verifier| tls::client_config_by(verifier, &["http/1.1"]));
-        return config.map_err(|error| Error::usage(format!("the {}", Chain(&error))));
+        return config.map_err(|error| Error::usage(format!("the {}", ErrorChain(&error))));
     }
-    let mut config = tls::public_client_config(None).map_err(|error| Error::failed(Chain(&error).to_string()))?;
+    let mut config = tls::public_client_config(None).map_err(|error| Error::failed(ErrorChain(&error).to_string()))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }

@@ -21,7 +21,7 @@ const KUBECTL: &str = "kubectl:";
 /// Write no new field to the file: earlier releases share it, and refuse all of it for one unknown field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Context {
+pub struct SavedContext {
     pub name: String,
     /// The `host:port` of each node. The client uses the first node that responds.
     pub addresses: Vec<String>,
@@ -45,7 +45,7 @@ pub struct Context {
     pub foreign: bool,
 }
 
-impl Context {
+impl SavedContext {
     /// Adds `forward` and `clusters` to the addresses, which an earlier release keeps when it writes the file.
     fn pack(&mut self) {
         if self.forward.is_some() || !self.clusters.is_empty() {
@@ -69,19 +69,19 @@ impl Context {
 #[serde(default, deny_unknown_fields)]
 struct File {
     current: String,
-    contexts: Vec<Context>,
+    contexts: Vec<SavedContext>,
 }
 
 /// All contexts, and which one is in use.
 #[derive(Clone, Debug, Default)]
-pub struct Contexts {
+pub struct ContextStore {
     path: PathBuf,
     file: File,
-    foreign: Vec<Context>,
+    foreign: Vec<SavedContext>,
     foreign_current: String,
 }
 
-impl Contexts {
+impl ContextStore {
     /// Reads the given file, or the default one. A missing file counts as empty.
     pub fn read(named: Option<&Path>) -> Result<Self> {
         let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
@@ -119,13 +119,13 @@ impl Contexts {
     }
 
     /// Lists ursactl's contexts, then kumactl's. A kumactl context is skipped if its name is taken.
-    pub fn all(&self) -> impl Iterator<Item = &Context> {
+    pub fn all(&self) -> impl Iterator<Item = &SavedContext> {
         let own = &self.file.contexts;
         let others = self.foreign.iter().filter(|other| own.iter().all(|own| own.name != other.name));
         own.iter().chain(others)
     }
 
-    pub fn current(&self) -> Option<&Context> {
+    pub fn current(&self) -> Option<&SavedContext> {
         let name = if self.file.current.is_empty() {
             &self.foreign_current
         } else {
@@ -134,7 +134,7 @@ impl Contexts {
         self.all().find(|context| context.name == *name)
     }
 
-    pub fn named(&self, name: &str) -> Result<&Context> {
+    pub fn named(&self, name: &str) -> Result<&SavedContext> {
         self.all().find(|context| context.name == name).ok_or_else(|| {
             let known: Vec<&str> = self.all().map(|context| context.name.as_str()).collect();
             let known = if known.is_empty() {
@@ -152,7 +152,7 @@ impl Contexts {
     }
 
     /// Saves a context and makes it the current one. An existing context with the same name is replaced.
-    pub fn put(&mut self, context: Context) -> Result<()> {
+    pub fn put(&mut self, context: SavedContext) -> Result<()> {
         self.file.current.clone_from(&context.name);
         match self.file.contexts.iter_mut().find(|known| known.name == context.name) {
             Some(known) => *known = context,
@@ -188,7 +188,7 @@ impl Contexts {
     fn write(&self) -> Result<()> {
         let failed = |error: &dyn std::fmt::Display| Error::failed(format!("cannot write {}: {error}", self.path.display()));
         let mut file = self.file.clone();
-        file.contexts.iter_mut().for_each(Context::pack);
+        file.contexts.iter_mut().for_each(SavedContext::pack);
         let text = serde_saphyr::to_string(&file).map_err(|error| failed(&error))?;
         if let Some(folder) = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             fs::create_dir(folder, 0o700).map_err(|error| failed(&error))?;
@@ -214,7 +214,7 @@ fn damaged(path: &Path, reason: &str) -> Error {
 
 /// Reads kumactl's contexts and the name of its current one. An unreadable file is ignored, because the user did not ask for it.
 /// Source: Kuma, `pkg/config/app/kumactl/v1alpha1/config.proto`; the file is YAML.
-fn kumactl(path: &Path) -> (Vec<Context>, String) {
+fn kumactl(path: &Path) -> (Vec<SavedContext>, String) {
     let Ok(Some(file)) = open(path) else { return Default::default() };
     let text = |value: &Value, pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     let list = |field: &str| file.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
@@ -225,14 +225,14 @@ fn kumactl(path: &Path) -> (Vec<Context>, String) {
             .find(|plane| text(plane, "/name") == text(&context, "/controlPlane"))?;
         let server = plane.pointer("/coordinates/apiServer")?;
         let ca = text(server, "/caCertFile");
-        Some(Context {
+        Some(SavedContext {
             name: text(&context, "/name"),
             addresses: vec![text(server, "/url")],
             ca: ursa_runtime::tls::read_pem(Path::new(&ca)).unwrap_or_default(),
             token: text(server, "/authConf/token"),
             mesh: text(&context, "/defaults/mesh"),
             foreign: true,
-            ..Context::default()
+            ..SavedContext::default()
         })
     });
     (contexts.collect(), text(&file, "/currentContext"))
@@ -244,13 +244,13 @@ mod tests {
 
     use super::*;
 
-    fn context(name: &str) -> Context {
-        Context {
+    fn context(name: &str) -> SavedContext {
+        SavedContext {
             name: name.to_owned(),
             addresses: vec!["cp:5682".to_owned()],
             ca: "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n".to_owned(),
             token: "eyJ.a.b".to_owned(),
-            ..Context::default()
+            ..SavedContext::default()
         }
     }
 
@@ -258,14 +258,14 @@ mod tests {
     fn contexts_are_kept_in_a_private_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/config.yaml");
-        let mut contexts = Contexts::read(Some(&path)).unwrap();
+        let mut contexts = ContextStore::read(Some(&path)).unwrap();
         assert!(contexts.current().is_none());
         contexts.put(context("a")).unwrap();
         contexts.put(context("b")).unwrap();
         contexts.use_context("a").unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
 
-        let mut again = Contexts::read(Some(&path)).unwrap();
+        let mut again = ContextStore::read(Some(&path)).unwrap();
         assert_eq!(again.current(), Some(&context("a")));
         again.remove("a").unwrap();
         assert!(again.current().is_none() && again.all().count() == 1);
@@ -278,7 +278,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.yaml");
         let cluster = "arn:aws:eks:us-east-1:7:cluster/a \"b\" #c";
-        let login = Context {
+        let login = SavedContext {
             forward: Some(ClusterPort {
                 context: cluster.into(),
                 namespace: "ursa-system".into(),
@@ -288,8 +288,8 @@ mod tests {
             clusters: [("east".to_owned(), cluster.to_owned())].into(),
             ..context("a")
         };
-        Contexts::read(Some(&path)).unwrap().put(login.clone()).unwrap();
-        assert_eq!(Contexts::read(Some(&path)).unwrap().current(), Some(&login));
+        ContextStore::read(Some(&path)).unwrap().put(login.clone()).unwrap();
+        assert_eq!(ContextStore::read(Some(&path)).unwrap().current(), Some(&login));
         for field in open(&path).unwrap().unwrap()["contexts"][0].as_object().unwrap().keys() {
             assert!(["name", "addresses", "ca", "token"].contains(&field.as_str()), "{field}");
         }
@@ -305,11 +305,11 @@ mod tests {
             ("- a", "config.yaml"),
         ] {
             std::fs::write(&path, text).unwrap();
-            let error = Contexts::read(Some(&path)).unwrap_err().to_string();
+            let error = ContextStore::read(Some(&path)).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
         std::fs::write(&path, "").unwrap();
-        assert!(Contexts::read(Some(&path)).is_ok());
+        assert!(ContextStore::read(Some(&path)).is_ok());
     }
 
     #[test]

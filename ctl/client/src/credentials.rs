@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::error::{Error, Exit, Result};
+use crate::error::{Error, FailureExitCode, Result};
 use crate::program;
 
 const TERMINAL: &str = "/dev/tty";
@@ -20,11 +20,11 @@ const NO_INPUT: &str = "/dev/null";
 const SLOW: Duration = Duration::from_secs(10);
 
 /// The contexts to which this process has logged in.
-static LOGGED_IN: Mutex<BTreeMap<String, Plugin>> = Mutex::new(BTreeMap::new());
+static LOGGED_IN: Mutex<BTreeMap<String, PluginInteraction>> = Mutex::new(BTreeMap::new());
 
 /// The needs of a context's credential plugin after the login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plugin {
+pub enum PluginInteraction {
     /// The context has no plugin.
     None,
     /// The plugin may prompt again when its credentials expire.
@@ -34,7 +34,7 @@ pub enum Plugin {
 }
 
 /// Runs the credential plugin of a context with the user's terminal, if it has one and this process has not done so yet.
-pub fn log_in(context: &str) -> Result<Plugin> {
+pub fn log_in(context: &str) -> Result<PluginInteraction> {
     let mut logged_in = LOGGED_IN.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(plugin) = logged_in.get(context) {
         return Ok(*plugin);
@@ -43,15 +43,20 @@ pub fn log_in(context: &str) -> Result<Plugin> {
     let mode = "--output=jsonpath={.users[*].user.exec.interactiveMode}";
     // The caller's own command reports a missing kubectl or context. kubectl fills in the mode of each plugin.
     let Ok(Ok(mode)) = program::run("kubectl", &[&flag, "config", "view", "--minify", mode], "") else {
-        return Ok(Plugin::None);
+        return Ok(PluginInteraction::None);
     };
     let plugin = match mode.trim() {
-        "" => Plugin::None,
-        "Always" => Plugin::NeedsTerminal,
-        _ => Plugin::MayPrompt,
+        "" => PluginInteraction::None,
+        "Always" => PluginInteraction::NeedsTerminal,
+        _ => PluginInteraction::MayPrompt,
     };
-    if plugin != Plugin::None {
-        let failed = |why| Error::new(Exit::Unreachable, format!("kubectl cannot log in to its context {context}: {why}"));
+    if plugin != PluginInteraction::None {
+        let failed = |why| {
+            Error::new(
+                FailureExitCode::Unreachable,
+                format!("kubectl cannot log in to its context {context}: {why}"),
+            )
+        };
         run_plugin(context, &flag, plugin).map_err(failed)?;
     }
     logged_in.insert(context.to_owned(), plugin);
@@ -59,11 +64,11 @@ pub fn log_in(context: &str) -> Result<Plugin> {
 }
 
 /// Makes one request, during which the plugin has standard error and the terminal.
-fn run_plugin(context: &str, flag: &str, plugin: Plugin) -> std::result::Result<(), String> {
+fn run_plugin(context: &str, flag: &str, plugin: PluginInteraction) -> std::result::Result<(), String> {
     // Standard input may be a pipe with resources.
     let terminal = io::stderr().is_terminal().then(|| File::open(TERMINAL).ok()).flatten();
     let has_terminal = terminal.is_some();
-    if plugin == Plugin::NeedsTerminal && !has_terminal {
+    if plugin == PluginInteraction::NeedsTerminal && !has_terminal {
         return Err("its credential plugin has `interactiveMode: Always`, and there is no terminal".to_owned());
     }
     let mut kubectl = Command::new("kubectl");
@@ -87,7 +92,7 @@ fn run_plugin(context: &str, flag: &str, plugin: Plugin) -> std::result::Result<
     }
 }
 
-impl Plugin {
+impl PluginInteraction {
     /// Like [`program::run`], for kubectl or Helm with this plugin. An argument that ends in `=-` names the input.
     pub fn run(self, program: &str, arguments: &[&str], input: &str) -> io::Result<std::result::Result<String, String>> {
         if self != Self::NeedsTerminal {

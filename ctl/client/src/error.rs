@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 /// The exit code of a command that did not finish normally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum FailureExitCode {
     /// The control plane refused the request, or the command cannot be carried out.
     Failed = 1,
     /// The command line, a file or the configuration is wrong. clap uses the same code.
@@ -28,14 +28,14 @@ pub enum Exit {
 /// The error of a command: a message and an exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    exit: Exit,
+    exit: FailureExitCode,
     message: String,
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+    pub fn new(exit: FailureExitCode, message: impl Into<String>) -> Self {
         Self {
             exit,
             message: message.into(),
@@ -43,14 +43,14 @@ impl Error {
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
-        Self::new(Exit::Failed, message)
+        Self::new(FailureExitCode::Failed, message)
     }
 
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Exit::Usage, message)
+        Self::new(FailureExitCode::Usage, message)
     }
 
-    pub fn exit(&self) -> Exit {
+    pub fn exit(&self) -> FailureExitCode {
         self.exit
     }
 
@@ -70,11 +70,11 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
+impl From<FailureExitCode> for ExitCode {
+    fn from(exit: FailureExitCode) -> Self {
         match exit {
             // Exit with 1, as kubectl and diff do.
-            Exit::Differs | Exit::No => Self::from(Exit::Failed as u8),
+            FailureExitCode::Differs | FailureExitCode::No => Self::from(FailureExitCode::Failed as u8),
             _ => Self::from(exit as u8),
         }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::credentials::{self, Plugin};
-use crate::error::{Error, Exit, Result};
+use crate::credentials::{self, PluginInteraction};
+use crate::error::{Error, FailureExitCode, Result};
 use crate::program::{collect, read_chunks};
 
 /// Maximum time until kubectl listens.
@@ -52,7 +52,7 @@ impl ClusterPort {
         let command = [&["kubectl", &context, &namespace][..], &flags, &[self.object.as_str(), &port]].concat();
         let forward = Forward::start(&command, credentials::log_in(&self.context)?).map_err(|why| {
             let message = format!("kubectl cannot reach {} in its context {}: {why}", self.object, self.context);
-            Error::new(Exit::Unreachable, message)
+            Error::new(FailureExitCode::Unreachable, message)
         })?;
         let address = forward.address.clone();
         running.push((self.clone(), forward));
@@ -69,7 +69,7 @@ impl ClusterPort {
 }
 
 impl Forward {
-    fn start(command: &[&str], plugin: Plugin) -> std::result::Result<Self, String> {
+    fn start(command: &[&str], plugin: PluginInteraction) -> std::result::Result<Self, String> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SUPERVISOR, "sh", plugin.input()]).args(command);
         let supervisor = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
@@ -115,13 +115,15 @@ mod tests {
     #[test]
     fn port_forward_exits_with_its_owner_and_reports_failures() {
         let script = "echo 'Password: Forwarding from 127.0.0.1:7 -> 5682'; exec sleep 600";
-        let mut forward = Forward::start(&["sh", "-c", script], Plugin::None).unwrap();
+        let mut forward = Forward::start(&["sh", "-c", script], PluginInteraction::None).unwrap();
         assert!(forward.address == "127.0.0.1:7" && forward.is_running());
         drop(forward.supervisor.stdin.take());
         assert_eq!(forward.output.recv_timeout(START), Err(mpsc::RecvTimeoutError::Disconnected));
         assert!(!forward.is_running());
         assert_eq!(
-            Forward::start(&["sh", "-c", "echo no Pod >&2"], Plugin::None).err().unwrap(),
+            Forward::start(&["sh", "-c", "echo no Pod >&2"], PluginInteraction::None)
+                .err()
+                .unwrap(),
             "no Pod"
         );
     }

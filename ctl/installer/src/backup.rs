@@ -16,7 +16,7 @@ const HOUR: u64 = 3600;
 const TICK: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Args, Clone, Debug)]
-pub struct Backup {
+pub struct VmBackupArgs {
     /// Encrypt to this key, as `global-cp backup keys` prints it, and start the schedule; may be repeated
     #[arg(long = "recipient", value_name = "AGE1...")]
     recipients: Vec<String>,
@@ -111,7 +111,7 @@ pub(crate) fn schedule(record: &mut Record, plane: Plane, schedule: Schedule) ->
 }
 
 /// `ursactl vm backup`
-pub(crate) fn backup(arguments: &Backup) -> Result<()> {
+pub(crate) fn backup(arguments: &VmBackupArgs) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     let plane = record

@@ -5,9 +5,9 @@ use hyper::Method;
 use serde_json::json;
 use ursa_api::tokens::NodeAddresses;
 use ursa_ctl_client::addresses;
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::Exit;
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::contexts::SavedContext;
+use ursa_ctl_client::error::FailureExitCode;
 
 use crate::configuration::{ca_file, global_file};
 use crate::files::{File, Journal, Reader, WORKLOADS};
@@ -28,15 +28,15 @@ pub(crate) fn learn(record: &mut Record, ca: &str, token: &str) {
         return;
     }
     let ask = || {
-        let context = Context {
+        let context = SavedContext {
             addresses: addresses(&record.entrance)?,
             ca: ca.to_owned(),
-            ..Context::default()
+            ..SavedContext::default()
         };
-        let mut client = Client::new(&context)?;
+        let mut client = BlockingClient::new(&context)?;
         match client.read_as("/cluster") {
             // The control plane allows no anonymous reads.
-            Err(why) if why.exit() == Exit::Denied => {
+            Err(why) if why.exit() == FailureExitCode::Denied => {
                 let answer = client.call(Method::POST, "/tokens/nodes", Some(&json!({"token": token})))?;
                 typed::<NodeAddresses>(&answer.body).map(|addresses| addresses.nodes)
             }

@@ -26,14 +26,14 @@ const REDIRECT: &str = "ursa-redirect.service";
 const FREE_MEBIBYTES: u64 = 256;
 
 #[derive(Args, Clone, Debug)]
-pub struct Doctor {
+pub struct DoctorArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
-    pub output: Output,
+    pub output: DoctorFormat,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub enum DoctorFormat {
     #[default]
     Text,
     Json,
@@ -83,7 +83,7 @@ impl Findings {
 }
 
 /// `ursactl vm doctor`
-pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
+pub(crate) fn doctor(arguments: &DoctorArgs) -> Result<()> {
     system::check_rights()?;
     let record = Record::read()?;
     let mut findings = Findings::default();
@@ -120,8 +120,8 @@ pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
     print_findings(&findings.0, arguments.output)
 }
 
-fn print_findings(findings: &[Finding], output: Output) -> Result<()> {
-    if output == Output::Json {
+fn print_findings(findings: &[Finding], output: DoctorFormat) -> Result<()> {
+    if output == DoctorFormat::Json {
         let text = serde_json::to_string_pretty(findings).map_err(|error| InstallError::because("cannot write JSON", &error))?;
         println!("{text}");
     } else {
@@ -351,7 +351,7 @@ mod tests {
         );
         let states: Vec<State> = findings.0.iter().map(|finding| finding.state).collect();
         assert_eq!((states.first(), states.last()), (Some(&State::Failure), Some(&State::Warning)));
-        assert!(print_findings(&findings.0, Output::Json).is_err());
+        assert!(print_findings(&findings.0, DoctorFormat::Json).is_err());
     }
 
     #[test]

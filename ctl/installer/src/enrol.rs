@@ -6,9 +6,9 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 use ursa_ctl_client::addresses;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::{Error, Exit};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
+use ursa_ctl_client::error::{Error, FailureExitCode};
 use ursa_runtime::Backoff;
 
 use crate::stop::{InstallError, Result};
@@ -34,7 +34,7 @@ pub(crate) struct Admission {
 
 /// A client for the control plane that issued an enrolment token. It verifies the server's certificate with the CA in that token.
 pub(crate) struct Issuer {
-    client: Client,
+    client: BlockingClient,
     /// `host:port` of the node that answered.
     pub address: String,
 }
@@ -48,10 +48,10 @@ impl Issuer {
                 token.expires
             )));
         }
-        let context = Context {
+        let context = SavedContext {
             addresses: addresses(&token.addresses).map_err(|why| InstallError::usage(format!("the token is damaged: {why}")))?,
             ca: token.ca.clone(),
-            ..Context::default()
+            ..SavedContext::default()
         };
         let unreachable = |why: Error| {
             InstallError::refused(format!(
@@ -59,7 +59,7 @@ impl Issuer {
                 token.addresses.join(" or ")
             ))
         };
-        let mut client = Client::new(&context).map_err(unreachable)?;
+        let mut client = BlockingClient::new(&context).map_err(unreachable)?;
         client.get("/").map_err(unreachable)?;
         let address = client.address().to_owned();
         Ok(Self { client, address })
@@ -73,7 +73,9 @@ impl Issuer {
         let answer = loop {
             match self.client.call(Method::POST, &path, Some(&shown)) {
                 // This includes 409: other machines of a fleet have just taken the slots that this one tried.
-                Err(why) if why.exit() == Exit::Failed && backoff.attempts() < MAX_RETRIES => std::thread::sleep(backoff.next_delay()),
+                Err(why) if why.exit() == FailureExitCode::Failed && backoff.attempts() < MAX_RETRIES => {
+                    std::thread::sleep(backoff.next_delay())
+                }
                 answer => break answer.map_err(|why| refusal(&why))?,
             }
         };
@@ -85,7 +87,7 @@ impl Issuer {
 fn refusal(why: &Error) -> InstallError {
     match why.exit() {
         // The control plane may have accepted the token although its response was lost. The same machine may retry in that case.
-        Exit::Unreachable => InstallError::failed(format!(
+        FailureExitCode::Unreachable => InstallError::failed(format!(
             "the token could not be redeemed: {why}\nRun the same command again: the token may still work"
         )),
         _ => InstallError::refused(format!("the control plane refuses the token: {why}")),

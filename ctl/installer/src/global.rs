@@ -8,11 +8,11 @@ use crate::node::{self, PORT};
 use crate::packages::with_package;
 use crate::plane::Plane;
 use crate::record::Record;
-use crate::setup::{Install, check_machine, own_address, show};
+use crate::setup::{VmInstallArgs, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineState, Result};
 use crate::token::{NodeCredentials, Token};
 use crate::units::{DIAGNOSTICS, TIMER, ready};
-use crate::{Check, production, system};
+use crate::{HealthCheckFn, production, system};
 
 const UNIT: &str = "ursa-global-cp.service";
 const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)];
@@ -20,7 +20,7 @@ const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)
 pub(crate) const ELSEWHERE: &str = "192.0.2.1:9";
 
 /// `ursactl vm install --global`
-pub(crate) fn install(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
+pub(crate) fn install(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record) -> Result<()> {
     check(&record)?;
     take_name(arguments, &mut record);
     check_machine(&PORTS)?;
@@ -32,7 +32,13 @@ pub(crate) fn install(arguments: &Install, problems: Check, mut record: Record) 
 }
 
 /// Joins an existing global control plane, with a token from `invite-node`.
-pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Record, token: Token, share: NodeCredentials) -> Result<()> {
+pub(crate) fn further_node(
+    arguments: &VmInstallArgs,
+    problems: HealthCheckFn,
+    mut record: Record,
+    token: Token,
+    share: NodeCredentials,
+) -> Result<()> {
     check(&record)?;
     node::check(&share, &record, Plane::Global)?;
     check_machine(&PORTS)?;
@@ -59,7 +65,7 @@ fn check(record: &Record) -> Result<()> {
 }
 
 /// Saves `--advertised-address` in the installation record. Without the flag, the record keeps its current value.
-fn take_name(arguments: &Install, record: &mut Record) {
+fn take_name(arguments: &VmInstallArgs, record: &mut Record) {
     if let Some(name) = &arguments.advertised_address {
         record.advertised.clone_from(name);
     }
@@ -84,7 +90,7 @@ fn file(record: &Record, names: &[String], node: u64, members: &std::collections
     file
 }
 
-fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpAddr) -> Result<()> {
+fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record, address: IpAddr) -> Result<()> {
     let known = record.is_global;
     record.address = address.to_string();
     record.is_global = true;
@@ -114,7 +120,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     Ok(())
 }
 
-fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Record) -> Result<()> {
+fn start(journal: &mut Journal, arguments: &VmInstallArgs, file: &File, record: &Record) -> Result<()> {
     production::prepare(record, Plane::Global)?;
     journal.write_unless_edited(file, arguments.force)?;
     journal.start(UNIT, &[&file.path])?;

@@ -14,14 +14,14 @@ use crate::login::{login, tell_problems};
 use crate::packages::with_package;
 use crate::plane::{self, Plane, Ports};
 use crate::record::Record;
-use crate::setup::{Install, check_machine, own_address, show};
+use crate::setup::{VmInstallArgs, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, wait_for};
 use crate::take_over::take_over;
 use crate::token::{Kind, Token, VARIABLE};
 use crate::units::{CONTROL_PLANE, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines};
-use crate::workload::{Add, Credentials, add, choose, join, plan};
-use crate::{Check, global, node, production};
+use crate::workload::{AddWorkloadArgs, Credentials, add, choose, join, plan};
+use crate::{HealthCheckFn, global, node, production};
 
 /// The mesh of the ingress that this command installs. A zone needs one more ingress for each further mesh.
 const MESH: &str = "default";
@@ -41,7 +41,7 @@ fn check_for_zone(ports: Ports) -> Result<()> {
 }
 
 /// `ursactl vm install`
-pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
+pub(crate) fn install(arguments: &VmInstallArgs, problems: HealthCheckFn) -> Result<()> {
     if !arguments.dry_run {
         system::check_rights()?;
     }
@@ -58,7 +58,7 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
         println!("# Then the workload {name} would join the mesh {MESH}.");
         return Ok(());
     }
-    add(&Add {
+    add(&AddWorkloadArgs {
         name,
         service: arguments.service.clone(),
         mesh: MESH.to_owned(),
@@ -75,7 +75,7 @@ fn unfinished(why: InstallError) -> InstallError {
 }
 
 /// Installs the global control plane, and the zone on its machine if there is one.
-fn global_and_zone(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
+fn global_and_zone(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record) -> Result<()> {
     let Some(name) = arguments.zone.clone().or(record.is_zone().then(|| record.zone.clone())) else {
         return match arguments.workload {
             Some(_) => Err(InstallError::usage("a workload needs a zone: add --zone NAME")),
@@ -117,7 +117,7 @@ fn own_token(record: &Record, zone: &str) -> Result<Token> {
 }
 
 /// Gives the machine the role that the flags or the token name.
-fn set_up(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
+fn set_up(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record) -> Result<()> {
     if arguments.relay.is_some() || arguments.advertised_address.is_some() {
         record.relay = arguments.relay.clone().unwrap_or_default();
     }
@@ -178,7 +178,7 @@ fn has_credentials() -> bool {
 }
 
 /// Makes the machine a zone. Without a token it resumes after an earlier enrolment.
-fn zone(arguments: &Install, problems: Check, record: Record, token: Option<Token>) -> Result<()> {
+fn zone(arguments: &VmInstallArgs, problems: HealthCheckFn, record: Record, token: Option<Token>) -> Result<()> {
     check_for_zone(record.ports(Plane::Zone))?;
     let entrance = token.map(|token| Issuer::find(&token).map(|issuer| (token, issuer))).transpose()?;
     let control_plane = entrance.as_ref().map_or("", |(_, issuer)| &issuer.address);
@@ -197,7 +197,13 @@ fn zone(arguments: &Install, problems: Check, record: Record, token: Option<Toke
     })
 }
 
-fn become_zone(arguments: &Install, problems: Check, mut record: Record, entrance: Option<(Token, Issuer)>, address: IpAddr) -> Result<()> {
+fn become_zone(
+    arguments: &VmInstallArgs,
+    problems: HealthCheckFn,
+    mut record: Record,
+    entrance: Option<(Token, Issuer)>,
+    address: IpAddr,
+) -> Result<()> {
     if let Some((token, mut issuer)) = entrance {
         let admission = enter(&mut record, &token, &mut issuer)?;
         let (ca, credential) = (admission.ca.clone(), admission.token.clone());
@@ -213,7 +219,7 @@ fn become_zone(arguments: &Install, problems: Check, mut record: Record, entranc
 }
 
 /// Joins an existing control plane as an additional node, with a token from `ursactl vm invite-node`.
-fn further_node(arguments: &Install, problems: Check, mut record: Record, mut token: Token) -> Result<()> {
+fn further_node(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record, mut token: Token) -> Result<()> {
     let share = token
         .share
         .take()
@@ -246,7 +252,7 @@ fn further_node(arguments: &Install, problems: Check, mut record: Record, mut to
 }
 
 /// Starts the zone's services. The credentials must already be in place.
-fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpAddr) -> Result<()> {
+fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record, address: IpAddr) -> Result<()> {
     record.address = address.to_string();
     record.control_planes = vec!["https://localhost:5678".to_owned()];
     record.write()?;
@@ -312,7 +318,7 @@ fn zone_file(record: &Record, name: &str, global: &[String], address: IpAddr) ->
     file
 }
 
-fn ingress_file(record: &Record, arguments: &Install, address: IpAddr) -> File {
+fn ingress_file(record: &Record, arguments: &VmInstallArgs, address: IpAddr) -> File {
     let route = match (record.relay.as_str(), &arguments.advertised_address) {
         ("", None) => configuration::IngressRoute::OwnAddress,
         ("", Some(host)) => configuration::IngressRoute::HostName(host),
@@ -321,7 +327,7 @@ fn ingress_file(record: &Record, arguments: &Install, address: IpAddr) -> File {
     configuration::zone_ingress(&node::ingress(record.node), address, route)
 }
 
-fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: IpAddr) -> Result<()> {
+fn start(journal: &mut Journal, arguments: &VmInstallArgs, record: &Record, address: IpAddr) -> Result<()> {
     let file = zone_file(record, &record.zone, &record.global, address);
     production::prepare(record, Plane::Zone)?;
     journal.write_unless_edited(&file, arguments.force)?;
@@ -362,7 +368,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
 }
 
 /// Adds a service on this machine to the mesh of a remote zone.
-fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()> {
+fn workload(arguments: &VmInstallArgs, mut record: Record, token: &Token) -> Result<()> {
     let mesh = token.mesh.as_deref().unwrap_or(MESH);
     let read = |path: String| std::fs::read_to_string(path).ok();
     let known = record

@@ -7,7 +7,7 @@ use crate::stop::{InstallError, Result};
 use crate::system;
 
 #[derive(Args, Clone, Debug)]
-pub struct Invite {
+pub struct InviteArgs {
     /// Name of the workload, which becomes the name of the service in the mesh
     pub name: String,
     /// The mesh
@@ -22,7 +22,7 @@ pub struct Invite {
 }
 
 /// `ursactl vm invite`
-pub(crate) fn invite(arguments: &Invite) -> Result<()> {
+pub(crate) fn invite(arguments: &InviteArgs) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     if !record.is_zone() {

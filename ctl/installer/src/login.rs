@@ -1,10 +1,10 @@
 //! Saves a context in the root user's `ursactl` configuration, so that root can use the control plane on this machine.
 use std::path::PathBuf;
 
-use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
 use ursa_ctl_client::error::Error;
 
-use crate::Check;
+use crate::HealthCheckFn;
 use crate::plane::Plane;
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
@@ -40,7 +40,7 @@ pub(crate) fn login(record: &Record) -> Result<()> {
 
 fn add_context(record: &Record, plane: Plane) -> Result<()> {
     let failed = |why: Error| InstallError::failed(format!("ursactl is not logged in here: {why}"));
-    let context = Context {
+    let context = SavedContext {
         name: name(record, plane).to_owned(),
         addresses: match plane {
             // For a zone, localhost is enough: if this node is on standby, it forwards requests to the active node.
@@ -52,11 +52,11 @@ fn add_context(record: &Record, plane: Plane) -> Result<()> {
         ca: std::fs::read_to_string(plane.ca())
             .map_err(|error| InstallError::because(format_args!("cannot read {}", plane.ca()), &error))?,
         token: plane.administrator()?,
-        ..Context::default()
+        ..SavedContext::default()
     };
-    let mut contexts = Contexts::read(Some(&file()?)).map_err(failed)?;
+    let mut contexts = ContextStore::read(Some(&file()?)).map_err(failed)?;
     let known = contexts.all().find(|known| known.name == context.name).cloned();
-    let context = Context {
+    let context = SavedContext {
         mesh: known.as_ref().map(|known| known.mesh.clone()).unwrap_or_default(),
         ..context
     };
@@ -69,9 +69,9 @@ fn add_context(record: &Record, plane: Plane) -> Result<()> {
 }
 
 /// Prints the problems that `ursactl check` finds. They do not make the installation fail.
-pub(crate) fn tell_problems(record: &Record, check: Check) {
+pub(crate) fn tell_problems(record: &Record, check: HealthCheckFn) {
     let Some(plane) = record.plane() else { return };
-    let contexts = file().ok().and_then(|file| Contexts::read(Some(&file)).ok());
+    let contexts = file().ok().and_then(|file| ContextStore::read(Some(&file)).ok());
     let context = contexts.and_then(|contexts| contexts.all().find(|known| known.name == name(record, plane)).cloned());
     match context.map(check) {
         Some(Ok(found)) => println!("\nursactl check: {}", found.trim_start()),
@@ -86,7 +86,7 @@ pub(crate) fn logout(record: &Record, plane: Plane) -> Result<()> {
         return Ok(());
     }
     let failed = |why: Error| InstallError::failed(format!("cannot remove the context of ursactl: {why}"));
-    let mut contexts = Contexts::read(Some(&file)).map_err(failed)?;
+    let mut contexts = ContextStore::read(Some(&file)).map_err(failed)?;
     let name = name(record, plane);
     if contexts.all().any(|known| known.name == name) {
         contexts.remove(name).map_err(failed)?;

@@ -34,7 +34,7 @@ const MESH: &str = "default";
 const GLOBAL: &str = "global";
 
 #[derive(Args, Clone, Debug)]
-pub struct InviteNode {
+pub struct InviteNodeArgs {
     /// IP address at which this machine reaches the new node
     pub address: IpAddr,
     /// How long the token is valid, at most 720h
@@ -104,7 +104,7 @@ fn host_port(address: IpAddr, port: u16) -> String {
 }
 
 /// `ursactl vm invite-node`
-pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
+pub(crate) fn invite(arguments: &InviteNodeArgs) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     let plane = record

@@ -6,9 +6,9 @@ use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::cluster::{ClusterView, MemberResult};
 use ursa_api::writes::EnrolmentToken;
-use ursa_client::Change;
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::contexts::Context;
+use ursa_client::AdminChange;
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::Error;
 
 use crate::files::CREDENTIALS;
@@ -118,39 +118,39 @@ impl Plane {
 }
 
 /// An administrator's client for the control plane on this machine.
-pub(crate) struct LocalClient(Client);
+pub(crate) struct LocalClient(BlockingClient);
 
 impl LocalClient {
     /// Creates the client. The control plane must have started once, because that creates its CA and administrator's token.
     pub(crate) fn of(plane: Plane, ports: Ports) -> Result<Self> {
-        let context = Context {
+        let context = SavedContext {
             // A standby node of a zone forwards the connection to the active one.
             addresses: vec![format!("localhost:{}", ports.api)],
             ca: read(&plane.ca())?,
             token: plane.administrator()?,
-            ..Context::default()
+            ..SavedContext::default()
         };
-        Client::new(&context).map(Self).map_err(|why| asked(&why))
+        BlockingClient::new(&context).map(Self).map_err(|why| asked(&why))
     }
 
     /// Adds a node to the group. Returns its id, its single-use token and the token's expiry time.
     pub(crate) fn add_node(&mut self, address: &str, valid_for: &str) -> Result<(u64, String, String)> {
-        let answer = self.change(&Change::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
+        let answer = self.change(&AdminChange::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
         let node: MemberResult = typed(&answer).map_err(|why| asked(&why))?;
         Ok((node.id, node.token.unwrap_or_default(), node.valid_until.unwrap_or_default()))
     }
 
     /// Makes a node a voter, once it has all data. Safe to repeat.
     pub(crate) fn promote_node(&mut self, id: u64) -> Result<()> {
-        self.change(&Change::PromoteNode(id, None)).map(drop)
+        self.change(&AdminChange::PromoteNode(id, None)).map(drop)
     }
 
     /// Removes a node from the group permanently.
     pub(crate) fn remove_node(&mut self, id: u64) -> Result<()> {
-        self.change(&Change::RemoveNode(id)).map(drop)
+        self.change(&AdminChange::RemoveNode(id)).map(drop)
     }
 
-    fn change(&mut self, change: &Change) -> Result<Value> {
+    fn change(&mut self, change: &AdminChange) -> Result<Value> {
         self.0.change(change).map_err(|why| asked(&why))
     }
 

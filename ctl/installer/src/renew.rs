@@ -7,8 +7,8 @@ use hyper::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use ursa_ctl_client::addresses;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::Error;
 
 use crate::configuration::{ca_file, global_file};
@@ -21,7 +21,7 @@ use crate::units::INGRESS;
 use crate::{discovery, system};
 
 #[derive(Args, Clone, Debug)]
-pub struct Renew {
+pub struct RenewArgs {
     /// Renew all tokens, even recent ones
     #[arg(long)]
     pub all: bool,
@@ -37,7 +37,7 @@ struct Credential {
 }
 
 /// `ursactl vm renew`
-pub(crate) fn renew(arguments: &Renew) -> Result<()> {
+pub(crate) fn renew(arguments: &RenewArgs) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     let mut failures = Vec::new();
@@ -110,12 +110,12 @@ impl Credential {
         }
         let ca =
             std::fs::read_to_string(&self.ca).map_err(|error| InstallError::because(format_args!("cannot read {}", self.ca), &error))?;
-        let context = Context {
+        let context = SavedContext {
             addresses: addresses(&self.control_planes).map_err(asked)?,
             ca,
-            ..Context::default()
+            ..SavedContext::default()
         };
-        let mut client = Client::new(&context).map_err(asked)?;
+        let mut client = BlockingClient::new(&context).map_err(asked)?;
         let answer = client
             .call(Method::POST, "/tokens/renew", Some(&json!({"token": token.trim()})))
             .map_err(asked)?;

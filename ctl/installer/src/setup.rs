@@ -8,13 +8,13 @@ use crate::files::File;
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::system::{self, is_active};
-use crate::workload::{Service, is_label};
+use crate::workload::{ServiceArgs, is_label};
 
 /// Free disk space needed for the store, its snapshots and events. The store refuses writes on a full disk.
 const NEEDED_MEBIBYTES: u64 = 512;
 
 #[derive(Args, Clone, Debug)]
-pub struct Install {
+pub struct VmInstallArgs {
     /// Install a global control plane, to which zones connect; needs no token
     #[arg(long, conflicts_with = "token_file")]
     pub global: bool,
@@ -46,7 +46,7 @@ pub struct Install {
         "production", "workload", "ports", "protocol", "only_calls", "force"])]
     pub take_over: Option<String>,
     #[command(flatten, next_help_heading = "For --workload, or the token of a workload")]
-    pub service: Service,
+    pub service: ServiceArgs,
     /// Folder of an unpacked bundle. If the package `ursa` is not installed yet, it is installed from there; install.sh sets this flag
     #[arg(long, value_name = "DIR", help_heading = "Installation")]
     pub bundle: Option<PathBuf>,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use ursa_questions::upgrade::{Order, State};
+use ursa_questions::upgrade::{UpgradeOrder, UpgradeState};
 use ursa_runtime::hot_restart;
 
 use crate::packages::{Packages, copy, fresh, remove};
@@ -30,7 +30,7 @@ const LAST: &str = "last.json";
 const ORDER_LIMITS: (Duration, u64) = (Duration::from_secs(5), 64);
 
 #[derive(Args, Clone, Debug)]
-pub struct Stage {
+pub struct StageBundleArgs {
     /// The bundle: ursa-VERSION-linux-amd64.tar.gz (or -arm64), or the folder that it was unpacked to
     #[arg(required_unless_present = "remove")]
     bundle: Option<PathBuf>,
@@ -52,7 +52,7 @@ enum Last {
 }
 
 /// `ursactl vm stage`
-pub(crate) fn stage(arguments: &Stage) -> Result<()> {
+pub(crate) fn stage(arguments: &StageBundleArgs) -> Result<()> {
     system::check_rights()?;
     let _alone = exclusive()?;
     let Some(bundle) = &arguments.bundle else {
@@ -123,23 +123,23 @@ pub(crate) fn answer() -> Result<()> {
     BufReader::new((&socket).take(ORDER_LIMITS.1))
         .read_line(&mut line)
         .map_err(broken)?;
-    let order: Order = line
+    let order: UpgradeOrder = line
         .trim_end()
         .parse()
         .map_err(|()| InstallError::usage("the order is not known"))?;
     let alone = try_exclusive()?;
     let (state, is_due) = match alone {
-        Some(_) => look(order).unwrap_or_else(|why| (State::Blocked(why.to_string()), false)),
-        None => (State::Busy("it is switching versions".to_owned()), false),
+        Some(_) => look(order).unwrap_or_else(|why| (UpgradeState::Blocked(why.to_string()), false)),
+        None => (UpgradeState::Busy("it is switching versions".to_owned()), false),
     };
     serde_json::to_writer(&socket, &state).map_err(|error| broken(error.into()))?;
     socket.shutdown(Shutdown::Both).map_err(broken)?;
     let last = match order {
-        Order::Upgrade(rollout) if is_due => match upgrade::upgrade_to(&Path::new(STAGED).join(BUNDLE), Otherwise::Fail) {
+        UpgradeOrder::Upgrade(rollout) if is_due => match upgrade::upgrade_to(&Path::new(STAGED).join(BUNDLE), Otherwise::Fail) {
             Ok(()) => Last::Upgraded(rollout),
             Err(why) => Last::Failed(rollout, why.to_string()),
         },
-        Order::GoBack(rollout) if is_due => match upgrade::return_to_previous() {
+        UpgradeOrder::GoBack(rollout) if is_due => match upgrade::return_to_previous() {
             Ok(()) => Last::WentBack(rollout),
             Err(why) => Last::Stayed(rollout, why.to_string()),
         },
@@ -151,11 +151,11 @@ pub(crate) fn answer() -> Result<()> {
 }
 
 /// Returns the machine's state, and whether it must carry the order out now.
-fn look(order: Order) -> Result<(State, bool)> {
+fn look(order: UpgradeOrder) -> Result<(UpgradeState, bool)> {
     let kind = Packages::of_machine().ok_or_else(|| InstallError::refused("the package `ursa` is not installed there"))?;
     if Path::new(UNFINISHED).exists() {
         let why = "an upgrade was interrupted there: run `ursactl vm rollback`".to_owned();
-        return Ok((State::Failed(why), false));
+        return Ok((UpgradeState::Failed(why), false));
     }
     let missing = || InstallError::refused("the staged bundle is gone: run `ursactl vm stage` there");
     let staged = kind.version_of(&kind.find(&Path::new(STAGED).join(BUNDLE)).ok_or_else(missing)?)?;
@@ -166,26 +166,35 @@ fn look(order: Order) -> Result<(State, bool)> {
     Ok(decide(order, last, &staged, is_installed, can_follow_orders(&Record::read()?)))
 }
 
-fn decide(order: Order, last: Option<Last>, staged: &str, is_installed: bool, is_able: std::result::Result<(), String>) -> (State, bool) {
+fn decide(
+    order: UpgradeOrder,
+    last: Option<Last>,
+    staged: &str,
+    is_installed: bool,
+    is_able: std::result::Result<(), String>,
+) -> (UpgradeState, bool) {
     let state = match (order, last, is_able) {
-        (Order::GoBack(rollout), Some(Last::Upgraded(own)), _) if rollout == own && is_installed => {
-            return (State::Busy("it is going back".to_owned()), true);
+        (UpgradeOrder::GoBack(rollout), Some(Last::Upgraded(own)), _) if rollout == own && is_installed => {
+            return (UpgradeState::Busy("it is going back".to_owned()), true);
         }
-        (Order::GoBack(rollout), Some(Last::Stayed(own, why)), _) | (Order::Upgrade(rollout), Some(Last::Failed(own, why)), _)
+        (UpgradeOrder::GoBack(rollout), Some(Last::Stayed(own, why)), _)
+        | (UpgradeOrder::Upgrade(rollout), Some(Last::Failed(own, why)), _)
             if rollout == own =>
         {
-            State::Failed(why)
+            UpgradeState::Failed(why)
         }
-        (Order::GoBack(_), ..) => State::Done,
+        (UpgradeOrder::GoBack(_), ..) => UpgradeState::Done,
         // An order to upgrade may arrive late, after the order to go back.
-        (Order::Upgrade(rollout), Some(Last::WentBack(own)), _) if rollout == own => State::Failed("it has gone back".to_owned()),
-        (Order::Upgrade(rollout), Some(Last::Upgraded(own)), _) if rollout == own && !is_installed => {
-            State::Failed("its administrator has rolled it back".to_owned())
+        (UpgradeOrder::Upgrade(rollout), Some(Last::WentBack(own)), _) if rollout == own => {
+            UpgradeState::Failed("it has gone back".to_owned())
         }
-        (.., Err(why)) => State::Blocked(why),
-        _ if is_installed => State::Done,
-        (Order::Look, ..) => State::Outdated(staged.to_owned()),
-        (Order::Upgrade(_), ..) => return (State::Busy(format!("it is switching to {staged}")), true),
+        (UpgradeOrder::Upgrade(rollout), Some(Last::Upgraded(own)), _) if rollout == own && !is_installed => {
+            UpgradeState::Failed("its administrator has rolled it back".to_owned())
+        }
+        (.., Err(why)) => UpgradeState::Blocked(why),
+        _ if is_installed => UpgradeState::Done,
+        (UpgradeOrder::Look, ..) => UpgradeState::Outdated(staged.to_owned()),
+        (UpgradeOrder::Upgrade(_), ..) => return (UpgradeState::Busy(format!("it is switching to {staged}")), true),
     };
     (state, false)
 }
@@ -197,17 +206,17 @@ mod tests {
     #[test]
     fn rollout_upgrades_a_machine_once_and_undoes_only_its_own_upgrade() {
         let acts = |order, last, is_installed| decide(order, last, "2", is_installed, Ok(())).1;
-        assert!(acts(Order::Upgrade(1), None, false));
-        assert!(!acts(Order::Look, None, false));
-        assert!(!acts(Order::Upgrade(1), Some(Last::Upgraded(1)), true));
+        assert!(acts(UpgradeOrder::Upgrade(1), None, false));
+        assert!(!acts(UpgradeOrder::Look, None, false));
+        assert!(!acts(UpgradeOrder::Upgrade(1), Some(Last::Upgraded(1)), true));
         for last in [Last::Failed(1, "no".to_owned()), Last::WentBack(1), Last::Upgraded(1)] {
-            assert!(!acts(Order::Upgrade(1), Some(last.clone()), false));
-            assert!(!acts(Order::GoBack(1), Some(last.clone()), false));
-            assert!(acts(Order::Upgrade(2), Some(last), false), "a new rollout tries again");
+            assert!(!acts(UpgradeOrder::Upgrade(1), Some(last.clone()), false));
+            assert!(!acts(UpgradeOrder::GoBack(1), Some(last.clone()), false));
+            assert!(acts(UpgradeOrder::Upgrade(2), Some(last), false), "a new rollout tries again");
         }
-        assert!(acts(Order::GoBack(1), Some(Last::Upgraded(1)), true));
-        assert!(!acts(Order::GoBack(2), Some(Last::Upgraded(1)), true));
-        let unable = decide(Order::Upgrade(1), None, "2", false, Err("cold".to_owned()));
-        assert_eq!(unable, (State::Blocked("cold".to_owned()), false));
+        assert!(acts(UpgradeOrder::GoBack(1), Some(Last::Upgraded(1)), true));
+        assert!(!acts(UpgradeOrder::GoBack(2), Some(Last::Upgraded(1)), true));
+        let unable = decide(UpgradeOrder::Upgrade(1), None, "2", false, Err("cold".to_owned()));
+        assert_eq!(unable, (UpgradeState::Blocked("cold".to_owned()), false));
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
 /// The state in which the machine was left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl InstallError {
 
     /// Wraps an underlying error, such as an I/O error.
     pub fn because(what: impl fmt::Display, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self::failed(format!("{what}: {}", Chain(error)))
+        Self::failed(format!("{what}: {}", ErrorChain(error)))
     }
 
     /// Marks the error as one that occurred before anything was changed.

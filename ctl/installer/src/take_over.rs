@@ -9,8 +9,8 @@ use clap::Parser;
 use hyper::{Method, Uri};
 use serde_json::json;
 use ursa_ctl_client::addresses;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::Error;
 use ursa_runtime::document::from_yaml;
 
@@ -19,7 +19,7 @@ use crate::files::{File, Journal, Reader};
 use crate::packages::with_package;
 use crate::plane::Ports;
 use crate::record::{Record, Redirection, Workload};
-use crate::setup::{Install, show};
+use crate::setup::{VmInstallArgs, show};
 use crate::stop::{InstallError, Result};
 use crate::system;
 use crate::units::{TIMER, ready};
@@ -62,7 +62,7 @@ fn read(path: &Path) -> Result<String> {
 }
 
 /// Takes over the sidecar of the systemd unit `old`.
-pub(crate) fn take_over(arguments: &Install, mut record: Record, old: &str) -> Result<()> {
+pub(crate) fn take_over(arguments: &VmInstallArgs, mut record: Record, old: &str) -> Result<()> {
     if record.workloads.iter().any(Workload::is_taken_over) && !system::is_active(old) {
         println!("The sidecar of this machine is taken over already: nothing was changed.");
         return Ok(());
@@ -154,12 +154,12 @@ fn entrance(control_planes: &[String], ca: &str, token: &str) -> Result<Vec<Stri
     let at = |ports: Ports| -> std::result::Result<Vec<String>, Error> {
         let api = |url: &String| Some(format!("https://{}:{}", url.parse::<Uri>().ok()?.host()?, ports.api));
         let urls = Vec::from_iter(control_planes.iter().filter_map(api));
-        let context = Context {
+        let context = SavedContext {
             addresses: addresses(&urls)?,
             ca: ca.to_owned(),
-            ..Context::default()
+            ..SavedContext::default()
         };
-        Client::new(&context)?.call(Method::POST, "/tokens/nodes", Some(&json!({"token": token.trim()})))?;
+        BlockingClient::new(&context)?.call(Method::POST, "/tokens/nodes", Some(&json!({"token": token.trim()})))?;
         Ok(urls)
     };
     at(Ports::USUAL).or_else(|why| {

@@ -17,7 +17,7 @@ use crate::{node, staged, system};
 const USERS: [&str; 2] = ["ursa-cp", "ursa-proxy"];
 
 #[derive(Args, Clone, Debug)]
-pub struct Uninstall {
+pub struct VmUninstallArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
@@ -27,7 +27,7 @@ pub struct Uninstall {
 }
 
 /// `ursactl vm uninstall`
-pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
+pub(crate) fn uninstall(arguments: &VmUninstallArgs) -> Result<()> {
     system::check_rights()?;
     let record = Record::read()?;
     let package = Packages::of_machine();

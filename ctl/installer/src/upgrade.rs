@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use ursa_runtime::hot_restart::{self, Outcome};
+use ursa_runtime::hot_restart::{self, HotRestartOutcome};
 
 use crate::packages::{INSTALLED_PACKAGE, Lock, Packages, check_architecture, copy, fresh, keep, remove};
 use crate::plane::{self, Plane};
@@ -32,7 +32,7 @@ const ONLINE: Duration = Duration::from_secs(60);
 const ACCEPTED: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
-pub struct Upgrade {
+pub struct VmUpgradeArgs {
     /// The bundle: ursa-VERSION-linux-amd64.tar.gz (or -arm64), or the folder that it was unpacked to
     pub bundle: PathBuf,
 }
@@ -47,7 +47,7 @@ pub(crate) enum Otherwise {
 }
 
 /// `ursactl vm upgrade`
-pub(crate) fn upgrade(arguments: &Upgrade) -> Result<()> {
+pub(crate) fn upgrade(arguments: &VmUpgradeArgs) -> Result<()> {
     system::check_rights()?;
     let _alone = staged::exclusive()?;
     let done = upgrade_to(&arguments.bundle, Otherwise::Restart);
@@ -225,18 +225,18 @@ fn start_all(record: &Record, otherwise: Otherwise) -> Result<()> {
 fn restart_sidecar(workload: &Workload, otherwise: Otherwise) -> Result<()> {
     let (unit, port) = (workload.unit(), workload.readiness_port());
     match hot_restart::request(&workload.work_dir()) {
-        Outcome::Done(_) => {
+        HotRestartOutcome::Done(_) => {
             eprintln!("Restarted {unit} hot: its connections stay open");
             ready(&unit, port)
         }
-        Outcome::Failed(why) => Err(InstallError::failed(format!(
+        HotRestartOutcome::Failed(why) => Err(InstallError::failed(format!(
             "the new sidecar of {} did not start: {why}\nThe whole log: journalctl -u {unit}",
             workload.name
         ))),
-        Outcome::Impossible(why) if otherwise == Otherwise::Fail => Err(InstallError::failed(format!(
+        HotRestartOutcome::Impossible(why) if otherwise == Otherwise::Fail => Err(InstallError::failed(format!(
             "{unit} cannot restart without closing its connections, because {why}. Run `ursactl vm upgrade` on the machine"
         ))),
-        Outcome::Impossible(why) => {
+        HotRestartOutcome::Impossible(why) => {
             eprintln!("{unit} cannot restart hot, because {why}. Its connections will close");
             restart(&unit, port)
         }

@@ -26,7 +26,7 @@ pub(crate) const REDIRECT_FILE: &str = "/etc/ursa/redirect.yaml";
 
 /// The protocol of a service's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Protocol {
+pub enum ServiceProtocol {
     /// Any protocol: connections are forwarded unchanged
     Tcp,
     /// HTTP/1.1: requests can be routed, retried and counted
@@ -37,7 +37,7 @@ pub enum Protocol {
     Grpc,
 }
 
-impl Protocol {
+impl ServiceProtocol {
     fn name(self) -> String {
         self.to_possible_value()
             .map(|value| value.get_name().to_owned())
@@ -47,24 +47,24 @@ impl Protocol {
 
 /// A service of this machine.
 #[derive(Args, Clone, Debug)]
-pub struct Service {
+pub struct ServiceArgs {
     /// Port on which the service listens; may be repeated
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     pub ports: Vec<u16>,
     /// Protocol of these ports [default: tcp]
     #[arg(long, value_enum)]
-    pub protocol: Option<Protocol>,
+    pub protocol: Option<ServiceProtocol>,
     /// The workload has no ports and only calls others, as a batch job does
     #[arg(long, conflicts_with = "ports")]
     pub only_calls: bool,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Add {
+pub struct AddWorkloadArgs {
     /// Name of the workload, which becomes the name of the service in the mesh
     pub name: String,
     #[command(flatten)]
-    pub service: Service,
+    pub service: ServiceArgs,
     /// The mesh
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     pub mesh: String,
@@ -74,7 +74,7 @@ pub struct Add {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Remove {
+pub struct RemoveWorkloadArgs {
     /// Name of the workload
     pub name: String,
 }
@@ -87,7 +87,7 @@ pub(crate) struct Credentials {
 }
 
 /// `ursactl vm add-workload`
-pub(crate) fn add(arguments: &Add) -> Result<()> {
+pub(crate) fn add(arguments: &AddWorkloadArgs) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     if !record.is_zone() {
@@ -114,7 +114,7 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
 }
 
 /// Checks whether the machine can have this workload, and chooses its sidecar's ports. Changes nothing.
-pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
+pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &ServiceArgs, force: bool) -> Result<Workload> {
     let workload = choose(record, name, mesh, service, force)?;
     // A dry run of the redirection rejects forbidden settings, such as redirecting the SSH server's ports.
     redirect(&with(record, &workload), &["--dry-run"]).map_err(InstallError::before_any_change)?;
@@ -149,7 +149,7 @@ pub(crate) fn is_label(name: &str) -> bool {
 }
 
 /// The part of [`plan`] that needs no installed program.
-pub(crate) fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
+pub(crate) fn choose(record: &Record, name: &str, mesh: &str, service: &ServiceArgs, force: bool) -> Result<Workload> {
     // The ingress' name is reserved, both in the mesh and on this machine.
     if !is_label(name) || name == INGRESS {
         return Err(InstallError::usage(format!(
@@ -165,7 +165,7 @@ pub(crate) fn choose(record: &Record, name: &str, mesh: &str, service: &Service,
     let slot = known.map(|known| known.slot).or_else(|| record.free_slot());
     let protocol = service
         .protocol
-        .map(Protocol::name)
+        .map(ServiceProtocol::name)
         .or_else(|| known.map(|known| known.protocol.clone()));
     let workload = Workload {
         name: name.to_owned(),
@@ -175,7 +175,7 @@ pub(crate) fn choose(record: &Record, name: &str, mesh: &str, service: &Service,
         } else {
             service.ports.clone()
         },
-        protocol: protocol.unwrap_or_else(|| Protocol::Tcp.name()),
+        protocol: protocol.unwrap_or_else(|| ServiceProtocol::Tcp.name()),
         slot: slot
             .ok_or_else(|| InstallError::refused(format!("this machine has {MAX_WORKLOADS} workloads already, and cannot have more")))?,
         redirection: Redirection::Generated,
@@ -369,7 +369,7 @@ pub(crate) fn redirection_state() -> Option<Value> {
 }
 
 /// `ursactl vm remove-workload`
-pub(crate) fn remove(arguments: &Remove) -> Result<()> {
+pub(crate) fn remove(arguments: &RemoveWorkloadArgs) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     let Some(workload) = record.workload(&arguments.name).cloned() else {
@@ -400,8 +400,8 @@ pub(crate) fn end(workload: &Workload) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn service(port: u16) -> Service {
-        Service {
+    fn service(port: u16) -> ServiceArgs {
+        ServiceArgs {
             ports: vec![port],
             protocol: None,
             only_calls: false,
@@ -415,7 +415,7 @@ mod tests {
         assert_eq!((web.slot, web.protocol.as_str()), (0, "tcp"));
         record.workloads.push(web.clone());
         assert_eq!(choose(&record, "web", "default", &service(8080), false), Ok(web.clone()));
-        let same = Service {
+        let same = ServiceArgs {
             ports: Vec::new(),
             protocol: None,
             only_calls: false,
@@ -425,7 +425,7 @@ mod tests {
             choose(&record, "job", "default", &same, false).unwrap_err().left,
             MachineState::WrongUse
         );
-        let job = Service { only_calls: true, ..same };
+        let job = ServiceArgs { only_calls: true, ..same };
         assert_eq!(choose(&record, "job", "default", &job, false).unwrap().ports, Vec::<u16>::new());
         // Changing an existing workload needs `force`, so that a mistyped command cannot overwrite manual edits.
         assert!(choose(&record, "web", "default", &service(8081), false).is_err());

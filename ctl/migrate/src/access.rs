@@ -7,14 +7,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::json;
-use ursa_model::kind::mesh_traffic_permission::{Access, MAX_MATCHES, RuleConf};
+use ursa_model::kind::mesh_traffic_permission::{MAX_MATCHES, PermissionConf, PermissionMatch};
 use ursa_model::{Kind, labels};
 
 use self::before::KumaAccess;
 use self::lists::Lists;
 use crate::gateway::NewIds;
-use crate::mesh::{Mesh, Mtls, Target};
-use crate::model::{GENERAL, New, Output, Verdict};
+use crate::mesh::{KumaMeshInput, KumaMtlsMode, PolicyTarget};
+use crate::model::{ConversionOutput, ConversionStatus, ConvertedResource, GENERAL};
 
 mod after;
 mod before;
@@ -29,8 +29,8 @@ mod ports;
 mod targets;
 
 /// Converts the permissions of a mesh. `out` must already have the mesh's MeshExternalServices.
-pub(crate) fn convert(mesh: &Mesh, gateways: &NewIds, out: &mut Output) {
-    let mut own = Output::default();
+pub(crate) fn convert(mesh: &KumaMeshInput, gateways: &NewIds, out: &mut ConversionOutput) {
+    let mut own = ConversionOutput::default();
     let before = KumaAccess::new(mesh, &mut own);
     let externals = egress::externals(&before, &out.resources, &mut own);
     let mut lists = lists::compute(&before, &mut own);
@@ -42,32 +42,33 @@ pub(crate) fn convert(mesh: &Mesh, gateways: &NewIds, out: &mut Output) {
         Ok(after) => findings::compare(&before, &externals, &after, &mut own),
         Err(why) => {
             let text = format!("The new permissions cannot be checked, because Ursa would refuse one: {why}");
-            own.notes.extend(permissions.first().map(|new| (new.from, Verdict::Unsafe, text)));
+            own.notes
+                .extend(permissions.first().map(|new| (new.from, ConversionStatus::Unsafe, text)));
         }
     }
-    if matches!(mesh.mtls, Mtls::Off) {
+    if matches!(mesh.mtls, KumaMtlsMode::Off) {
         // Without mutual TLS, everybody gets in, before and after.
         own.notes
             .iter_mut()
-            .for_each(|(_, verdict, _)| *verdict = Verdict::ByHand.min(*verdict));
+            .for_each(|(_, verdict, _)| *verdict = ConversionStatus::ByHand.min(*verdict));
         for permission in &before.permissions {
             own.note(
                 permission.old.id,
-                Verdict::Same,
+                ConversionStatus::Same,
                 "It had no effect without `mtls`, and has none until the mesh gets a MeshIdentity.",
             );
         }
     } else if let Some(old) = mesh.of_kind("Mesh").find(|_| before.permissions.is_empty() && !mesh.is_complete) {
         let text = "The input has no permission, so Ursa refuses every call with mutual TLS. Kuma may have created the TrafficPermission \
                     allow-all by itself: look for it in an export.";
-        own.note(old.id, Verdict::Changed, text);
+        own.note(old.id, ConversionStatus::Changed, text);
         out.calls_will_fail = true;
     } else {
-        out.calls_will_fail = own.notes.iter().any(|(_, verdict, _)| *verdict == Verdict::ByHand);
+        out.calls_will_fail = own.notes.iter().any(|(_, verdict, _)| *verdict == ConversionStatus::ByHand);
         if !mesh.is_complete && !before.permissions.is_empty() {
             let text =
                 "The input is no export. The result is right only if Kuma has each of these permissions as it is written, and no other.";
-            own.note(GENERAL, Verdict::Changed, text);
+            own.note(GENERAL, ConversionStatus::Changed, text);
         }
         for permission in before
             .permissions
@@ -75,7 +76,7 @@ pub(crate) fn convert(mesh: &Mesh, gateways: &NewIds, out: &mut Output) {
             .filter(|one| mesh.is_complete && one.old.created.is_none())
         {
             let text = "It is not from the export. If Kuma lacks it, remove it, because its result changes who may call.";
-            own.note(permission.old.id, Verdict::Changed, text);
+            own.note(permission.old.id, ConversionStatus::Changed, text);
         }
     }
     let mut written = BTreeSet::new();
@@ -84,7 +85,7 @@ pub(crate) fn convert(mesh: &Mesh, gateways: &NewIds, out: &mut Output) {
 }
 
 /// Builds a permission for each target. If an old document gives several, their names end in their targets.
-fn resources(mesh: &Mesh, lists: Lists) -> Vec<New> {
+fn resources(mesh: &KumaMeshInput, lists: Lists) -> Vec<ConvertedResource> {
     let by_id: HashMap<_, _> = mesh.resources.iter().map(|old| (old.id, old)).collect();
     let mut counts = HashMap::<_, usize>::new();
     lists.keys().for_each(|(id, ..)| *counts.entry(*id).or_default() += 1);
@@ -93,7 +94,7 @@ fn resources(mesh: &Mesh, lists: Lists) -> Vec<New> {
     let mut all = Vec::new();
     for ((id, labels, section), rules) in lists {
         let Some(old) = by_id.get(&id) else { continue };
-        let mut target = Target { labels, section };
+        let mut target = PolicyTarget { labels, section };
         let name = match (old.kind.ends_with("Permission"), counts.get(&id)) {
             (false, _) => format!("{}-egress", old.name),
             (true, Some(1)) => old.name.clone(),
@@ -105,12 +106,12 @@ fn resources(mesh: &Mesh, lists: Lists) -> Vec<New> {
             egress::leave_out(&mut target.labels);
         }
         let rules = Vec::from_iter(rules.into_iter().flat_map(split).map(|rule| json!({ "default": rule })));
-        let target_ref = if target == Target::default() {
+        let target_ref = if target == PolicyTarget::default() {
             json!({"kind": "Mesh"})
         } else {
             target.to_ref()
         };
-        let mut new = New::beside(
+        let mut new = ConvertedResource::beside(
             old,
             Kind::MeshTrafficPermission,
             &name,
@@ -127,7 +128,7 @@ fn resources(mesh: &Mesh, lists: Lists) -> Vec<New> {
     all
 }
 
-fn name_with(name: &str, target: &Target) -> String {
+fn name_with(name: &str, target: &PolicyTarget) -> String {
     let telling = target
         .labels
         .iter()
@@ -146,11 +147,11 @@ fn name_with(name: &str, target: &Target) -> String {
 }
 
 /// Splits a rule whose lists are longer than Ursa allows.
-fn split(mut rule: RuleConf) -> Vec<RuleConf> {
+fn split(mut rule: PermissionConf) -> Vec<PermissionConf> {
     let mut rules = Vec::new();
-    while rule != RuleConf::default() {
-        let rest = |list: &mut Vec<Access>| list.split_off(list.len().min(MAX_MATCHES));
-        let next = RuleConf {
+    while rule != PermissionConf::default() {
+        let rest = |list: &mut Vec<PermissionMatch>| list.split_off(list.len().min(MAX_MATCHES));
+        let next = PermissionConf {
             deny: rest(&mut rule.deny),
             allow_with_shadow_deny: rest(&mut rule.allow_with_shadow_deny),
             allow: rest(&mut rule.allow),
@@ -163,7 +164,7 @@ fn split(mut rule: RuleConf) -> Vec<RuleConf> {
 
 /// A possible call between two proxies, and whether it gets in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct PossibleCall {
     pub caller: String,
     pub server: String,
     pub port: u16,
@@ -179,9 +180,9 @@ pub struct Call {
 ///
 /// # Errors
 /// Ursa would refuse one of these permissions.
-pub fn calls(mesh: &Mesh, converted: &[New]) -> Result<Vec<Call>, String> {
-    let before = KumaAccess::new(mesh, &mut Output::default());
-    let is_open = matches!(mesh.mtls, Mtls::Off);
+pub fn calls(mesh: &KumaMeshInput, converted: &[ConvertedResource]) -> Result<Vec<PossibleCall>, String> {
+    let before = KumaAccess::new(mesh, &mut ConversionOutput::default());
+    let is_open = matches!(mesh.mtls, KumaMtlsMode::Off);
     let mut calls = Vec::new();
     for ((port, rights), after) in before
         .ports
@@ -193,7 +194,7 @@ pub fn calls(mesh: &Mesh, converted: &[New]) -> Result<Vec<Call>, String> {
         let Some(server) = port.proxy else { continue };
         let admitted = after.admitted();
         for (place, caller) in before.callers.all.iter().enumerate() {
-            calls.extend(caller.proxies.iter().map(|proxy| Call {
+            calls.extend(caller.proxies.iter().map(|proxy| PossibleCall {
                 caller: mesh.proxies[*proxy].name.clone(),
                 server: mesh.proxies[server].name.clone(),
                 port: port.number,
@@ -209,20 +210,20 @@ pub fn calls(mesh: &Mesh, converted: &[New]) -> Result<Vec<Call>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{File, Options};
+    use crate::{ManifestFile, MigrationOptions};
 
     #[test]
     fn converted_permission_that_widens_access_fails_the_conversion() {
         let text = "type: TrafficPermission\nname: web\nsources: [{match: {kuma.io/service: web}}]\ndestinations: [{match: {kuma.io/service: db}}]";
         let mut migration = crate::convert(
-            &[File {
+            &[ManifestFile {
                 path: "web.yaml".into(),
                 text: text.into(),
             }],
-            &Options::default(),
+            &MigrationOptions::default(),
         );
         migration.resources[0].spec["targetRef"] = json!({"kind": "Mesh"});
-        let mut out = Output::default();
+        let mut out = ConversionOutput::default();
         let before = KumaAccess::new(&migration.meshes[0], &mut out);
         findings::compare(
             &before,
@@ -230,7 +231,7 @@ mod tests {
             &after::evaluate(&before, &[], &migration.resources).unwrap(),
             &mut out,
         );
-        let is_gain = matches!(&out.notes[..], [(_, Verdict::Unsafe, text)] if text.contains("Kuma refuses: web to web."));
+        let is_gain = matches!(&out.notes[..], [(_, ConversionStatus::Unsafe, text)] if text.contains("Kuma refuses: web to web."));
         assert!(is_gain, "{:?}", out.notes);
     }
 }

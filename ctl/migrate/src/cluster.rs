@@ -7,14 +7,14 @@ use ursa_model::{
     Labels,
     labels::{
         K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, MESH,
-        table::{self, Form},
+        table::{self, LabelOrAnnotation},
     },
 };
 
 use crate::{
     fields::{has_all, labels_of, list, pairs, port, scalar, set, text},
-    mesh::{Inbound, PROTOCOL, Proxy, SERVICE, SERVICE_NAME, SERVICE_PORT, Service, ServicePort},
-    model::{File, Id, Output, Verdict},
+    mesh::{KumaDataplane, KumaInbound, KumaService, KumaServicePort, PROTOCOL, SERVICE, SERVICE_NAME, SERVICE_PORT},
+    model::{ConversionOutput, ConversionStatus, DocumentId, ManifestFile},
     read::{Content, Document},
 };
 
@@ -28,11 +28,11 @@ const TEMPLATES: [&str; 2] = ["/spec/template", "/spec/jobTemplate/spec/template
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     /// The proxies of each mesh. They have no labels for Ursa yet.
-    pub proxies: BTreeMap<String, Vec<Proxy>>,
+    pub proxies: BTreeMap<String, Vec<KumaDataplane>>,
     /// The services by their tags.
-    pub services: BTreeMap<String, Service>,
+    pub services: BTreeMap<String, KumaService>,
     /// The ports of the listeners of each Gateway.
-    pub gateway_ports: BTreeMap<Id, Vec<u16>>,
+    pub gateway_ports: BTreeMap<DocumentId, Vec<u16>>,
     /// The names in the input that end with `.mesh`, without that ending.
     pub mesh_names: BTreeSet<String>,
     /// The mesh of each namespace that names one.
@@ -65,18 +65,18 @@ fn class_config(class: &Value, documents: &[Document]) -> Option<Value> {
 }
 
 /// Keeps a Gateway as private as the MeshGatewayConfig of its class made it.
-fn keep_exposure(id: Id, gateway: &mut Value, config: Option<&Value>, out: &mut Output) {
+fn keep_exposure(id: DocumentId, gateway: &mut Value, config: Option<&Value>, out: &mut ConversionOutput) {
     let Some(config) = config else {
         return out.note(
             id,
-            Verdict::Unsafe,
+            ConversionStatus::Unsafe,
             "The input lacks the MeshGatewayConfig of its class, which may keep it private: add that.",
         );
     };
     if config["crossMesh"] == true {
         out.note(
             id,
-            Verdict::Unsafe,
+            ConversionStatus::Unsafe,
             "Its class has `crossMesh`, but Ursa's gateway would let everybody in: protect it with a MeshJWT, then remove that field.",
         );
     }
@@ -94,7 +94,7 @@ fn keep_exposure(id: Id, gateway: &mut Value, config: Option<&Value>, out: &mut 
 }
 
 impl Cluster {
-    pub(crate) fn of(files: &[File], documents: &[Document]) -> Self {
+    pub(crate) fn of(files: &[ManifestFile], documents: &[Document]) -> Self {
         let mut cluster = Self {
             classes: ["kuma", "kong-mesh"].map(|name| (name.to_owned(), Some(Value::Null))).into(),
             ..Self::default()
@@ -159,7 +159,7 @@ impl Cluster {
         cluster
     }
 
-    fn add_service(&mut self, from: Id, namespace: &str, name: &str, object: &Value) {
+    fn add_service(&mut self, from: DocumentId, namespace: &str, name: &str, object: &Value) {
         let mut selector = labels_of(&object["spec"]["selector"]);
         if selector.is_empty() {
             return;
@@ -173,10 +173,10 @@ impl Cluster {
             let protocol = scalar(&one["appProtocol"]).or_else(|| setting(object, &format!("{number}.service.{PROTOCOL}")));
             self.services
                 .entry(format!("{name}_{namespace}_svc_{number}"))
-                .or_insert_with(|| Service {
+                .or_insert_with(|| KumaService {
                     from,
                     selector: selector.clone(),
-                    ports: vec![ServicePort {
+                    ports: vec![KumaServicePort {
                         port: number,
                         target: scalar(&one["targetPort"]).unwrap_or_else(|| number.to_string()),
                         protocol: protocol.map_or_else(|| "tcp".into(), |protocol| protocol.to_lowercase()),
@@ -188,11 +188,11 @@ impl Cluster {
     }
 
     /// Writes an object with the changes that Ursa needs, and reports the annotations that lose their effect.
-    pub(crate) fn convert(&self, id: Id, object: &Value, out: &mut Output) {
+    pub(crate) fn convert(&self, id: DocumentId, object: &Value, out: &mut ConversionOutput) {
         if is_kumas_class(object) {
             return out.note(
                 id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 "It is left out: the chart of a zone installs the GatewayClass `ursa`.",
             );
         }
@@ -203,7 +203,7 @@ impl Cluster {
             set(&mut object, "spec.gatewayClassName", json!("ursa"));
             out.note(
                 id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 "Its class is now `ursa`, so it gets a new address and a new SPIFFE ID.",
             );
         }
@@ -216,7 +216,7 @@ impl Cluster {
         if text(&object["spec"]["externalName"]).ends_with(".mesh") {
             out.note(
                 id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 "A Service of type ExternalName is not part of the mesh: let the callers use its `.mesh` name.",
             );
         }
@@ -227,21 +227,21 @@ impl Cluster {
         {
             out.note(
                 id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 "It names Kuma's control plane or its namespace: check whether it must name Ursa's.",
             );
         }
         if object["kind"] == "Canary" && object["spec"]["provider"] == "kuma" {
             out.note(
                 id,
-                Verdict::ByHand,
+                ConversionStatus::ByHand,
                 "Its provider writes routes of Kuma 2: choose the provider for the Gateway API.",
             );
         }
         if content.contains("kuma.io/v1alpha1") {
             out.note(
                 id,
-                Verdict::ByHand,
+                ConversionStatus::ByHand,
                 "This object embeds or names resources of Kuma: convert them in a file of their own.",
             );
         }
@@ -249,7 +249,7 @@ impl Cluster {
     }
 }
 
-fn convert_annotations(id: Id, metadata: &mut Value, out: &mut Output) {
+fn convert_annotations(id: DocumentId, metadata: &mut Value, out: &mut ConversionOutput) {
     for (key, value) in labels_of(&metadata["annotations"])
         .into_iter()
         .filter(|(key, _)| key.contains("kuma.io/"))
@@ -261,8 +261,8 @@ fn convert_annotations(id: Id, metadata: &mut Value, out: &mut Output) {
             if let Some(annotations) = metadata["annotations"].as_object_mut() {
                 annotations.remove(MESH);
             }
-            out.note(id, Verdict::Same, format!("The annotation `{MESH}` is now a label."));
-        } else if table::find(&key).is_none_or(|known| known.form != Form::Annotation) && metadata["labels"][&key].is_null() {
+            out.note(id, ConversionStatus::Same, format!("The annotation `{MESH}` is now a label."));
+        } else if table::find(&key).is_none_or(|known| known.form != LabelOrAnnotation::Annotation) && metadata["labels"][&key].is_null() {
             let advice = match key.as_str() {
                 INJECTION => ": make it a label",
                 key if key.ends_with("reachable-services") => ": list the services in `kuma.io/reachable-backends`",
@@ -271,7 +271,7 @@ fn convert_annotations(id: Id, metadata: &mut Value, out: &mut Output) {
             };
             out.note(
                 id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 format!("The annotation `{key}` has no effect in Ursa{advice}."),
             );
         }
@@ -281,7 +281,7 @@ fn convert_annotations(id: Id, metadata: &mut Value, out: &mut Output) {
 /// The tags of services, by the key and the value of one label in their selectors.
 type ServicesByLabel = BTreeMap<(String, String), Vec<String>>;
 
-fn by_rarest_label(services: &BTreeMap<String, Service>) -> ServicesByLabel {
+fn by_rarest_label(services: &BTreeMap<String, KumaService>) -> ServicesByLabel {
     let mut all = ServicesByLabel::new();
     for (tag, service) in services {
         if let Some(label) = service
@@ -297,17 +297,17 @@ fn by_rarest_label(services: &BTreeMap<String, Service>) -> ServicesByLabel {
 }
 
 /// Returns the proxy of a built-in gateway in Kubernetes.
-pub(crate) fn gateway(from: Id, name: &str, namespace: &str, mut tags: Labels) -> Proxy {
+pub(crate) fn gateway(from: DocumentId, name: &str, namespace: &str, mut tags: Labels) -> KumaDataplane {
     tags.entry(SERVICE.into()).or_insert_with(|| format!("{name}_{namespace}_svc"));
     tags.insert(K8S_NAMESPACE.into(), namespace.into());
-    Proxy {
+    KumaDataplane {
         from,
         name: name.into(),
         namespace: Some(namespace.into()),
         old_labels: pairs(&[(K8S_NAMESPACE, namespace)]),
         gateway: Some(tags),
         is_builtin_gateway: true,
-        ..Proxy::default()
+        ..KumaDataplane::default()
     }
 }
 
@@ -323,7 +323,7 @@ fn declared_ports(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Gives `proxy` the labels and the inbounds of a Pod. A Pod without a Service has the same service tag as a gateway of its name.
-fn of_pod(mut proxy: Proxy, pod: &Value, services: &BTreeMap<String, Service>, by_label: &ServicesByLabel) -> Proxy {
+fn of_pod(mut proxy: KumaDataplane, pod: &Value, services: &BTreeMap<String, KumaService>, by_label: &ServicesByLabel) -> KumaDataplane {
     let mut tags = labels_of(&pod["metadata"]["labels"]);
     proxy.old_labels.extend(tags.clone());
     proxy.old_labels.insert(
@@ -358,14 +358,14 @@ fn of_pod(mut proxy: Proxy, pod: &Value, services: &BTreeMap<String, Service>, b
             (PROTOCOL, &own.protocol),
         ]));
         let section = declared.and_then(|one| scalar(&one["name"])).unwrap_or_else(|| number.to_string());
-        proxy.inbounds.push(Inbound {
+        proxy.inbounds.push(KumaInbound {
             port: number,
             section,
             tags,
         });
     }
     if proxy.inbounds.is_empty() {
-        proxy.inbounds.push(Inbound {
+        proxy.inbounds.push(KumaInbound {
             port: 0,
             section: NO_SERVICE_PORT.to_string(),
             tags,

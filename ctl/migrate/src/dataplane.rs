@@ -11,8 +11,8 @@ use crate::{
     conversion::Conversion,
     fields::{Result, common, list_mut, set, take, take_labels, take_list, take_text, text},
     inventory,
-    mesh::{NOT_LABELS, PROTOCOL, Proxy, SERVICE},
-    model::{New, Old},
+    mesh::{KumaDataplane, NOT_LABELS, PROTOCOL, SERVICE},
+    model::{ConvertedResource, KumaResource},
 };
 
 /// The fields that Ursa lacks, each with its successor.
@@ -26,7 +26,7 @@ const REMOVED: [(&str, &str); 3] = [
 ];
 
 /// Converts a Dataplane. `proxy` is `None` for a template.
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, proxy: Option<&Proxy>) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, proxy: Option<&KumaDataplane>) -> Result {
     if old.namespace.is_some() {
         return Ok(());
     }
@@ -41,7 +41,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, proxy: Option<
             old,
             "Its tags or ports are variables, so it gets no `.mesh` name, and its service must be a DNS label. An export has the values.",
         );
-        Proxy {
+        KumaDataplane {
             labels: inventory::labels_in_ursa(&proxy, mesh),
             ..proxy
         }
@@ -131,15 +131,15 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, proxy: Option<
             kuma_tags::encode(proxy.tags().flatten().map(|(key, value)| (key.as_str(), value.as_str()))),
         );
     }
-    conversion.out.resources.push(New {
+    conversion.out.resources.push(ConvertedResource {
         zone: proxy.zone.clone(),
         labels,
-        ..New::beside(old, Kind::Dataplane, &old.name, spec)
+        ..ConvertedResource::beside(old, Kind::Dataplane, &old.name, spec)
     });
     Ok(())
 }
 
-fn reachable(conversion: &mut Conversion<'_>, old: &Old, proxying: &mut Value) -> Result {
+fn reachable(conversion: &mut Conversion<'_>, old: &KumaResource, proxying: &mut Value) -> Result {
     if !take(proxying, "redirectPortInboundV6").is_null() {
         conversion.changed(old, "IPv6 uses `redirectPortInbound` too.");
     }

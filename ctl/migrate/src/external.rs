@@ -11,8 +11,8 @@ use ursa_model::{
 use crate::{
     conversion::Conversion,
     fields::{Result, finish, host_and_port, take, take_bool, take_labels, take_text, text},
-    mesh::{Mtls, PROTOCOL, SERVICE},
-    model::{New, Old},
+    mesh::{KumaMtlsMode, PROTOCOL, SERVICE},
+    model::{ConvertedResource, KumaResource},
     secrets,
     services::{MESH_PORT, host_labels, mesh_name_labels},
 };
@@ -20,7 +20,7 @@ use crate::{
 const SOURCES: [&str; 3] = ["caCert", "clientCert", "clientKey"];
 
 /// Converts an ExternalService. All that have one service tag become the endpoints of one MeshExternalService.
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let mut tags = take_labels(&mut rest, "tags");
     let tag = tags
@@ -31,13 +31,13 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
     let has_host = take_bool(&mut rest, "networking.disableHostDNSEntry") != Some(true);
     let tls = take_tls(&mut rest);
     finish(&rest, "")?;
-    let group: Vec<&Old> = conversion
+    let group: Vec<&KumaResource> = conversion
         .all("ExternalService")
         .iter()
         .copied()
         .filter(|other| other.spec["tags"][SERVICE] == tag)
         .collect();
-    let settings = |one: &Old| json!([one.spec["networking"]["tls"], one.spec["tags"][PROTOCOL], one.spec["tags"][ZONE]]);
+    let settings = |one: &KumaResource| json!([one.spec["networking"]["tls"], one.spec["tags"][PROTOCOL], one.spec["tags"][ZONE]]);
     if group.iter().any(|other| settings(other) != settings(old)) || conversion.mesh.services.contains_key(&tag) {
         return Err(format!(
             "The instances of {tag} differ in TLS, protocol or place: write a MeshExternalService for each, and a route."
@@ -63,15 +63,15 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
     let is_at_80 = protocol != "tcp" && (tls.is_object() || conversion.services.mesh_names.contains(&tag));
     let port = if is_at_80 { MESH_PORT } else { own_port };
     let spec = json!({"match": {"type": "HostnameGenerator", "port": port, "protocol": protocol}, "endpoints": endpoints, "tls": tls});
-    let mut new = New {
+    let mut new = ConvertedResource {
         name,
         zone: None,
-        ..New::replacing(old, Kind::MeshExternalService, spec)
+        ..ConvertedResource::replacing(old, Kind::MeshExternalService, spec)
     };
     new.labels.extend(tags.remove(ZONE).map(|zone| (EGRESS_ZONE.to_owned(), zone)));
     new.labels.extend(tags.into_iter().chain(mesh_name_labels(&tag)));
     let is_name = host.parse::<IpAddr>().is_err() && labels::is_label_value(host);
-    if has_host && is_name && port == own_port && conversion.mesh.mtls != Mtls::Off {
+    if has_host && is_name && port == own_port && conversion.mesh.mtls != KumaMtlsMode::Off {
         new.labels.extend(host_labels("host", host));
         conversion.changed(old, format!("It answers only at port {port}, as {tag}.mesh and {host}."));
     } else {
@@ -100,7 +100,7 @@ fn take_tls(rest: &mut Value) -> Value {
 }
 
 /// Converts the certificates of a MeshExternalService, and writes it.
-pub(crate) fn push(conversion: &mut Conversion<'_>, old: &Old, mut new: New) -> Result {
+pub(crate) fn push(conversion: &mut Conversion<'_>, old: &KumaResource, mut new: ConvertedResource) -> Result {
     if new.spec["tls"]["enabled"] == true && new.spec["tls"]["verification"]["caCert"].is_null() {
         conversion.changed(
             old,
@@ -112,7 +112,7 @@ pub(crate) fn push(conversion: &mut Conversion<'_>, old: &Old, mut new: New) -> 
             *source = secrets::source(conversion, old, source.take(), &field.to_lowercase())?;
         }
     }
-    let identity = if conversion.mesh.mtls == Mtls::Off {
+    let identity = if conversion.mesh.mtls == KumaMtlsMode::Off {
         " and a MeshIdentity"
     } else {
         ""

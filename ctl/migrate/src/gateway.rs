@@ -15,8 +15,8 @@ use crate::{
         self, Result, dns_label, finish, has_all, labels_of, list, list_mut, pairs, port, set, take, take_bool, take_labels, take_list,
         take_number, take_selectors, take_text, text,
     },
-    mesh::{GATEWAY_NAME, SERVICE, Target},
-    model::{Id, New, Old},
+    mesh::{GATEWAY_NAME, PolicyTarget, SERVICE},
+    model::{ConvertedResource, DocumentId, KumaResource},
     secrets,
 };
 
@@ -42,10 +42,10 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn targets(&self) -> Vec<Target> {
+    pub(crate) fn targets(&self) -> Vec<PolicyTarget> {
         self.sections
             .iter()
-            .map(|section| Target {
+            .map(|section| PolicyTarget {
                 labels: self.labels.clone(),
                 section: section.clone(),
             })
@@ -54,7 +54,7 @@ impl Gateway {
 }
 
 /// Returns the listeners of a MeshGateway with their new names.
-fn listeners(old: &Old) -> Vec<(String, &Value)> {
+fn listeners(old: &KumaResource) -> Vec<(String, &Value)> {
     let mut all: Vec<(String, &Value)> = Vec::new();
     for listener in list(&old.spec["conf"]["listeners"]) {
         let mut name = dns_label(&format!(
@@ -71,7 +71,7 @@ fn listeners(old: &Old) -> Vec<(String, &Value)> {
 }
 
 /// Returns the gateways of a MeshGateway that have a listener with these tags.
-pub(crate) fn selected(conversion: &Conversion<'_>, old: &Old, wanted: &Labels) -> Result<Vec<Gateway>> {
+pub(crate) fn selected(conversion: &Conversion<'_>, old: &KumaResource, wanted: &Labels) -> Result<Vec<Gateway>> {
     let mut all = BTreeMap::new();
     for selector in take_selectors(&mut old.spec.clone(), "selectors")? {
         let mut without_zone = selector.clone();
@@ -156,7 +156,7 @@ pub(crate) fn named(conversion: &Conversion<'_>, name: &str, tags: &Labels) -> R
     }
 }
 
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     take_selectors(&mut rest, "selectors")?;
     take_labels(&mut rest, "tags");
@@ -182,9 +182,9 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
         );
         let Some(namespace) = &gateway.namespace else {
             let spec = json!({"targetRef": {"kind": "Dataplane", "labels": gateway.labels}, "listeners": all});
-            conversion.out.resources.push(New {
+            conversion.out.resources.push(ConvertedResource {
                 name: gateway.name,
-                ..New::replacing(old, Kind::MeshGateway, spec)
+                ..ConvertedResource::replacing(old, Kind::MeshGateway, spec)
             });
             continue;
         };
@@ -231,7 +231,7 @@ fn object(kind: &str, name: &str, namespace: &str, spec: Value) -> Value {
     object
 }
 
-fn listener(conversion: &mut Conversion<'_>, old: &Old, gateway: &Gateway, name: &str, mut rest: Value) -> Result<Value> {
+fn listener(conversion: &mut Conversion<'_>, old: &KumaResource, gateway: &Gateway, name: &str, mut rest: Value) -> Result<Value> {
     if take_bool(&mut rest, "crossMesh") == Some(true) {
         return Err("Ursa has no calls between meshes: write an HTTPS listener, and protect it with a MeshJWT.".into());
     }
@@ -289,7 +289,7 @@ fn listener(conversion: &mut Conversion<'_>, old: &Old, gateway: &Gateway, name:
     Ok(listener)
 }
 
-fn add_instance(conversion: &mut Conversion<'_>, old: &Old, gateway: &mut Value) {
+fn add_instance(conversion: &mut Conversion<'_>, old: &KumaResource, gateway: &mut Value) {
     let mut rest = old.spec.clone();
     take_labels(&mut rest, "tags");
     if let Some(service_type) = take_text(&mut rest, "serviceType") {
@@ -322,8 +322,8 @@ fn add_instance(conversion: &mut Conversion<'_>, old: &Old, gateway: &mut Value)
 }
 
 /// Fails unless a MeshGateway selects the MeshGatewayInstance, and so converts it.
-pub(crate) fn check_instance(conversion: &mut Conversion<'_>, old: &Old) -> Result {
-    let selects = |one: &&Old| {
+pub(crate) fn check_instance(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
+    let selects = |one: &&KumaResource| {
         let all = selected(conversion, one, &Labels::new()).unwrap_or_default();
         all.iter()
             .any(|gateway| gateway.name == old.name && gateway.namespace == old.namespace)
@@ -341,7 +341,13 @@ pub(crate) fn check_instance(conversion: &mut Conversion<'_>, old: &Old) -> Resu
 
 /// Converts the `to` items of a gateway's route, whose backends are already converted. Writes HTTPRoutes if they can say the same.
 /// Otherwise it returns the items for a route of Ursa.
-pub(crate) fn route(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, gateway: &Gateway, to: &[Value]) -> Result<Option<Vec<Value>>> {
+pub(crate) fn route(
+    conversion: &mut Conversion<'_>,
+    old: &KumaResource,
+    kind: Kind,
+    gateway: &Gateway,
+    to: &[Value],
+) -> Result<Option<Vec<Value>>> {
     // A proxy reads only the routes of its own MeshGateway, so a route may select all that a zone has generated.
     let own = if gateway.namespace.is_some() {
         json!({labels::MANAGED_BY: labels::K8S_CONTROLLER})
@@ -409,7 +415,7 @@ fn fits_http_route(value: &Value) -> bool {
 }
 
 /// Returns HTTPRoutes and their ReferenceGrants, or `None` if the Gateway API cannot express the items.
-fn http_routes(old: &Old, gateway: &Gateway, items: Vec<Value>) -> Option<Vec<Value>> {
+fn http_routes(old: &KumaResource, gateway: &Gateway, items: Vec<Value>) -> Option<Vec<Value>> {
     /// The Gateway API's limit for the matches of all rules.
     const MAX_MATCHES: usize = 128;
     let namespace = gateway.namespace.as_deref()?;
@@ -465,7 +471,7 @@ fn http_routes(old: &Old, gateway: &Gateway, items: Vec<Value>) -> Option<Vec<Va
 }
 
 /// Returns the SPIFFE IDs of Ursa's Gateways. `ports` has the ports of the input's Gateways.
-pub(crate) fn new_ids(conversion: &Conversion<'_>, ports: &BTreeMap<Id, Vec<u16>>) -> NewIds {
+pub(crate) fn new_ids(conversion: &Conversion<'_>, ports: &BTreeMap<DocumentId, Vec<u16>>) -> NewIds {
     let (mesh, mut ids) = (conversion.mesh, NewIds::new());
     let mut add = |tags: &Labels, name: &str, namespace: &Option<String>, ports: &[u16]| {
         if let (Some(tag), Some(namespace)) = (tags.get(SERVICE), namespace) {

@@ -1,4 +1,4 @@
-//! Builds a [`Mesh`] from its resources: finds its proxies and services, and chooses their labels and names for Ursa.
+//! Builds a [`KumaMeshInput`] from its resources: finds its proxies and services, and chooses their labels and names for Ursa.
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::{
@@ -9,17 +9,20 @@ use ursa_model::{
 use crate::{
     cluster::{self, Cluster, NO_SERVICE_PORT},
     fields::{common, dns_label, labels_of, list, pairs, port, scalar, take_list, take_text, text, with_hash},
-    mesh::{GATEWAY_NAME, Inbound, KubernetesTag, Mesh, Mtls, NOT_LABELS, PROTOCOL, Proxy, SERVICE, Service, ServicePort},
-    model::Old,
+    mesh::{
+        GATEWAY_NAME, KubernetesTag, KumaDataplane, KumaInbound, KumaMeshInput, KumaMtlsMode, KumaService, KumaServicePort, NOT_LABELS,
+        PROTOCOL, SERVICE,
+    },
+    model::KumaResource,
 };
 
 /// Builds the mesh. `zones` has all zones that the input names.
-pub(crate) fn mesh(name: &str, resources: Vec<Old>, cluster: &Cluster, zones: &BTreeSet<String>) -> Mesh {
-    let mut mesh = Mesh {
+pub(crate) fn mesh(name: &str, resources: Vec<KumaResource>, cluster: &Cluster, zones: &BTreeSet<String>) -> KumaMeshInput {
+    let mut mesh = KumaMeshInput {
         name: name.into(),
         resources,
         is_multi_zone: zones.len() > 1,
-        ..Mesh::default()
+        ..KumaMeshInput::default()
     };
     let own = mesh.of_kind("Mesh").next().cloned();
     if let Some(mut own) = own {
@@ -29,10 +32,10 @@ pub(crate) fn mesh(name: &str, resources: Vec<Old>, cluster: &Cluster, zones: &B
             .find(|backend| scalar(&backend["name"]) == enabled);
         let has_identity = mesh.of_kind("MeshIdentity").next().is_some();
         mesh.mtls = match (enabled, backend) {
-            (None, _) if has_identity => Mtls::Identity,
-            (None, _) => Mtls::Off,
-            (_, Some(backend)) if backend["mode"] == "PERMISSIVE" || backend["mode"] == 1 => Mtls::Permissive,
-            _ => Mtls::Strict,
+            (None, _) if has_identity => KumaMtlsMode::Identity,
+            (None, _) => KumaMtlsMode::Off,
+            (_, Some(backend)) if backend["mode"] == "PERMISSIVE" || backend["mode"] == 1 => KumaMtlsMode::Permissive,
+            _ => KumaMtlsMode::Strict,
         };
         mesh.is_exclusive = take_text(&mut own.spec, "meshServices.mode").as_deref() == Some("Exclusive");
         // A zone without a global control plane is the whole mesh.
@@ -56,9 +59,9 @@ pub(crate) fn mesh(name: &str, resources: Vec<Old>, cluster: &Cluster, zones: &B
     mesh
 }
 
-fn proxies(mesh: &Mesh, cluster: &Cluster) -> Vec<Proxy> {
-    let mut all: Vec<Proxy> = mesh.of_kind("Dataplane").filter(|old| !old.is_template).map(of_dataplane).collect();
-    let exported: BTreeSet<String> = all.iter().flat_map(Proxy::services).map(str::to_owned).collect();
+fn proxies(mesh: &KumaMeshInput, cluster: &Cluster) -> Vec<KumaDataplane> {
+    let mut all: Vec<KumaDataplane> = mesh.of_kind("Dataplane").filter(|old| !old.is_template).map(of_dataplane).collect();
+    let exported: BTreeSet<String> = all.iter().flat_map(KumaDataplane::services).map(str::to_owned).collect();
     let mut derived = cluster.proxies.get(&mesh.name).cloned().unwrap_or_default();
     for old in mesh.of_kind("MeshGatewayInstance") {
         derived.push(cluster::gateway(
@@ -88,14 +91,14 @@ fn proxies(mesh: &Mesh, cluster: &Cluster) -> Vec<Proxy> {
 }
 
 /// Returns the proxy of a Dataplane. It has no labels for Ursa yet.
-pub(crate) fn of_dataplane(old: &Old) -> Proxy {
+pub(crate) fn of_dataplane(old: &KumaResource) -> KumaDataplane {
     let network = &old.spec["networking"];
-    let mut proxy = Proxy {
+    let mut proxy = KumaDataplane {
         from: old.id,
         name: old.name.clone(),
         namespace: old.namespace.clone(),
         old_labels: old.labels.clone(),
-        ..Proxy::default()
+        ..KumaDataplane::default()
     };
     for inbound in list(&network["inbound"]) {
         let (number, mut tags) = (port(&inbound["port"]).unwrap_or_default(), labels_of(&inbound["tags"]));
@@ -107,7 +110,7 @@ pub(crate) fn of_dataplane(old: &Old) -> Proxy {
         let section = scalar(&inbound["name"])
             .filter(|name| !name.is_empty())
             .unwrap_or_else(|| number.to_string());
-        proxy.inbounds.push(Inbound {
+        proxy.inbounds.push(KumaInbound {
             port: if number == NO_SERVICE_PORT { 0 } else { number },
             section,
             tags,
@@ -140,10 +143,10 @@ pub(crate) fn of_dataplane(old: &Old) -> Proxy {
 }
 
 /// Gives distinct names to tags such as `a_b` and `a-b`.
-fn name_services(mesh: &mut Mesh) {
+fn name_services(mesh: &mut KumaMeshInput) {
     let external = mesh.of_kind("ExternalService").map(|old| text(&old.spec["tags"][SERVICE]));
     let mut by_name: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for tag in mesh.proxies.iter().flat_map(Proxy::services).chain(external) {
+    for tag in mesh.proxies.iter().flat_map(KumaDataplane::services).chain(external) {
         by_name.entry(dns_label(tag)).or_default().insert(tag.to_owned());
     }
     for (name, tags) in by_name.into_iter().filter(|(_, tags)| tags.len() > 1) {
@@ -157,7 +160,7 @@ fn name_services(mesh: &mut Mesh) {
 
 /// Names the inbounds of machines after their services, so that a MeshService finds them at any port. An inbound keeps its own name,
 /// and a number by which a policy selects it.
-fn name_inbounds(mesh: &mut Mesh) {
+fn name_inbounds(mesh: &mut KumaMeshInput) {
     let selected: BTreeSet<String> = mesh
         .resources
         .iter()
@@ -170,7 +173,7 @@ fn name_inbounds(mesh: &mut Mesh) {
     mesh.proxies = proxies;
 }
 
-pub(crate) fn name_inbounds_of(proxy: &mut Proxy, mesh: &Mesh, selected: &BTreeSet<String>) {
+pub(crate) fn name_inbounds_of(proxy: &mut KumaDataplane, mesh: &KumaMeshInput, selected: &BTreeSet<String>) {
     if mesh.is_exclusive || proxy.services().len() != proxy.inbounds.len() {
         return;
     }
@@ -186,15 +189,15 @@ pub(crate) fn name_inbounds_of(proxy: &mut Proxy, mesh: &Mesh, selected: &BTreeS
 }
 
 /// Returns the key of the label that marks the machines of a service, if some of them have further services.
-fn marker(mesh: &Mesh, tag: &str) -> String {
+fn marker(mesh: &KumaMeshInput, tag: &str) -> String {
     format!("service.kuma-2/{}", mesh.name_of(tag))
 }
 
-fn label_proxies(mesh: &mut Mesh) {
+fn label_proxies(mesh: &mut KumaMeshInput) {
     let mut proxies = std::mem::take(&mut mesh.proxies);
     let shared: BTreeSet<String> = proxies
         .iter()
-        .map(Proxy::services)
+        .map(KumaDataplane::services)
         .filter(|all| all.len() > 1)
         .flatten()
         .map(str::to_owned)
@@ -219,7 +222,7 @@ fn label_proxies(mesh: &mut Mesh) {
     mesh.proxies = proxies;
 }
 
-pub(crate) fn labels_in_ursa(proxy: &Proxy, mesh: &Mesh) -> Labels {
+pub(crate) fn labels_in_ursa(proxy: &KumaDataplane, mesh: &KumaMeshInput) -> Labels {
     let mut all = common(proxy.tags());
     let service = all.remove_entry(SERVICE);
     all.retain(|key, _| !NOT_LABELS.contains(&key.as_str()));
@@ -245,7 +248,7 @@ pub(crate) fn labels_in_ursa(proxy: &Proxy, mesh: &Mesh) -> Labels {
     all
 }
 
-fn services(mesh: &Mesh, cluster: &Cluster) -> BTreeMap<String, Service> {
+fn services(mesh: &KumaMeshInput, cluster: &Cluster) -> BTreeMap<String, KumaService> {
     let mut all = cluster.services.clone();
     // In an export, Kuma's own MeshServices have the selectors and the port names of the Services.
     for old in mesh.of_kind("MeshService").filter(|old| old.label(labels::MANAGED_BY).is_some()) {
@@ -254,31 +257,31 @@ fn services(mesh: &Mesh, cluster: &Cluster) -> BTreeMap<String, Service> {
             continue;
         };
         for one in list(&old.spec["ports"]) {
-            let service = Service {
+            let service = KumaService {
                 from: old.id,
                 selector: selector.clone(),
                 section: scalar(&one["name"]),
-                ..Service::default()
+                ..KumaService::default()
             };
             all.entry(format!("{}_{namespace}_svc_{}", old.name, one["port"]))
                 .or_insert(service);
         }
     }
-    let tags: BTreeSet<&str> = mesh.proxies.iter().flat_map(Proxy::services).collect();
+    let tags: BTreeSet<&str> = mesh.proxies.iter().flat_map(KumaDataplane::services).collect();
     for tag in tags {
         let proxies = mesh.with_tags(&pairs(&[(SERVICE, tag)]));
         let Some(first) = proxies.first() else { continue };
-        let service = all.entry(tag.to_owned()).or_insert_with(|| Service {
+        let service = all.entry(tag.to_owned()).or_insert_with(|| KumaService {
             from: first.from,
             selector: selector(mesh, tag, &proxies),
-            ..Service::default()
+            ..KumaService::default()
         });
         service.zones = proxies.iter().map(|proxy| proxy.zone.clone()).collect();
         if !service.ports.is_empty() {
             continue;
         }
         let inbounds = proxies.iter().flat_map(|proxy| &proxy.inbounds);
-        let inbounds: Vec<&Inbound> = inbounds
+        let inbounds: Vec<&KumaInbound> = inbounds
             .filter(|inbound| inbound.port != 0 && inbound.tags.get(SERVICE).is_some_and(|own| own == tag))
             .collect();
         for inbound in inbounds {
@@ -291,7 +294,7 @@ fn services(mesh: &Mesh, cluster: &Cluster) -> BTreeMap<String, Service> {
                 .iter_mut()
                 .find(|known| known.target == inbound.section || known.port == inbound.port)
             {
-                None => service.ports.push(ServicePort {
+                None => service.ports.push(KumaServicePort {
                     port: inbound.port,
                     target: inbound.section.clone(),
                     protocol,
@@ -311,15 +314,19 @@ fn services(mesh: &Mesh, cluster: &Cluster) -> BTreeMap<String, Service> {
 }
 
 /// Returns labels that exactly the proxies of a service have. Without such labels, it returns the service's own label.
-fn selector(mesh: &Mesh, tag: &str, proxies: &[&Proxy]) -> Labels {
-    let shared = |of: fn(&Proxy) -> Labels| common(Vec::from_iter(proxies.iter().map(|proxy| of(proxy))).iter());
+fn selector(mesh: &KumaMeshInput, tag: &str, proxies: &[&KumaDataplane]) -> Labels {
+    let shared = |of: fn(&KumaDataplane) -> Labels| common(Vec::from_iter(proxies.iter().map(|proxy| of(proxy))).iter());
     let by_tag = mesh.selector(&pairs(&[(SERVICE, tag)]));
     let ways = match proxies.iter().all(|proxy| proxy.namespace.is_some()) {
-        true => vec![shared(Proxy::workload_labels), by_tag.clone(), shared(Proxy::lasting_labels)],
+        true => vec![
+            shared(KumaDataplane::workload_labels),
+            by_tag.clone(),
+            shared(KumaDataplane::lasting_labels),
+        ],
         false => vec![
             pairs(&[(SERVICE, tag)]),
             pairs(&[(&marker(mesh, tag), "true")]),
-            shared(Proxy::workload_labels),
+            shared(KumaDataplane::workload_labels),
         ],
     };
     let is_exact = |labels: &Labels| labels.keys().any(|key| key != K8S_NAMESPACE) && mesh.with_labels(labels).len() == proxies.len();

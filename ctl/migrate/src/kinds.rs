@@ -2,8 +2,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use ursa_backend::validation::{Candidate, earlier};
-use ursa_model::{Kind, Scope, labels, name::check_resource_name};
+use ursa_backend::validation::{CandidateResource, earlier};
+use ursa_model::{Kind, KindScope, labels, name::check_resource_name};
 
 use crate::{
     access,
@@ -12,9 +12,9 @@ use crate::{
     dataplane, external,
     fields::{Result, list, remove_nulls, set, take, take_labels, text},
     gateway,
-    mesh::{Mesh, Mtls, Proxy},
+    mesh::{KumaDataplane, KumaMeshInput, KumaMtlsMode},
     mesh_settings,
-    model::{GENERAL, Id, New, Old, Output, Verdict},
+    model::{ConversionOutput, ConversionStatus, ConvertedResource, DocumentId, GENERAL, KumaResource},
     older, order, policy, secrets,
     services::{self, Services},
     write::SYSTEM_NAMESPACE,
@@ -35,11 +35,11 @@ const SUCCESSORS: [(&str, &str); 5] = [
     ("VirtualOutbound", "a HostnameGenerator, and a MeshService for each subset or port"),
 ];
 
-pub(crate) fn convert(mesh: &Mesh, cluster: &Cluster) -> Output {
+pub(crate) fn convert(mesh: &KumaMeshInput, cluster: &Cluster) -> ConversionOutput {
     let mut conversion = Conversion::new(mesh, Services::new(mesh, &cluster.mesh_names));
     let proxies: BTreeMap<_, _> = mesh.proxies.iter().map(|proxy| (proxy.from, proxy)).collect();
     // Routes and outbounds come first, because the other policies also apply to the subsets that they call.
-    let mut resources: Vec<&Old> = mesh.resources.iter().collect();
+    let mut resources: Vec<&KumaResource> = mesh.resources.iter().collect();
     resources.sort_by_key(|old| (!old.kind.ends_with("Route"), old.kind != "Dataplane"));
     for old in resources {
         report_lost_zone(mesh, old, &mut conversion.out);
@@ -57,8 +57,8 @@ pub(crate) fn convert(mesh: &Mesh, cluster: &Cluster) -> Output {
             conversion
                 .out
                 .notes
-                .extend(notes.into_iter().filter(|(_, verdict, _)| *verdict >= Verdict::ByHand));
-            conversion.out.note(old.id, Verdict::of_lost(&old.kind), reason);
+                .extend(notes.into_iter().filter(|(_, verdict, _)| *verdict >= ConversionStatus::ByHand));
+            conversion.out.note(old.id, ConversionStatus::of_lost(&old.kind), reason);
             if old.kind == "MeshGateway" {
                 conversion.by_hand(old, "Until it is converted, its converted routes and policies have no effect.");
             }
@@ -91,24 +91,24 @@ pub(crate) fn convert(mesh: &Mesh, cluster: &Cluster) -> Output {
                 out.notes.extend(
                     warnings
                         .into_iter()
-                        .map(|warning| (new.from, Verdict::Changed, format!("Ursa warns: {warning}."))),
+                        .map(|warning| (new.from, ConversionStatus::Changed, format!("Ursa warns: {warning}."))),
                 );
                 out.resources.push(new);
             }
             Err(found) => {
                 out.note(
                     new.from,
-                    Verdict::of_lost(new.kind.name()),
+                    ConversionStatus::of_lost(new.kind.name()),
                     format!("Ursa refuses the {} {}: {found}.", new.kind, new.name),
                 );
                 report_lost_filter(new.from, &new.spec, &mut out);
             }
         }
     }
-    if mesh.mtls == Mtls::Unknown && out.resources.iter().any(|new| new.kind.descriptor().scope == Scope::Mesh) {
+    if mesh.mtls == KumaMtlsMode::Unknown && out.resources.iter().any(|new| new.kind.descriptor().scope == KindScope::Mesh) {
         out.note(
             GENERAL,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             format!(
                 "The input lacks the Mesh {}. Convert it too: permissions need its identity, and its labels give Pods their tags and close their ports without a Service.",
                 mesh.name
@@ -119,16 +119,16 @@ pub(crate) fn convert(mesh: &Mesh, cluster: &Cluster) -> Output {
 }
 
 /// Reports a policy of an unknown zone that moves to the global control plane, where it applies to all zones.
-fn report_lost_zone(mesh: &Mesh, old: &Old, out: &mut Output) {
+fn report_lost_zone(mesh: &KumaMeshInput, old: &KumaResource, out: &mut ConversionOutput) {
     let is_policy = old.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().policy.is_some());
     let is_of_zone = old.label(labels::ORIGIN) == Some("zone") || (old.is_object && old.namespace.is_some());
     if !is_policy || !is_of_zone || old.zone.is_some() || old.stays_object || old.created.is_some() {
         return;
     }
-    let (about, verdict) = match (mesh.is_multi_zone, Verdict::of_lost(&old.kind)) {
-        (true, Verdict::Unsafe) => (old.id, Verdict::Unsafe),
-        (true, _) => (old.id, Verdict::Changed),
-        (false, _) => (GENERAL, Verdict::Changed),
+    let (about, verdict) = match (mesh.is_multi_zone, ConversionStatus::of_lost(&old.kind)) {
+        (true, ConversionStatus::Unsafe) => (old.id, ConversionStatus::Unsafe),
+        (true, _) => (old.id, ConversionStatus::Changed),
+        (false, _) => (GENERAL, ConversionStatus::Changed),
     };
     out.note(
         about,
@@ -138,7 +138,7 @@ fn report_lost_zone(mesh: &Mesh, old: &Old, out: &mut Output) {
 }
 
 /// Fails the conversion if a spec that is left out configures one of Envoy's filters that keep callers out.
-fn report_lost_filter(id: Id, spec: &Value, out: &mut Output) {
+fn report_lost_filter(id: DocumentId, spec: &Value, out: &mut ConversionOutput) {
     let text = spec.to_string();
     let is_configured = |filter: &&str| {
         ["http", "network"]
@@ -151,17 +151,17 @@ fn report_lost_filter(id: Id, spec: &Value, out: &mut Output) {
     {
         out.note(
             id,
-            Verdict::Unsafe,
+            ConversionStatus::Unsafe,
             format!("Its filter `{filter}` keeps callers out: replace it, then remove this document."),
         );
     }
 }
 
 /// Returns the warnings about a resource, or its violations.
-fn validate(new: &New) -> Result<Vec<String>> {
+fn validate(new: &ConvertedResource) -> Result<Vec<String>> {
     check_resource_name(&new.name).map_err(|why| format!("name: {why}"))?;
     let parsed = new.kind.written(&new.spec).map_err(|found| found.to_string())?;
-    let candidate = Candidate {
+    let candidate = CandidateResource {
         kind: new.kind,
         mesh: &new.mesh,
         name: &new.name,
@@ -172,7 +172,7 @@ fn validate(new: &New) -> Result<Vec<String>> {
     Ok(parsed.warnings)
 }
 
-fn convert_one(conversion: &mut Conversion<'_>, old: &Old, proxy: Option<&Proxy>) -> Result {
+fn convert_one(conversion: &mut Conversion<'_>, old: &KumaResource, proxy: Option<&KumaDataplane>) -> Result {
     if let Some((_, successor)) = SUCCESSORS.iter().find(|(kind, _)| *kind == old.kind) {
         return Err(format!("Write {successor}."));
     }
@@ -236,8 +236,8 @@ fn convert_one(conversion: &mut Conversion<'_>, old: &Old, proxy: Option<&Proxy>
 }
 
 /// Converts a resource whose kind Ursa has too.
-fn convert_known(conversion: &mut Conversion<'_>, old: &Old, kind: Kind) -> Result {
-    let mut new = New::replacing(old, kind, old.spec.clone());
+fn convert_known(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind) -> Result {
+    let mut new = ConvertedResource::replacing(old, kind, old.spec.clone());
     if let (Kind::MeshService | Kind::MeshMultiZoneService, Some(ports)) = (kind, new.spec.get_mut("ports")) {
         let schema = conversion.schemas.entry(kind).or_insert_with(|| kind.schema());
         for path in policy::settings::prune(ports, &schema["properties"]["ports"], "ports") {

@@ -1,7 +1,7 @@
 //! Converts the files of Kuma 2 into those of Ursa, for `ursactl migrate`. The crate does no I/O, and no control plane depends on it.
 //!
-//! `read` splits the files into documents, and `inventory` builds a [`Mesh`] from them. `kinds` converts each resource, and [`access`] the
-//! permissions. `write` makes the files and the [`Report`].
+//! `read` splits the files into documents, and `inventory` builds a [`KumaMeshInput`] from them. `kinds` converts each resource, and [`access`] the
+//! permissions. `write` makes the files and the [`MigrationReport`].
 //!
 //! Invariant: each field of the input is used or reported, and each resource of the output passes Ursa's validation.
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,13 +32,13 @@ mod write;
 
 use self::{
     cluster::Cluster,
-    mesh::Mesh,
-    model::{GENERAL, New, Old, Output, PROTECTING},
+    mesh::KumaMeshInput,
+    model::{ConversionOutput, ConvertedResource, GENERAL, KumaResource, PROTECTING},
     read::{Content, Document},
 };
 pub use self::{
-    model::{File, Options, Verdict},
-    report::Report,
+    model::{ConversionStatus, ManifestFile, MigrationOptions},
+    report::MigrationReport,
 };
 
 /// Maximum number of versions of one resource. The whole input is converted once for each.
@@ -46,18 +46,18 @@ const MAX_VERSIONS: usize = 50;
 
 /// The result of a conversion.
 #[derive(Debug)]
-pub struct Migration {
-    pub files: Vec<File>,
-    pub report: Report,
+pub struct MigrationResult {
+    pub files: Vec<ManifestFile>,
+    pub report: MigrationReport,
     /// The resources in the files, without the alternatives.
-    pub resources: Vec<New>,
+    pub resources: Vec<ConvertedResource>,
     /// The meshes of the input.
-    pub meshes: Vec<Mesh>,
+    pub meshes: Vec<KumaMeshInput>,
 }
 
 /// Converts files of Kuma 2. The report names everything that could not be converted.
-pub fn convert(files: &[File], options: &Options) -> Migration {
-    let mut out = Output::default();
+pub fn convert(files: &[ManifestFile], options: &MigrationOptions) -> MigrationResult {
+    let mut out = ConversionOutput::default();
     let documents = read::documents(files, options, &mut out);
     let cluster = Cluster::of(files, &documents);
     for (id, document) in documents
@@ -73,13 +73,13 @@ pub fn convert(files: &[File], options: &Options) -> Migration {
     writer.add("", out);
     let (mut resources, mut meshes) = (Vec::new(), Vec::new());
     for round in 0..versions.iter().map(Vec::len).max().unwrap_or_default() {
-        let mut by_mesh: BTreeMap<&str, Vec<Old>> = BTreeMap::new();
+        let mut by_mesh: BTreeMap<&str, Vec<KumaResource>> = BTreeMap::new();
         for old in versions.iter().filter_map(|all| all.get(round).or(all.first())) {
             by_mesh.entry(&old.mesh).or_default().push(old.clone());
         }
         let own: BTreeSet<_> = versions.iter().filter_map(|all| all.get(round)).map(|old| old.id).collect();
         for (name, all) in by_mesh {
-            let mesh = Mesh {
+            let mesh = KumaMeshInput {
                 default_zone: options.zone.clone(),
                 ..inventory::mesh(name, all, &cluster, &zones)
             };
@@ -93,13 +93,14 @@ pub fn convert(files: &[File], options: &Options) -> Migration {
             if mesh.resources.iter().any(|old| own.contains(&old.id)) {
                 out.calls_will_fail = false;
                 out.shared.retain(|(id, _)| own.contains(id));
-                out.notes.retain(|(id, verdict, _)| own.contains(id) || *verdict == Verdict::Unsafe);
+                out.notes
+                    .retain(|(id, verdict, _)| own.contains(id) || *verdict == ConversionStatus::Unsafe);
                 writer.add(&format!("alternatives/{}/", round + 1), out);
             }
         }
     }
     let (files, report) = writer.finish();
-    Migration {
+    MigrationResult {
         files,
         report,
         resources,
@@ -108,8 +109,8 @@ pub fn convert(files: &[File], options: &Options) -> Migration {
 }
 
 /// Groups the documents that describe the same resource, as the steps of a workshop or the folders of two environments do.
-fn versions(documents: &[Document], cluster: &Cluster, out: &mut Output) -> Vec<Vec<Old>> {
-    let mut groups: BTreeMap<_, Vec<Old>> = BTreeMap::new();
+fn versions(documents: &[Document], cluster: &Cluster, out: &mut ConversionOutput) -> Vec<Vec<KumaResource>> {
+    let mut groups: BTreeMap<_, Vec<KumaResource>> = BTreeMap::new();
     for mut old in documents.iter().filter_map(Document::old).cloned() {
         // A machine that has moved is registered at Kuma under another name.
         if old.labels.contains_key(labels::STAND_IN) {
@@ -137,7 +138,7 @@ fn versions(documents: &[Document], cluster: &Cluster, out: &mut Output) -> Vec<
             .or_default()
             .push(old);
     }
-    let source = |old: &Old| {
+    let source = |old: &KumaResource| {
         documents
             .get(old.id)
             .map(|own| format!("{}:{}", own.path, own.line))
@@ -155,22 +156,22 @@ fn versions(documents: &[Document], cluster: &Cluster, out: &mut Output) -> Vec<
                 std::cmp::Reverse(size),
             )
         });
-        let mut distinct: Vec<Old> = Vec::new();
+        let mut distinct: Vec<KumaResource> = Vec::new();
         for old in group {
-            let is_equal = |other: &&Old| {
+            let is_equal = |other: &&KumaResource| {
                 (other.spec == old.spec && other.own_labels() == old.own_labels()) || old.labels.contains_key(labels::STAND_IN)
             };
             if let Some(equal) = distinct.iter().find(is_equal) {
                 out.shared.push((old.id, equal.id));
                 out.note(
                     old.id,
-                    Verdict::Same,
+                    ConversionStatus::Same,
                     format!("It repeats {}, and shares its result.", source(equal)),
                 );
             } else if distinct.len() == MAX_VERSIONS {
                 out.note(
                     old.id,
-                    Verdict::of_lost(&old.kind),
+                    ConversionStatus::of_lost(&old.kind),
                     format!("It has more than {MAX_VERSIONS} versions: convert each environment alone."),
                 );
             } else {
@@ -179,11 +180,11 @@ fn versions(documents: &[Document], cluster: &Cluster, out: &mut Output) -> Vec<
                     let is_decided = first.created.is_some() || (old.kind == "Mesh" && old.spec["mtls"]["enabledBackend"].is_null());
                     if PROTECTING.contains(&old.kind.as_str()) && !is_decided {
                         let text = "The input does not say which version is in force: convert an export, or each environment alone.";
-                        out.note(old.id, Verdict::Unsafe, text);
+                        out.note(old.id, ConversionStatus::Unsafe, text);
                     }
                     out.note(
                         old.id,
-                        Verdict::Changed,
+                        ConversionStatus::Changed,
                         format!(
                             "The result uses the version in {}. The mesh with this version is in alternatives/{}.",
                             source(first),
@@ -201,9 +202,9 @@ fn versions(documents: &[Document], cluster: &Cluster, out: &mut Output) -> Vec<
 }
 
 /// Returns the zones that the input names, and reports if it may lack some.
-fn zones(versions: &[Vec<Old>], out: &mut Output) -> BTreeSet<String> {
+fn zones(versions: &[Vec<KumaResource>], out: &mut ConversionOutput) -> BTreeSet<String> {
     let all = || versions.iter().flatten();
-    let zone = |old: &Old| match old.kind.as_str() {
+    let zone = |old: &KumaResource| match old.kind.as_str() {
         "Zone" => Some(old.name.clone()),
         "ZoneIngress" => fields::scalar(&old.spec["zone"]).or(old.zone.clone()),
         "Dataplane" => old.zone.clone(),
@@ -215,13 +216,13 @@ fn zones(versions: &[Vec<Old>], out: &mut Output) -> BTreeSet<String> {
     if is_export && with_proxies.len() == 1 && zones.len() > 1 && all().filter(|old| old.kind == "Zone").count() < 2 {
         out.note(
             GENERAL,
-            Verdict::Unsafe,
+            ConversionStatus::Unsafe,
             "This is the export of one zone, so it lacks the callers of the others: export from the global control plane.",
         );
     } else if !is_export && zones.len() < 2 && all().any(|old| old.kind.ends_with("Route") || old.kind == "Dataplane") {
         out.note(
             GENERAL,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             "One zone is assumed. With several zones, convert an export, so that routes and outbounds reach all of them.",
         );
     }

@@ -12,7 +12,7 @@ use ursa_model::{
 
 use crate::{
     fields::{dns_label, has_all, pairs},
-    model::{Id, Old},
+    model::{DocumentId, KumaResource},
 };
 
 pub(crate) const PROTOCOL: &str = "kuma.io/protocol";
@@ -25,7 +25,7 @@ pub(crate) const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 
 /// Whether the proxies of a mesh use mutual TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mtls {
+pub enum KumaMtlsMode {
     /// The input lacks the Mesh.
     #[default]
     Unknown,
@@ -37,7 +37,7 @@ pub enum Mtls {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Inbound {
+pub struct KumaInbound {
     /// The port, or 0 for a Pod without a Service.
     pub port: u16,
     /// The `sectionName` that selects the inbound.
@@ -47,8 +47,8 @@ pub struct Inbound {
 
 /// A Dataplane, or all Pods of a workload.
 #[derive(Clone, Debug, Default)]
-pub struct Proxy {
-    pub from: Id,
+pub struct KumaDataplane {
+    pub from: DocumentId,
     pub name: String,
     pub namespace: Option<String>,
     pub zone: Option<String>,
@@ -56,13 +56,13 @@ pub struct Proxy {
     pub old_labels: Labels,
     /// The labels of the Dataplane in Ursa, with the computed ones.
     pub labels: Labels,
-    pub inbounds: Vec<Inbound>,
+    pub inbounds: Vec<KumaInbound>,
     /// The tags of a gateway.
     pub gateway: Option<Labels>,
     pub is_builtin_gateway: bool,
 }
 
-impl Proxy {
+impl KumaDataplane {
     /// Returns the tags of each inbound, or those of the gateway.
     pub fn tags(&self) -> impl Iterator<Item = &Labels> {
         self.inbounds.iter().map(|inbound| &inbound.tags).chain(&self.gateway)
@@ -118,12 +118,12 @@ impl Proxy {
 
 /// The proxies, and perhaps the one inbound, that a policy of Ursa selects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
+pub struct PolicyTarget {
     pub labels: Labels,
     pub section: Option<String>,
 }
 
-impl Target {
+impl PolicyTarget {
     pub fn to_ref(&self) -> Value {
         let mut target = json!({"kind": "Dataplane"});
         if !self.labels.is_empty() {
@@ -138,19 +138,19 @@ impl Target {
 
 /// The instances behind one value of the service tag.
 #[derive(Clone, Debug, Default)]
-pub struct Service {
-    pub from: Id,
+pub struct KumaService {
+    pub from: DocumentId,
     /// The labels of the service's proxies in Ursa.
     pub selector: Labels,
     /// The ports of a MeshService for it.
-    pub ports: Vec<ServicePort>,
+    pub ports: Vec<KumaServicePort>,
     pub zones: BTreeSet<Option<String>>,
     /// The name of the port in its Kubernetes Service, if the input says it.
     pub section: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ServicePort {
+pub struct KumaServicePort {
     pub port: u16,
     /// The name or the number of the inbounds.
     pub target: String,
@@ -184,15 +184,15 @@ impl<'a> KubernetesTag<'a> {
 }
 
 /// The positions of the proxies that have each tag or label, by key and value.
-pub type Index = BTreeMap<String, BTreeMap<String, BTreeSet<usize>>>;
+pub type ProxyTagIndex = BTreeMap<String, BTreeMap<String, BTreeSet<usize>>>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Mesh {
+pub struct KumaMeshInput {
     pub name: String,
     /// All resources of Kuma in the mesh, and the Mesh itself.
-    pub resources: Vec<Old>,
-    pub mtls: Mtls,
-    pub proxies: Vec<Proxy>,
+    pub resources: Vec<KumaResource>,
+    pub mtls: KumaMtlsMode,
+    pub proxies: Vec<KumaDataplane>,
     /// Whether the input is an export, so that there are no other proxies.
     pub is_complete: bool,
     /// Whether callers use only MeshServices, and no service tags.
@@ -201,14 +201,14 @@ pub struct Mesh {
     /// The zone of the services that name none, if the user has named it.
     pub default_zone: Option<String>,
     /// The services by their tags.
-    pub services: BTreeMap<String, Service>,
+    pub services: BTreeMap<String, KumaService>,
     /// The names of the services whose tags would give the same DNS label as another tag.
     pub names: BTreeMap<String, String>,
-    pub index: Index,
+    pub index: ProxyTagIndex,
 }
 
-impl Mesh {
-    pub fn of_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Old> {
+impl KumaMeshInput {
+    pub fn of_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a KumaResource> {
         self.resources.iter().filter(move |old| old.kind == kind)
     }
 
@@ -228,7 +228,7 @@ impl Mesh {
     }
 
     /// Returns the proxies that may have all these tags or labels.
-    pub(crate) fn candidates(&self, wanted: &Labels) -> Vec<&Proxy> {
+    pub(crate) fn candidates(&self, wanted: &Labels) -> Vec<&KumaDataplane> {
         let lists = wanted
             .iter()
             .map(|(key, value)| self.index.get(key).and_then(|values| values.get(value)));
@@ -238,13 +238,13 @@ impl Mesh {
         }
     }
 
-    pub(crate) fn with_tags(&self, tags: &Labels) -> Vec<&Proxy> {
+    pub(crate) fn with_tags(&self, tags: &Labels) -> Vec<&KumaDataplane> {
         let mut found = self.candidates(tags);
         found.retain(|proxy| proxy.tags().any(|own| has_all(own, tags)));
         found
     }
 
-    pub(crate) fn with_labels(&self, labels: &Labels) -> Vec<&Proxy> {
+    pub(crate) fn with_labels(&self, labels: &Labels) -> Vec<&KumaDataplane> {
         let mut found = self.candidates(labels);
         found.retain(|proxy| has_all(&proxy.labels, labels));
         found
@@ -281,15 +281,15 @@ impl Mesh {
     ///
     /// # Errors
     /// No labels tell these inbounds from the others. The error is a sentence for the report.
-    pub fn targets(&self, tags: &Labels) -> Result<Vec<Target>, String> {
+    pub fn targets(&self, tags: &Labels) -> Result<Vec<PolicyTarget>, String> {
         if tags.is_empty() {
-            return Ok(vec![Target::default()]);
+            return Ok(vec![PolicyTarget::default()]);
         }
         let (plain, matched) = (self.selector(tags), self.with_tags(tags));
         if matched.is_empty() {
             return self.targets_of_unknown(tags, plain);
         }
-        let ways: [fn(&Proxy) -> Labels; 3] = [|_| Labels::new(), Proxy::workload_labels, Proxy::lasting_labels];
+        let ways: [fn(&KumaDataplane) -> Labels; 3] = [|_| Labels::new(), KumaDataplane::workload_labels, KumaDataplane::lasting_labels];
         let found = ways.into_iter().find_map(|more| {
             let mut selectors = BTreeSet::new();
             for proxy in &matched {
@@ -321,7 +321,7 @@ impl Mesh {
     /// Narrows a target that opens the service in `tags`, so that it selects no port that its proxies get a service for later.
     ///
     /// Without a known port, the result selects by the label [`SERVICE`], which only a proxy with one service has.
-    pub(crate) fn only_service(&self, tags: &Labels, mut target: Target) -> Vec<Target> {
+    pub(crate) fn only_service(&self, tags: &Labels, mut target: PolicyTarget) -> Vec<PolicyTarget> {
         let is_wide = target.section.is_none() && !target.labels.contains_key(SERVICE);
         let Some(service) = tags.get(SERVICE).filter(|_| is_wide) else {
             return vec![target];
@@ -333,13 +333,13 @@ impl Mesh {
             target.labels.insert(SERVICE.to_owned(), service.clone());
             return vec![target];
         }
-        Vec::from_iter(sections.into_iter().map(|section| Target {
+        Vec::from_iter(sections.into_iter().map(|section| PolicyTarget {
             labels: target.labels.clone(),
             section: Some(section),
         }))
     }
 
-    fn targets_of_unknown(&self, tags: &Labels, labels: Labels) -> Result<Vec<Target>, String> {
+    fn targets_of_unknown(&self, tags: &Labels, labels: Labels) -> Result<Vec<PolicyTarget>, String> {
         if let (Some(name), Some(namespace), Some(port), None) = (
             tags.get(SERVICE_NAME),
             tags.get(K8S_NAMESPACE),
@@ -365,11 +365,11 @@ impl Mesh {
             .filter(|tag| self.has_other_ports(tag))
             .and_then(|tag| self.services.get(tag));
         let section = service.and_then(|service| service.ports.first()).map(|port| port.target.clone());
-        Ok(vec![Target { labels, section }])
+        Ok(vec![PolicyTarget { labels, section }])
     }
 
     /// Returns the targets with these labels, unless they would select an inbound that lacks the tags.
-    fn exactly(&self, labels: Labels, tags: &Labels) -> Option<Vec<Target>> {
+    fn exactly(&self, labels: Labels, tags: &Labels) -> Option<Vec<PolicyTarget>> {
         let (mut wanted, mut unwanted) = (BTreeSet::new(), BTreeSet::new());
         let proxies = self.with_labels(&labels);
         for proxy in &proxies {
@@ -393,9 +393,9 @@ impl Mesh {
             wanted.extend(own);
         }
         if unwanted.is_empty() {
-            return Some(vec![Target { labels, section: None }]);
+            return Some(vec![PolicyTarget { labels, section: None }]);
         }
-        let target = |section: &&String| Target {
+        let target = |section: &&String| PolicyTarget {
             labels: labels.clone(),
             section: Some((*section).clone()),
         };

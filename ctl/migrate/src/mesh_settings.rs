@@ -10,8 +10,8 @@ use ursa_model::{
 use crate::{
     conversion::Conversion,
     fields::{Result, finish, leaves, scalar, take, take_bool, take_labels, take_list, take_number, take_text},
-    mesh::Mtls,
-    model::{New, Old, Verdict},
+    mesh::KumaMtlsMode,
+    model::{ConversionStatus, ConvertedResource, KumaResource},
     policy, secrets,
 };
 
@@ -40,7 +40,7 @@ const OTHER_FIELDS: [&str; 9] = [
     "skipCreatingInitialPolicies",
 ];
 
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let skipped = take_list(&mut rest, "skipCreatingInitialPolicies");
     if !skipped.contains(&json!("*")) && old.created.is_none() {
@@ -48,7 +48,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
     } else {
         conversion.changed(old, "Where no policy sets a timeout or a limit, Ursa's defaults apply.");
     }
-    let mut mesh = New::replacing(
+    let mut mesh = ConvertedResource::replacing(
         old,
         Kind::Mesh,
         json!({"skipCreatingInitialPolicies": Some(skipped).filter(|all| !all.is_empty())}),
@@ -57,14 +57,14 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
     // Kuma reads no protocol from a port's name.
     mesh.labels.insert(PORT_PROTOCOLS.into(), "declared".into());
     // No permission of Kuma opens a port without a Service. Source: Kuma 2.14, `useStrictInboundPorts` in `pkg/xds/generator`.
-    if conversion.mesh.mtls != Mtls::Off {
+    if conversion.mesh.mtls != KumaMtlsMode::Off {
         mesh.labels.insert(POD_PORTS.into(), "services".into());
     }
-    if matches!(conversion.mesh.mtls, Mtls::Strict | Mtls::Identity) {
+    if matches!(conversion.mesh.mtls, KumaMtlsMode::Strict | KumaMtlsMode::Identity) {
         conversion.changed(old, "Strict mutual TLS closes each port without a Service or an inbound, as Kuma 2.14 does by default. If your Kuma leaves such a port open, give it a Service.");
     }
-    conversion.out.resources.push(New { zone: None, ..mesh });
-    let old = &Old {
+    conversion.out.resources.push(ConvertedResource { zone: None, ..mesh });
+    let old = &KumaResource {
         name: NAME.into(),
         zone: None,
         labels: Labels::new(),
@@ -74,7 +74,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
     if let Some(backend) = take_backend(conversion, old, &mut rest, "mtls")? {
         identity(conversion, old, backend)?;
     }
-    if conversion.mesh.mtls == Mtls::Strict && take_text(&mut rest, "mtls.mode").is_some() {
+    if conversion.mesh.mtls == KumaMtlsMode::Strict && take_text(&mut rest, "mtls.mode").is_some() {
         conversion.changed(
             old,
             "`mtls.mode` is left out, so mutual TLS is strict. Kuma reads only the `mode` of a backend.",
@@ -124,16 +124,16 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
     if !leaves(&take(&mut rest, "constraints"), "").is_empty() {
         conversion.out.note(
             old.id,
-            Verdict::Unsafe,
+            ConversionStatus::Unsafe,
             "Ursa has no `constraints`: limit who may join by tokens and by the rights in Kubernetes, then remove the field.",
         );
     }
     for (path, _) in leaves(&rest, "") {
         let resembles = |field: &str, known: &[&str]| nearest(field, known).is_some();
-        let is_moot = path.starts_with("metrics") || (path.starts_with("mtls.") && conversion.mesh.mtls == Mtls::Strict);
+        let is_moot = path.starts_with("metrics") || (path.starts_with("mtls.") && conversion.mesh.mtls == KumaMtlsMode::Strict);
         let reason = format!("Cannot convert `{path}`: correct or remove that.");
         if !is_moot && path.split('.').any(|field| resembles(field, &PROTECTIONS)) {
-            conversion.out.note(old.id, Verdict::Unsafe, reason);
+            conversion.out.note(old.id, ConversionStatus::Unsafe, reason);
         } else if resembles(path.rsplit('.').next().unwrap_or_default(), &OTHER_FIELDS) {
             conversion.by_hand(old, reason);
         } else {
@@ -144,7 +144,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
 }
 
 /// Takes the backends of `section`, and returns the enabled one.
-fn take_backend(conversion: &mut Conversion<'_>, old: &Old, rest: &mut Value, section: &str) -> Result<Option<Value>> {
+fn take_backend(conversion: &mut Conversion<'_>, old: &KumaResource, rest: &mut Value, section: &str) -> Result<Option<Value>> {
     let name = take_text(rest, &format!("{section}.enabledBackend"));
     let all = take_list(rest, &format!("{section}.backends"));
     if all.len() > usize::from(name.is_some()) {
@@ -157,7 +157,7 @@ fn take_backend(conversion: &mut Conversion<'_>, old: &Old, rest: &mut Value, se
         .ok_or_else(|| format!("`{section}.backends` lacks the enabled backend {name}: add it."))
 }
 
-fn identity(conversion: &mut Conversion<'_>, old: &Old, mut rest: Value) -> Result {
+fn identity(conversion: &mut Conversion<'_>, old: &KumaResource, mut rest: Value) -> Result {
     let [name, provider, mode] = ["name", "type", "mode"].map(|field| take_text(&mut rest, field).unwrap_or_default());
     let expiry = take_text(&mut rest, "dpCert.rotation.expiration").map(|expiry| json!({"expiry": in_hours(&expiry)}));
     let mut bundled = json!({"insecureAllowSelfSigned": true, "certificateParameters": expiry});
@@ -194,7 +194,10 @@ fn identity(conversion: &mut Conversion<'_>, old: &Old, mut rest: Value) -> Resu
         Some([certificate, key]) => {
             if let Some(pem) = secrets::content(conversion, &certificate) {
                 let trust = json!({"trustDomain": old.mesh, "caBundles": [{"type": "Pem", "pem": {"value": pem}}]});
-                conversion.out.resources.push(New::beside(old, Kind::MeshTrust, NAME, trust));
+                conversion
+                    .out
+                    .resources
+                    .push(ConvertedResource::beside(old, Kind::MeshTrust, NAME, trust));
                 bundled["meshTrustCreation"] = json!("Disabled");
             }
             bundled["ca"]["certificate"] = secrets::source(conversion, old, certificate, "ca-cert")?;
@@ -225,9 +228,12 @@ fn identity(conversion: &mut Conversion<'_>, old: &Old, mut rest: Value) -> Resu
         "spiffeID": {"trustDomain": old.mesh, "path": kuma_tags::PATH},
         "provider": provider,
     });
-    conversion.out.resources.push(New::beside(old, Kind::MeshIdentity, NAME, spec));
+    conversion
+        .out
+        .resources
+        .push(ConvertedResource::beside(old, Kind::MeshIdentity, NAME, spec));
     // Kuma's sidecars call with TLS 1.2.
-    let mode = (conversion.mesh.mtls == Mtls::Permissive).then_some("Permissive");
+    let mode = (conversion.mesh.mtls == KumaMtlsMode::Permissive).then_some("Permissive");
     let conf = json!({"mode": mode, "tlsVersion": {"min": "TLS12", "max": "TLS13"}});
     policy::convert(conversion, old, Kind::MeshTLS, json!({"rules": [{"default": conf}]}))
 }
@@ -241,10 +247,10 @@ fn in_hours(duration: &str) -> String {
 }
 
 /// Converts a metrics backend into a MeshMetric.
-fn metrics(conversion: &mut Conversion<'_>, old: &Old, mut rest: Value) -> Result {
+fn metrics(conversion: &mut Conversion<'_>, old: &KumaResource, mut rest: Value) -> Result {
     take_text(&mut rest, "name");
     take_text(&mut rest, "type");
-    let is_plain = take_bool(&mut rest, "conf.skipMTLS") == Some(true) || conversion.mesh.mtls == Mtls::Off;
+    let is_plain = take_bool(&mut rest, "conf.skipMTLS") == Some(true) || conversion.mesh.mtls == KumaMtlsMode::Off;
     let mode = match take_text(&mut rest, "conf.tls.mode").as_deref() {
         Some("providedTLS") => "ProvidedTLS",
         Some("disabled") => "Disabled",

@@ -1,16 +1,16 @@
 //! The resources of Kuma 2 as they were read, and the resources of Ursa that are made from them. Both are independent of the form of a file.
 use serde::Serialize;
 use serde_json::{Value, json};
-use ursa_model::{Kind, Labels, Scope, kind::Encoding, labels};
+use ursa_model::{Kind, KindScope, Labels, kind::SpecEncoding, labels};
 
 /// The position of a document among all documents of the input.
-pub type Id = usize;
-/// The [`Id`] of a note that is about no single document.
-pub const GENERAL: Id = Id::MAX;
+pub type DocumentId = usize;
+/// The [`DocumentId`] of a note that is about no single document.
+pub const GENERAL: DocumentId = DocumentId::MAX;
 
 /// A file of the input or of the output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct File {
+pub struct ManifestFile {
     /// A relative path, with `/` between its parts.
     pub path: String,
     pub text: String,
@@ -18,7 +18,7 @@ pub struct File {
 
 /// Facts about the installation that its files do not state.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct MigrationOptions {
     /// Whether Kubernetes objects of Kuma become resources for the global control plane.
     pub global: bool,
     /// The namespace of Kuma's control plane. By default, the usual namespaces of Kuma and Kong Mesh count.
@@ -29,7 +29,7 @@ pub struct Options {
     pub zone: Option<String>,
 }
 
-impl Options {
+impl MigrationOptions {
     pub(crate) fn is_system(&self, namespace: &str) -> bool {
         match &self.kuma_namespace {
             Some(own) => own == namespace,
@@ -40,8 +40,8 @@ impl Options {
 
 /// A resource of Kuma 2.
 #[derive(Clone, Debug, Default)]
-pub struct Old {
-    pub id: Id,
+pub struct KumaResource {
+    pub id: DocumentId,
     pub kind: String,
     /// The resource's mesh. A Mesh has its own name here.
     pub mesh: String,
@@ -65,7 +65,7 @@ pub struct Old {
     pub created: Option<String>,
 }
 
-impl Old {
+impl KumaResource {
     pub fn label(&self, key: &str) -> Option<&str> {
         self.labels.get(key).map(String::as_str)
     }
@@ -80,23 +80,23 @@ impl Old {
 
 /// A resource for Ursa.
 #[derive(Clone, Debug)]
-pub struct New {
+pub struct ConvertedResource {
     /// The document in whose place, and in whose form, the resource is written.
-    pub from: Id,
+    pub from: DocumentId,
     pub kind: Kind,
     pub mesh: String,
     pub name: String,
-    /// The namespace that limits the resource, as [`Old::namespace`] does.
+    /// The namespace that limits the resource, as [`KumaResource::namespace`] does.
     pub namespace: Option<String>,
-    /// The zone that limits the resource, as [`Old::zone`] does.
+    /// The zone that limits the resource, as [`KumaResource::zone`] does.
     pub zone: Option<String>,
     pub labels: Labels,
     pub spec: Value,
 }
 
-impl New {
+impl ConvertedResource {
     /// Creates a resource for the whole mesh of `old`, without labels.
-    pub fn beside(old: &Old, kind: Kind, name: &str, spec: Value) -> Self {
+    pub fn beside(old: &KumaResource, kind: Kind, name: &str, spec: Value) -> Self {
         Self {
             from: old.id,
             kind,
@@ -110,7 +110,7 @@ impl New {
     }
 
     /// Creates a resource with the name, the scope and the labels of `old`.
-    pub fn replacing(old: &Old, kind: Kind, spec: Value) -> Self {
+    pub fn replacing(old: &KumaResource, kind: Kind, spec: Value) -> Self {
         Self {
             namespace: old.namespace.clone(),
             zone: old.zone.clone(),
@@ -122,11 +122,11 @@ impl New {
     /// Returns the resource in the form of the REST API.
     pub fn document(&self) -> Value {
         let mut document = match self.kind.descriptor().encoding {
-            Encoding::Json => json!({"spec": self.spec}),
-            Encoding::Proto(_) => self.spec.as_object().cloned().unwrap_or_default().into(),
+            SpecEncoding::Json => json!({"spec": self.spec}),
+            SpecEncoding::Proto(_) => self.spec.as_object().cloned().unwrap_or_default().into(),
         };
         (document["type"], document["name"]) = (json!(self.kind.name()), json!(self.name));
-        if self.kind.descriptor().scope == Scope::Mesh {
+        if self.kind.descriptor().scope == KindScope::Mesh {
             document["mesh"] = json!(self.mesh);
         }
         if !self.labels.is_empty() {
@@ -139,7 +139,7 @@ impl New {
 /// The result for a document, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Verdict {
+pub enum ConversionStatus {
     /// The document is not Kuma's, and is copied.
     Copied,
     /// The document has the same effect in Ursa, perhaps in another form.
@@ -165,7 +165,7 @@ pub(crate) const PROTECTING: [&str; 9] = [
     "TrafficPermission",
 ];
 
-impl Verdict {
+impl ConversionStatus {
     /// Returns the verdict for a resource of this kind that cannot be converted.
     pub(crate) fn of_lost(kind: &str) -> Self {
         let is_misspelt = kind.parse::<Kind>().is_err() && ursa_model::read::nearest(kind, &PROTECTING).is_some();
@@ -179,20 +179,20 @@ impl Verdict {
 
 /// The resources and the notes that the conversions produce.
 #[derive(Debug, Default)]
-pub struct Output {
-    pub resources: Vec<New>,
+pub struct ConversionOutput {
+    pub resources: Vec<ConvertedResource>,
     /// Kubernetes objects that are no resources of Ursa, such as Gateways.
-    pub objects: Vec<(Id, Value)>,
-    /// Sentences for the report. The worst verdict of a document's notes is its result. Without notes, that is [`Verdict::Same`].
-    pub notes: Vec<(Id, Verdict, String)>,
+    pub objects: Vec<(DocumentId, Value)>,
+    /// Sentences for the report. The worst verdict of a document's notes is its result. Without notes, that is [`ConversionStatus::Same`].
+    pub notes: Vec<(DocumentId, ConversionStatus, String)>,
     /// Pairs of a document and the one that is converted in its place. The first shares the results of the second, and its failure.
-    pub shared: Vec<(Id, Id)>,
+    pub shared: Vec<(DocumentId, DocumentId)>,
     /// Whether the new permissions refuse calls that Kuma allows, or may allow.
     pub calls_will_fail: bool,
 }
 
-impl Output {
-    pub fn note(&mut self, about: Id, verdict: Verdict, text: impl Into<String>) {
+impl ConversionOutput {
+    pub fn note(&mut self, about: DocumentId, verdict: ConversionStatus, text: impl Into<String>) {
         self.notes.push((about, verdict, text.into()));
     }
 }

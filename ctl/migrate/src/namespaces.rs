@@ -6,7 +6,7 @@ use ursa_model::{Kind, labels};
 
 use crate::{
     fields::Result,
-    model::{GENERAL, Id, Old, Options, Output, Verdict},
+    model::{ConversionOutput, ConversionStatus, DocumentId, GENERAL, KumaResource, MigrationOptions},
 };
 
 /// The kinds, apart from policies, whose namespace has a meaning.
@@ -20,13 +20,19 @@ const OF_SYSTEM: [&str; 5] = [
     "MeshTrust",
 ];
 
-/// Returns [`Old::namespace`]. `written` is the namespace of the object, and `is_copy` says whether it has the name of a synced copy.
-pub(crate) fn of(old: &Old, written: Option<&str>, is_copy: bool, options: &Options, out: &mut Output) -> Result<Option<String>> {
+/// Returns [`KumaResource::namespace`]. `written` is the namespace of the object, and `is_copy` says whether it has the name of a synced copy.
+pub(crate) fn of(
+    old: &KumaResource,
+    written: Option<&str>,
+    is_copy: bool,
+    options: &MigrationOptions,
+    out: &mut ConversionOutput,
+) -> Result<Option<String>> {
     let kind = old.kind.as_str();
     if OF_SYSTEM.contains(&kind) && written.is_some_and(|own| !options.is_system(own)) {
         out.note(
             old.id,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             "Kuma refuses this kind outside of its own namespace. Its result applies to the whole mesh.",
         );
     }
@@ -54,7 +60,7 @@ pub(crate) fn of(old: &Old, written: Option<&str>, is_copy: bool, options: &Opti
     if own.is_none() && old.is_object {
         out.note(
             old.id,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             "It names no namespace, so `default` is assumed. If that is wrong, use --namespace.",
         );
         own = Some("default");
@@ -74,15 +80,15 @@ pub(crate) fn of(old: &Old, written: Option<&str>, is_copy: bool, options: &Opti
 }
 
 /// Reports that a policy is taken for one of an ordinary namespace. In Kuma's own namespace it would apply to the whole mesh.
-fn note_guessed_scope(id: Id, namespace: &str, out: &mut Output) {
+fn note_guessed_scope(id: DocumentId, namespace: &str, out: &mut ConversionOutput) {
     let is_of_plane = |word| ["kuma", "kong", "mesh", "cp", "control", "plane", "system", "zone", "global"].contains(&word);
     if namespace.split('-').all(is_of_plane) && (namespace.contains("kuma") || namespace.contains("mesh")) {
         let text =
             format!("If Kuma runs in {namespace}, this policy applies to the whole mesh. Name Kuma's namespace with --kuma-namespace.");
-        out.note(id, Verdict::Unsafe, text);
+        out.note(id, ConversionStatus::Unsafe, text);
     } else {
         let text =
             "Only policies in kuma-system or kong-mesh-system count for the whole mesh. If Kuma runs elsewhere, use --kuma-namespace.";
-        out.note(GENERAL, Verdict::Changed, text);
+        out.note(GENERAL, ConversionStatus::Changed, text);
     }
 }

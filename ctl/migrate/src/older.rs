@@ -8,7 +8,7 @@ use crate::{
     fields::{Result, finish, list, take, take_bool, take_labels, take_list, take_number, take_selectors, take_text, text},
     gateway,
     mesh::SERVICE,
-    model::Old,
+    model::KumaResource,
     policy,
 };
 
@@ -27,7 +27,7 @@ fn reference(tags: &Labels) -> Value {
 }
 
 /// Writes the successor for each source.
-fn for_sources(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, sources: &[Labels], mut spec: Value) -> Result {
+fn for_sources(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind, sources: &[Labels], mut spec: Value) -> Result {
     if conversion.all(&old.kind).len() > 1 || !conversion.all(kind.name()).is_empty() {
         conversion.changed(
             old,
@@ -62,7 +62,7 @@ fn take_backends(rule: &mut Value, field: &str, called: &Labels) -> Result<Vec<V
     all.into_iter().map(backend).collect()
 }
 
-pub(crate) fn traffic_route(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn traffic_route(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let (sources, destinations) = (take_selectors(&mut rest, "sources")?, take_selectors(&mut rest, "destinations")?);
     if let Some(conf) = rest.get_mut("conf").filter(|conf| conf.is_array()) {
@@ -207,7 +207,7 @@ fn http_rule(mut rest: Value, called: &Labels) -> Result<Value> {
     Ok(json!({"matches": [found], "default": {"filters": non_empty(filters), "backendRefs": non_empty(backends)}}))
 }
 
-pub(crate) fn gateway_route(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn gateway_route(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let selectors = take_selectors(&mut rest, "selectors")?;
     let (kind, at) = if rest["conf"]["tcp"].is_object() {
@@ -318,7 +318,7 @@ fn backend(conversion: &Conversion<'_>, mut rest: Value, section: &str, successo
     Ok(found)
 }
 
-pub(crate) fn traffic_log(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn traffic_log(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let (sources, destinations) = (take_selectors(&mut rest, "sources")?, take_selectors(&mut rest, "destinations")?);
     let mut backend = backend(conversion, rest, "logging", Kind::MeshAccessLog)?;
@@ -336,7 +336,7 @@ pub(crate) fn traffic_log(conversion: &mut Conversion<'_>, old: &Old) -> Result 
     for_sources(conversion, old, Kind::MeshAccessLog, &sources, json!({"to": to}))
 }
 
-pub(crate) fn traffic_trace(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn traffic_trace(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let selectors = take_selectors(&mut rest, "selectors")?;
     let mut rest = backend(conversion, rest, "tracing", Kind::MeshTrace)?;
@@ -365,7 +365,7 @@ pub(crate) fn traffic_trace(conversion: &mut Conversion<'_>, old: &Old) -> Resul
     )
 }
 
-pub(crate) fn proxy_template(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn proxy_template(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let selectors = take_selectors(&mut rest, "selectors")?;
     if take_list(&mut rest, "conf.imports") != ["default-proxy"] {

@@ -8,12 +8,12 @@ use ursa_model::{
     Kind,
     labels::{DISPLAY_NAME, K8S_NAMESPACE},
 };
-use ursa_policy::{defaults::initial_policies, select::Role};
+use ursa_policy::{defaults::initial_policies, select::PolicyRole};
 
 use crate::{
     fields::{labels_of, leaves, list, list_mut, set, text},
-    mesh::Mesh,
-    model::{New, Output, Verdict},
+    mesh::KumaMeshInput,
+    model::{ConversionOutput, ConversionStatus, ConvertedResource},
 };
 
 /// The precedence of a policy in Kuma 2, apart from its name. The greater rank wins.
@@ -25,13 +25,13 @@ pub(crate) struct Rank {
     /// Whether the target names one Dataplane, and whether it names a section.
     pub narrowness: (bool, bool),
     pub is_of_zone: bool,
-    pub role: Role,
+    pub role: PolicyRole,
 }
 
 /// A converted policy with its place in Kuma's order.
 #[derive(Clone, Debug)]
 pub(crate) struct RankedPolicy {
-    pub new: New,
+    pub new: ConvertedResource,
     pub rank: Rank,
     pub old_name: String,
     pub old_namespace: Option<String>,
@@ -39,7 +39,7 @@ pub(crate) struct RankedPolicy {
 }
 
 /// The precedence of a policy in Ursa, apart from its name: its target is a Dataplane, has a section, it is of a zone, and its role.
-type UrsaRank = (bool, bool, bool, Role);
+type UrsaRank = (bool, bool, bool, PolicyRole);
 
 impl RankedPolicy {
     fn ursa_rank(&self) -> UrsaRank {
@@ -47,7 +47,7 @@ impl RankedPolicy {
         let role = if self.new.namespace.is_some() {
             self.rank.role
         } else {
-            Role::System
+            PolicyRole::System
         };
         (
             target["kind"] == "Dataplane",
@@ -59,7 +59,7 @@ impl RankedPolicy {
 }
 
 /// Gives the policies their final names, and adds them to the output.
-pub(crate) fn finish(mesh: &Mesh, mut policies: Vec<RankedPolicy>, out: &mut Output) {
+pub(crate) fn finish(mesh: &KumaMeshInput, mut policies: Vec<RankedPolicy>, out: &mut ConversionOutput) {
     let initial: Vec<String> = initial_policies(&mesh.name, &[]).into_iter().map(|(_, name, _)| name).collect();
     let mut groups: BTreeMap<_, Vec<&mut RankedPolicy>> = BTreeMap::new();
     for policy in policies.iter_mut().filter(|policy| !initial.contains(&policy.new.name)) {
@@ -72,7 +72,7 @@ pub(crate) fn finish(mesh: &Mesh, mut policies: Vec<RankedPolicy>, out: &mut Out
 }
 
 /// Prefixes names, so that the winner in Kuma comes first in the alphabet. Policies whose names are already in order share a number.
-fn number(mut group: Vec<&mut RankedPolicy>, out: &mut Output) {
+fn number(mut group: Vec<&mut RankedPolicy>, out: &mut ConversionOutput) {
     group.sort_by_cached_key(|policy| (Reverse(policy.rank), policy.old_name.clone(), policy.new.name.clone()));
     let runs: Vec<_> = group
         .chunk_by_mut(|a, b| a.new.name < b.new.name || (a.new.name == b.new.name && a.rank == b.rank))
@@ -86,7 +86,7 @@ fn number(mut group: Vec<&mut RankedPolicy>, out: &mut Output) {
             policy.new.name = format!("{number:0width$}-{}", policy.new.name);
             out.note(
                 policy.new.from,
-                Verdict::Same,
+                ConversionStatus::Same,
                 format!("The name {} keeps its precedence.", policy.new.name),
             );
         }
@@ -188,7 +188,7 @@ impl<'a> ItemIndex<'a> {
     }
 }
 
-fn report_changes(mesh: &Mesh, policies: &[RankedPolicy], initial: &[String], out: &mut Output) {
+fn report_changes(mesh: &KumaMeshInput, policies: &[RankedPolicy], initial: &[String], out: &mut ConversionOutput) {
     let mut classes: BTreeMap<_, Vec<Item<'_>>> = BTreeMap::new();
     for policy in policies {
         let spec = &policy.new.spec;
@@ -245,10 +245,10 @@ fn report_changes(mesh: &Mesh, policies: &[RankedPolicy], initial: &[String], ou
                 else {
                     continue;
                 };
-                let verdict = if Verdict::of_lost(subject.0.name()) == Verdict::Unsafe {
-                    Verdict::Unsafe
+                let verdict = if ConversionStatus::of_lost(subject.0.name()) == ConversionStatus::Unsafe {
+                    ConversionStatus::Unsafe
                 } else {
-                    Verdict::Changed
+                    ConversionStatus::Changed
                 };
                 let name = &loser.policy.old_name;
                 out.note(

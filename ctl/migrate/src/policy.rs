@@ -8,15 +8,15 @@ use ursa_model::{
     labels::{self, DISPLAY_NAME, K8S_NAMESPACE, ZONE},
     role,
 };
-use ursa_policy::select::Role;
+use ursa_policy::select::PolicyRole;
 
 use self::reference::Reference;
 use crate::{
     conversion::Conversion,
     fields::{Result, finish, has_all, labels_of, list, list_mut, set, take, take_list, take_number, text},
     gateway::{self, Gateway},
-    mesh::{Mtls, SERVICE, Target},
-    model::{New, Old},
+    mesh::{KumaMtlsMode, PolicyTarget, SERVICE},
+    model::{ConvertedResource, KumaResource},
     order::{Rank, RankedPolicy},
 };
 
@@ -36,8 +36,10 @@ const TARGET_KINDS: [&str; 7] = [
     "MeshHTTPRoute",
 ];
 
-fn role_of(old: &Old, spec: &Value) -> Role {
-    let Some(namespace) = &old.namespace else { return Role::System };
+fn role_of(old: &KumaResource, spec: &Value) -> PolicyRole {
+    let Some(namespace) = &old.namespace else {
+        return PolicyRole::System;
+    };
     let is_own = |item: &Value| {
         let target = &item["targetRef"];
         ["MeshService", "MeshHTTPRoute"].contains(&text(&target["kind"]))
@@ -45,14 +47,14 @@ fn role_of(old: &Old, spec: &Value) -> Role {
             && ["", namespace.as_str()].contains(&text(&target["namespace"]))
     };
     match list(&spec["to"]) {
-        [] => Role::WorkloadOwner,
-        items if items.iter().all(is_own) => Role::Producer,
-        _ => Role::Consumer,
+        [] => PolicyRole::WorkloadOwner,
+        items if items.iter().all(is_own) => PolicyRole::Producer,
+        _ => PolicyRole::Consumer,
     }
 }
 
 /// Converts a policy. `spec` is that of `old`, or one in Kuma 2's form that was derived from it.
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mut spec: Value) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind, mut spec: Value) -> Result {
     for field in ["to", "from", "rules"] {
         if let Some(item) = spec.get_mut(field).filter(|items| items.is_object()) {
             *item = json!([item.take()]);
@@ -111,7 +113,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mu
         for gateway in &gateways {
             if let Some(items) = gateway::route(conversion, old, kind, gateway, &to)? {
                 policy.add(
-                    &[Target {
+                    &[PolicyTarget {
                         labels: gateway.labels.clone(),
                         section: None,
                     }],
@@ -130,7 +132,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mu
         conversion.changed(old, "It has no setting that applies to a call, and is left out.");
     }
     let reaches_zone_proxies = [Kind::MeshProxyPatch, Kind::MeshMetric, Kind::MeshTrace].contains(&kind);
-    if reaches_zone_proxies && old.namespace.is_none() && targets.contains(&Target::default()) {
+    if reaches_zone_proxies && old.namespace.is_none() && targets.contains(&PolicyTarget::default()) {
         conversion.changed(old, ALL_DATAPLANES);
     }
     if !default.is_null() {
@@ -154,7 +156,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mu
         );
     }
     if !rules.is_empty() {
-        if is_limit && old.namespace.is_none() && targets.contains(&Target::default()) {
+        if is_limit && old.namespace.is_none() && targets.contains(&PolicyTarget::default()) {
             conversion.changed(old, ALL_DATAPLANES);
         }
         let spares_gateways = is_limit && gateways.is_empty() && !conversion.all("MeshGateway").is_empty();
@@ -175,7 +177,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mu
 }
 
 /// Moves a route from the policy's own target into its `to` items. Returns the target of the route.
-fn through_route(conversion: &Conversion<'_>, old: &Old, top: &Reference, to: &mut [Value]) -> Result<Reference> {
+fn through_route(conversion: &Conversion<'_>, old: &KumaResource, top: &Reference, to: &mut [Value]) -> Result<Reference> {
     let name = top.name.as_deref().unwrap_or_default();
     let route = conversion.find("MeshHTTPRoute", name);
     for item in to {
@@ -195,17 +197,17 @@ fn through_route(conversion: &Conversion<'_>, old: &Old, top: &Reference, to: &m
     Reference::read(route.map(|route| route.spec["targetRef"].clone()).unwrap_or_default(), old)
 }
 
-fn whole(targets: &[Target]) -> Vec<Target> {
+fn whole(targets: &[PolicyTarget]) -> Vec<PolicyTarget> {
     let all: BTreeSet<&Labels> = targets.iter().map(|target| &target.labels).collect();
     all.into_iter()
-        .map(|labels| Target {
+        .map(|labels| PolicyTarget {
             labels: labels.clone(),
             section: None,
         })
         .collect()
 }
 
-fn targets(conversion: &mut Conversion<'_>, old: &Old, top: &Reference, gateways: &[Gateway]) -> Result<Vec<Target>> {
+fn targets(conversion: &mut Conversion<'_>, old: &KumaResource, top: &Reference, gateways: &[Gateway]) -> Result<Vec<PolicyTarget>> {
     let mesh = conversion.mesh;
     match top.kind.as_str() {
         "MeshGateway" => Ok(gateways.iter().flat_map(Gateway::targets).collect()),
@@ -239,7 +241,7 @@ fn targets(conversion: &mut Conversion<'_>, old: &Old, top: &Reference, gateways
                 }
                 conversion.changed(old, text);
             }
-            Ok(vec![Target {
+            Ok(vec![PolicyTarget {
                 labels,
                 section: top.section.clone(),
             }])
@@ -277,12 +279,12 @@ fn targets(conversion: &mut Conversion<'_>, old: &Old, top: &Reference, gateways
 }
 
 /// Turns an item of `from` into one of `rules`. Returns `None` if it applies to no caller.
-fn rule(conversion: &mut Conversion<'_>, old: &Old, mut item: Value) -> Result<Option<Value>> {
+fn rule(conversion: &mut Conversion<'_>, old: &KumaResource, mut item: Value) -> Result<Option<Value>> {
     let (mesh, tags) = (conversion.mesh, Reference::read(take(&mut item, "targetRef"), old)?.all_tags()?);
     if tags.is_empty() {
         return Ok(Some(item));
     }
-    if matches!(mesh.mtls, Mtls::Off | Mtls::Identity) {
+    if matches!(mesh.mtls, KumaMtlsMode::Off | KumaMtlsMode::Identity) {
         return Err("Ursa knows a caller only by its SPIFFE ID: give the mesh a MeshIdentity, and write `rules` with `matches`.".into());
     }
     if !["MeshFaultInjection", "FaultInjection", "RateLimit"].contains(&old.kind.as_str()) {
@@ -291,7 +293,7 @@ fn rule(conversion: &mut Conversion<'_>, old: &Old, mut item: Value) -> Result<O
             "Kuma 2.14 refuses this policy if it names callers. In Ursa, it applies to them.",
         );
     }
-    if mesh.mtls == Mtls::Permissive {
+    if mesh.mtls == KumaMtlsMode::Permissive {
         conversion.changed(old, "Ursa recognises a caller only if it uses mutual TLS.");
     }
     let callers = mesh.with_tags(&tags);
@@ -325,7 +327,7 @@ fn rule(conversion: &mut Conversion<'_>, old: &Old, mut item: Value) -> Result<O
 }
 
 /// Returns the items of `to` that replace `item`.
-fn destinations(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mut item: Value) -> Result<Vec<Value>> {
+fn destinations(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind, mut item: Value) -> Result<Vec<Value>> {
     let target = Reference::read(take(&mut item, "targetRef"), old)?;
     let is_route = kind.descriptor().policy.is_some_and(|policy| policy.routes);
     let mut all = match (target.kind.as_str(), target.tag(old, conversion)) {
@@ -347,7 +349,7 @@ fn destinations(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mut item
         _ => vec![target.to_service(old, conversion)?],
     };
     if target.kind == "MeshService" {
-        let is_off = |mesh: &&Old| ["", "Disabled"].contains(&text(&mesh.spec["meshServices"]["mode"]));
+        let is_off = |mesh: &&KumaResource| ["", "Disabled"].contains(&text(&mesh.spec["meshServices"]["mode"]));
         let is_lost = match target.tag(old, conversion) {
             Some(tag) => {
                 old.is_object && !tag.contains('_') && !conversion.mesh.services.contains_key(tag) && !conversion.services.is_external(tag)
@@ -386,7 +388,7 @@ fn destinations(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, mut item
 }
 
 /// Converts the backends in an item of a route.
-fn backends(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, item: &mut Value) -> Result {
+fn backends(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind, item: &mut Value) -> Result {
     let mut convert = |backend: &mut Value| -> Result {
         let (weight, port) = (take(backend, "weight"), take_number(backend, "port"));
         let target = Reference::read(backend.take(), old)?;
@@ -432,17 +434,17 @@ fn backends(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, item: &mut V
 
 /// The policies of Ursa that replace one policy.
 struct Policy<'a> {
-    old: &'a Old,
+    old: &'a KumaResource,
     kind: Kind,
     rank: Rank,
     top: &'a Reference,
     has_target: bool,
     /// The target, the spec without a target, and the only type of proxy, of each new policy.
-    parts: Vec<(Target, Value, Option<&'static str>)>,
+    parts: Vec<(PolicyTarget, Value, Option<&'static str>)>,
 }
 
 impl Policy<'_> {
-    fn add(&mut self, targets: &[Target], spec: Value, only: Option<&'static str>) {
+    fn add(&mut self, targets: &[PolicyTarget], spec: Value, only: Option<&'static str>) {
         self.parts.extend(targets.iter().map(|target| (target.clone(), spec.clone(), only)));
     }
 
@@ -453,7 +455,7 @@ impl Policy<'_> {
             .flat_map(|item| list(&item["rules"]))
             .flat_map(|rule| list(&rule["default"]["backendRefs"]));
         let is_placed = |target: &Value| target["kind"] != "MeshService" || target["labels"][K8S_NAMESPACE].is_string();
-        let is_producer = self.rank.role == Role::Producer;
+        let is_producer = self.rank.role == PolicyRole::Producer;
         role::in_namespace(spec, namespace).is_ok_and(|role| (role == role::PRODUCER) == is_producer)
             && backends.all(is_placed)
             && !(is_producer && role::creates_files(spec))
@@ -463,9 +465,9 @@ impl Policy<'_> {
         let old = self.old;
         let has_both = self.parts.iter().any(|(_, spec, _)| spec["to"].is_null());
         for (mut target, mut spec, only) in std::mem::take(&mut self.parts) {
-            let mut new = New {
+            let mut new = ConvertedResource {
                 zone: None,
-                ..New::replacing(old, self.kind, Value::Null)
+                ..ConvertedResource::replacing(old, self.kind, Value::Null)
             };
             if has_both && spec["to"].is_array() {
                 new.name = match new.name.strip_prefix("mesh-timeout-all-") {
@@ -486,7 +488,7 @@ impl Policy<'_> {
             for (key, scope) in [(K8S_NAMESPACE, left), (ZONE, old.zone.clone())] {
                 let Some(scope) = scope else { continue };
                 new.name = format!("{}.{scope}", new.name);
-                if self.rank.role != Role::Producer {
+                if self.rank.role != PolicyRole::Producer {
                     is_empty |= *target.labels.entry(key.into()).or_insert_with(|| scope.clone()) != scope;
                 }
             }
@@ -497,7 +499,7 @@ impl Policy<'_> {
                 );
                 continue;
             }
-            let is_mesh = self.top.kind == "Mesh" && target == Target::default() && self.kind != Kind::MeshRateLimit;
+            let is_mesh = self.top.kind == "Mesh" && target == PolicyTarget::default() && self.kind != Kind::MeshRateLimit;
             if !is_mesh || self.has_target || only.is_some() {
                 spec["targetRef"] = if is_mesh { json!({"kind": "Mesh"}) } else { target.to_ref() };
             }

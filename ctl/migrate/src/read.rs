@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, Scope, kind::Encoding, labels, read::METADATA};
+use ursa_model::{Kind, KindScope, kind::SpecEncoding, labels, read::METADATA};
 use ursa_runtime::document;
 
 use crate::{
     fields::{self, Result, finish, labels_of, list, take, take_labels, take_text, text},
-    model::{File, GENERAL, Id, Old, Options, Output, Verdict},
+    model::{ConversionOutput, ConversionStatus, DocumentId, GENERAL, KumaResource, ManifestFile, MigrationOptions},
     namespaces,
 };
 
@@ -44,7 +44,7 @@ const PAGE: usize = 100;
 pub(crate) enum Content {
     /// Comments, or nothing.
     Empty,
-    Kuma(Box<Old>),
+    Kuma(Box<KumaResource>),
     /// A Kubernetes object of another API group, with its namespace.
     Object(String),
     /// Anything else that is copied, such as the values of a chart.
@@ -66,7 +66,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    pub(crate) fn old(&self) -> Option<&Old> {
+    pub(crate) fn old(&self) -> Option<&KumaResource> {
         match &self.content {
             Content::Kuma(old) => Some(old),
             _ => None,
@@ -81,7 +81,7 @@ impl Document {
     }
 }
 
-pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> Vec<Document> {
+pub(crate) fn documents(files: &[ManifestFile], options: &MigrationOptions, out: &mut ConversionOutput) -> Vec<Document> {
     let (mut all, mut skipped) = (Vec::new(), 0);
     for file in files {
         let document = |line: usize, text: &str, value, content| Document {
@@ -101,7 +101,7 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
             if has_resources {
                 out.note(
                     all.len(),
-                    Verdict::ByHand,
+                    ConversionStatus::ByHand,
                     "This file has resources of Kuma, but is not YAML: put them into a .yaml file, and convert that.",
                 );
             }
@@ -141,7 +141,7 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
                     Content::Other if is_whole && !kinds_in(&part).is_empty() => {
                         out.note(
                             all.len(),
-                            Verdict::ByHand,
+                            ConversionStatus::ByHand,
                             "This document embeds resources of Kuma: convert them in a file of their own.",
                         );
                         content = Content::Unread;
@@ -162,14 +162,14 @@ pub(crate) fn documents(files: &[File], options: &Options, out: &mut Output) -> 
     if skipped > 0 {
         out.note(
             GENERAL,
-            Verdict::Same,
+            ConversionStatus::Same,
             format!("Files that are neither YAML nor JSON, and have no resource of Kuma, are not copied: {skipped}."),
         );
     }
     all
 }
 
-fn check_pages(export: &[Document], out: &mut Output) {
+fn check_pages(export: &[Document], out: &mut ConversionOutput) {
     let mut counts = BTreeMap::new();
     for old in export.iter().filter_map(Document::old) {
         *counts.entry((&old.mesh, &old.kind)).or_insert(0) += 1;
@@ -177,7 +177,7 @@ fn check_pages(export: &[Document], out: &mut Output) {
     for ((mesh, kind), _) in counts.into_iter().filter(|(_, count)| *count == PAGE) {
         out.note(
             GENERAL,
-            Verdict::Unsafe,
+            ConversionStatus::Unsafe,
             format!("The export has exactly {PAGE} of {kind} in mesh {mesh}, where `kumactl export` stops: use `ursactl move export`."),
         );
     }
@@ -222,16 +222,16 @@ fn kinds_in(text: &str) -> Vec<&str> {
         .collect()
 }
 
-fn unread(id: Id, text: &str, reason: &str, out: &mut Output) -> Content {
+fn unread(id: DocumentId, text: &str, reason: &str, out: &mut ConversionOutput) -> Content {
     if kinds_in(text).is_empty() && !text.contains("kuma.io/") {
         out.note(
             id,
-            Verdict::Copied,
+            ConversionStatus::Copied,
             "It is not read: it is a template or invalid YAML, and names nothing of Kuma.",
         );
         return Content::Other;
     }
-    out.note(id, Verdict::ByHand, reason);
+    out.note(id, ConversionStatus::ByHand, reason);
     Content::Unread
 }
 
@@ -278,7 +278,7 @@ fn items(value: Value) -> Result<Vec<(Value, bool)>> {
 }
 
 /// Replaces the variables of a Dataplane, such as `{{ address }}`, with values that are valid in their places.
-fn with_stand_ins(text: &str, id: Id) -> (String, Vec<(String, String)>) {
+fn with_stand_ins(text: &str, id: DocumentId) -> (String, Vec<(String, String)>) {
     let mut variables: Vec<(String, String)> = Vec::new();
     if !(text.contains("{{") || text.contains("${")) || kinds_in(text) != ["Dataplane"] {
         return (text.to_owned(), variables);
@@ -306,7 +306,7 @@ fn with_stand_ins(text: &str, id: Id) -> (String, Vec<(String, String)>) {
     (filled, variables)
 }
 
-fn identify(id: Id, value: &Value, options: &Options, out: &mut Output) -> Content {
+fn identify(id: DocumentId, value: &Value, options: &MigrationOptions, out: &mut ConversionOutput) -> Content {
     let mut rest = value.clone();
     fields::remove_nulls(&mut rest);
     let group = take_text(&mut rest, "apiVersion").unwrap_or_default();
@@ -330,7 +330,7 @@ fn identify(id: Id, value: &Value, options: &Options, out: &mut Output) -> Conte
             if namespace.is_none() && object_kind == "Service" {
                 out.note(
                     GENERAL,
-                    Verdict::Changed,
+                    ConversionStatus::Changed,
                     "Some Services name no namespace, so policies find them only in `default`. If that is wrong, use --namespace.",
                 );
             }
@@ -339,7 +339,7 @@ fn identify(id: Id, value: &Value, options: &Options, out: &mut Output) -> Conte
                 || value["spec"]["group"] == "kuma.io"
                 || value["metadata"]["labels"]["app.kubernetes.io/name"] == "kuma";
             if is_kumas {
-                out.note(id, Verdict::Copied, "This object belongs to Kuma's installation.");
+                out.note(id, ConversionStatus::Copied, "This object belongs to Kuma's installation.");
             }
             return if is_kumas {
                 Content::Other
@@ -351,20 +351,20 @@ fn identify(id: Id, value: &Value, options: &Options, out: &mut Output) -> Conte
     if group.starts_with("kuma.io/") && group != "kuma.io/v1alpha1" {
         out.note(
             id,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             format!("Kubernetes refuses the version {group}, so it had no effect. Its result has one."),
         );
     }
-    let old = Old {
+    let old = KumaResource {
         id,
         kind: kind.to_owned(),
         is_object: !object_kind.is_empty(),
-        ..Old::default()
+        ..KumaResource::default()
     };
     match check_selectors(value).and_then(|()| resource(old, rest, options, out)) {
         Ok(old) => Content::Kuma(Box::new(old)),
         Err(reason) => {
-            out.note(id, Verdict::of_lost(kind), reason);
+            out.note(id, ConversionStatus::of_lost(kind), reason);
             Content::Unread
         }
     }
@@ -384,11 +384,11 @@ fn check_selectors(value: &Value) -> Result {
     list(value).iter().try_for_each(check_selectors)
 }
 
-fn resource(mut old: Old, mut rest: Value, options: &Options, out: &mut Output) -> Result<Old> {
+fn resource(mut old: KumaResource, mut rest: Value, options: &MigrationOptions, out: &mut ConversionOutput) -> Result<KumaResource> {
     let is_older = OLDER_KINDS.contains(&old.kind.as_str());
     let known = old.kind.parse::<Kind>().ok().filter(|_| !is_older).map(Kind::descriptor);
     let is_policy = known.is_some_and(|kind| kind.policy.is_some());
-    let has_spec = known.is_some_and(|kind| kind.encoding == Encoding::Json);
+    let has_spec = known.is_some_and(|kind| kind.encoding == SpecEncoding::Json);
     let at = if old.is_object { "metadata." } else { "" };
     let annotations = labels_of(&rest["metadata"]["annotations"]);
     old.labels = take_labels(&mut rest, &format!("{at}labels"));
@@ -445,7 +445,7 @@ fn resource(mut old: Old, mut rest: Value, options: &Options, out: &mut Output) 
         .filter(|_| is_local || !is_global)
         .map(str::to_owned);
     // A zone refuses the objects of kinds that only the global control plane may write.
-    let is_for_zone = known.is_none_or(|kind| has_spec && kind.scope == Scope::Mesh && kind.flags.provided_by_zone());
+    let is_for_zone = known.is_none_or(|kind| has_spec && kind.scope == KindScope::Mesh && kind.flags.provided_by_zone());
     old.stays_object = old.is_object && is_for_zone && old.kind != "ExternalService" && !options.global && !is_global && old.zone.is_none();
 
     if (is_policy || is_older) && !old.stays_object && old.label(labels::KDS_SYNC) == Some("disabled") {
@@ -465,19 +465,19 @@ fn resource(mut old: Old, mut rest: Value, options: &Options, out: &mut Output) 
         for (path, _) in fields::leaves(&take(&mut rest, "metadata"), "metadata") {
             out.note(
                 old.id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 format!("`{path}` means nothing to Kuma, and is left out."),
             );
         }
     }
     let is_own = |key: &&String| !key.starts_with("kubectl.") && !key.contains("kuma.io/");
     for key in annotations.keys().filter(is_own).filter(|_| !old.stays_object) {
-        out.note(old.id, Verdict::Same, format!("The annotation `{key}` is left out."));
+        out.note(old.id, ConversionStatus::Same, format!("The annotation `{key}` is left out."));
     }
     if is_policy && annotations.get(labels::MESH).is_some_and(|mesh| *mesh != old.mesh) {
         out.note(
             old.id,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             format!("Its annotation names another mesh, but has no effect: it is in mesh {}.", old.mesh),
         );
     }

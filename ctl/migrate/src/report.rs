@@ -3,20 +3,20 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::model::Verdict;
+use crate::model::ConversionStatus;
 
-const VERDICTS: [(Verdict, &str); 5] = [
-    (Verdict::Copied, "copied"),
-    (Verdict::Same, "same"),
-    (Verdict::Changed, "changed"),
-    (Verdict::ByHand, "by hand"),
-    (Verdict::Unsafe, "unsafe"),
+const VERDICTS: [(ConversionStatus, &str); 5] = [
+    (ConversionStatus::Copied, "copied"),
+    (ConversionStatus::Same, "same"),
+    (ConversionStatus::Changed, "changed"),
+    (ConversionStatus::ByHand, "by hand"),
+    (ConversionStatus::Unsafe, "unsafe"),
 ];
 
 /// The result for one document, or a note about the whole input.
 #[derive(Clone, Debug, Serialize)]
-pub struct Entry {
-    pub verdict: Verdict,
+pub struct ReportEntry {
+    pub verdict: ConversionStatus,
     /// The kind and the name of the document, if it could be read.
     pub title: String,
     /// The file and the line. It is empty for a note about the whole input.
@@ -31,20 +31,20 @@ pub struct Entry {
 
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
-    pub entries: Vec<Entry>,
+pub struct MigrationReport {
+    pub entries: Vec<ReportEntry>,
     /// Whether the new permissions refuse calls that Kuma allows, or may allow.
     pub calls_will_fail: bool,
 }
 
-impl Report {
+impl MigrationReport {
     /// Whether nobody gains access, and every protection has an equal.
     pub fn is_safe(&self) -> bool {
-        self.entries.iter().all(|entry| entry.verdict != Verdict::Unsafe)
+        self.entries.iter().all(|entry| entry.verdict != ConversionStatus::Unsafe)
     }
 
     /// Formats the entries that are at least as bad as `least` or concern access, the worst last, and counts all documents.
-    pub fn text(&self, least: Verdict) -> String {
+    pub fn text(&self, least: ConversionStatus) -> String {
         let (mut text, mut counts) = (String::new(), Vec::new());
         for (verdict, word) in VERDICTS {
             let entries = || self.entries.iter().filter(move |entry| entry.verdict == verdict);
@@ -67,8 +67,8 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for MigrationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(Verdict::Copied))
+        f.write_str(&self.text(ConversionStatus::Copied))
     }
 }

@@ -6,7 +6,7 @@ use ursa_model::Kind;
 use crate::{
     conversion::Conversion,
     fields::{Result, finish, take_text, text},
-    model::{New, Old},
+    model::{ConvertedResource, KumaResource},
 };
 
 /// Parts of the names of the Secrets that belong to Kuma's control plane.
@@ -18,7 +18,7 @@ const OF_CONTROL_PLANE: [&str; 5] = [
     "inter-cp-ca",
 ];
 
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind) -> Result {
     if OF_CONTROL_PLANE.iter().any(|part| old.name.contains(part)) {
         conversion.changed(old, "It is left out: Ursa has its own keys, and accepts none of Kuma's tokens.");
         return Ok(());
@@ -28,7 +28,10 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind) ->
         .map(|text| BASE64_STANDARD.encode(text))
         .or(take_text(&mut spec, "data"));
     finish(&spec, "")?;
-    conversion.out.resources.push(New::replacing(old, kind, json!({"data": data})));
+    conversion
+        .out
+        .resources
+        .push(ConvertedResource::replacing(old, kind, json!({"data": data})));
     Ok(())
 }
 
@@ -46,7 +49,7 @@ pub(crate) fn content(conversion: &Conversion<'_>, source: &Value) -> Option<Str
 }
 
 /// Converts one of Kuma's data sources. An inline value becomes a Secret, whose name ends with `purpose`.
-pub(crate) fn source(conversion: &mut Conversion<'_>, old: &Old, mut source: Value, purpose: &str) -> Result<Value> {
+pub(crate) fn source(conversion: &mut Conversion<'_>, old: &KumaResource, mut source: Value, purpose: &str) -> Result<Value> {
     if source.is_null() || source["type"].is_string() {
         return Ok(source);
     }
@@ -68,7 +71,7 @@ pub(crate) fn source(conversion: &mut Conversion<'_>, old: &Old, mut source: Val
         conversion
             .out
             .resources
-            .push(New::beside(old, Kind::Secret, &name, json!({"data": data})));
+            .push(ConvertedResource::beside(old, Kind::Secret, &name, json!({"data": data})));
         secret(&name)
     };
     finish(&source, purpose).map(|()| converted)

@@ -13,8 +13,8 @@ use ursa_model::{
 
 use crate::{
     fields::{Result, common, dns_label, has_all, pairs, text, with_hash},
-    mesh::{KubernetesTag, Mesh, NOT_LABELS, SERVICE, Service, ServicePort},
-    model::{GENERAL, Id, New, Old, Output, Verdict},
+    mesh::{KubernetesTag, KumaMeshInput, KumaService, KumaServicePort, NOT_LABELS, SERVICE},
+    model::{ConversionOutput, ConversionStatus, ConvertedResource, DocumentId, GENERAL, KumaResource},
 };
 
 /// The port at which Kuma serves every `.mesh` name.
@@ -40,7 +40,7 @@ pub(crate) fn mesh_name_labels(tag: &str) -> Labels {
 }
 
 /// Adds the HostnameGenerators that the labels of the resources need.
-pub(crate) fn add_generators(resources: &mut Vec<New>) {
+pub(crate) fn add_generators(resources: &mut Vec<ConvertedResource>) {
     for (form, ending) in HOST_FORMS {
         let marker = format!("kuma-2/has-{form}");
         let Some(from) = resources.iter().find(|new| new.labels.contains_key(&marker)).map(|new| new.from) else {
@@ -49,7 +49,7 @@ pub(crate) fn add_generators(resources: &mut Vec<New>) {
         let selector = json!({"matchLabels": {marker: "true"}});
         let selector = json!({"meshService": selector, "meshMultiZoneService": selector, "meshExternalService": selector});
         let spec = json!({"selector": selector, "template": format!("{{{{ label \"kuma-2/{form}\" }}}}{ending}")});
-        resources.push(New {
+        resources.push(ConvertedResource {
             from,
             kind: Kind::HostnameGenerator,
             mesh: String::new(),
@@ -67,7 +67,7 @@ fn named(kind: Kind, name: &str) -> Value {
 }
 
 /// Returns the name of one of the `ports` of a written service. `service` is the name of its tag.
-fn port_name(own: &ServicePort, ports: &[ServicePort], service: &str) -> String {
+fn port_name(own: &KumaServicePort, ports: &[KumaServicePort], service: &str) -> String {
     let is_alias = own.port == MESH_PORT && ports.iter().filter(|other| other.target == own.target).count() > 1;
     if is_alias || own.target == service {
         own.port.to_string()
@@ -78,7 +78,7 @@ fn port_name(own: &ServicePort, ports: &[ServicePort], service: &str) -> String 
 
 /// The services of one mesh, and the subsets that its routes have asked for.
 pub(crate) struct Services<'a> {
-    mesh: &'a Mesh,
+    mesh: &'a KumaMeshInput,
     /// The names in the input that end with `.mesh`, without that ending.
     pub mesh_names: &'a BTreeSet<String>,
     /// The tags of the ExternalServices.
@@ -89,11 +89,11 @@ pub(crate) struct Services<'a> {
     subsets: BTreeMap<String, BTreeMap<Labels, String>>,
     /// The names that services have.
     names: BTreeSet<String>,
-    generated: Vec<New>,
+    generated: Vec<ConvertedResource>,
 }
 
 impl<'a> Services<'a> {
-    pub(crate) fn new(mesh: &'a Mesh, mesh_names: &'a BTreeSet<String>) -> Self {
+    pub(crate) fn new(mesh: &'a KumaMeshInput, mesh_names: &'a BTreeSet<String>) -> Self {
         Self {
             mesh,
             mesh_names,
@@ -124,7 +124,7 @@ impl<'a> Services<'a> {
         let Some((plain, _)) = stored.rsplit_once('-').filter(|(plain, _)| is_hashed_from(stored, plain)) else {
             return Ok(());
         };
-        let is_own = |old: &Old| old.kind.ends_with("Service") && old.name == name;
+        let is_own = |old: &KumaResource| old.kind.ends_with("Service") && old.name == name;
         if self.mesh.services.contains_key(name) || self.is_external(name) || self.mesh.resources.iter().any(is_own) {
             return Ok(());
         }
@@ -134,7 +134,7 @@ impl<'a> Services<'a> {
     }
 
     /// Returns the service of a tag if it gets a MeshService of its own.
-    fn published(&self, tag: &str) -> Option<&'a Service> {
+    fn published(&self, tag: &str) -> Option<&'a KumaService> {
         let service = self.mesh.services.get(tag).filter(|service| !service.ports.is_empty())?;
         let is_named = self.mesh_names.contains(tag) || self.mesh_names.contains(&tag.replace('_', "."));
         let is_called = !self.mesh.is_exclusive && (is_named || (self.has_remote_callers && !service.zones.is_empty()));
@@ -142,14 +142,14 @@ impl<'a> Services<'a> {
     }
 
     /// Returns the ports of the MeshService that a tag gets.
-    fn published_ports(&self, tag: &str, service: &Service) -> Vec<ServicePort> {
+    fn published_ports(&self, tag: &str, service: &KumaService) -> Vec<KumaServicePort> {
         let mut ports = if KubernetesTag::parse(tag).is_some() {
             Vec::new()
         } else {
             service.ports.clone()
         };
         if !self.mesh.is_exclusive && ports.iter().all(|own| own.port != MESH_PORT) {
-            ports.extend(service.ports.first().map(|first| ServicePort {
+            ports.extend(service.ports.first().map(|first| KumaServicePort {
                 port: MESH_PORT,
                 ..first.clone()
             }));
@@ -214,7 +214,7 @@ impl<'a> Services<'a> {
     }
 
     /// Returns the targets of the `to` items that cover all calls to a tag. A route does not apply to the subsets that it leads to.
-    pub(crate) fn destinations(&self, tag: &str, is_route: bool, from: Id, out: &mut Output) -> Result<Vec<Value>> {
+    pub(crate) fn destinations(&self, tag: &str, is_route: bool, from: DocumentId, out: &mut ConversionOutput) -> Result<Vec<Value>> {
         self.check_name(tag)?;
         if self.is_external(tag) {
             return Ok(vec![named(Kind::MeshExternalService, &self.mesh.name_of(tag))]);
@@ -227,7 +227,7 @@ impl<'a> Services<'a> {
         } else if known.is_none() && KubernetesTag::parse(tag).is_some() {
             out.note(
                 from,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 format!("It applies to all ports of the Service of {tag}, because the input lacks that Service."),
             );
         }
@@ -240,7 +240,7 @@ impl<'a> Services<'a> {
     }
 
     /// Returns the backend for the instances with these tags. `protocol` is used if the input lacks the service.
-    pub(crate) fn backend(&mut self, tags: &Labels, protocol: &str, from: Id, out: &mut Output) -> Result<Value> {
+    pub(crate) fn backend(&mut self, tags: &Labels, protocol: &str, from: DocumentId, out: &mut ConversionOutput) -> Result<Value> {
         let tag = tags
             .get(SERVICE)
             .filter(|tag| *tag != "*")
@@ -273,7 +273,7 @@ impl<'a> Services<'a> {
             (named(self.kind(), &self.mesh.name_of(tag)), own_port.unwrap_or(MESH_PORT))
         } else {
             if in_cluster.or(own_port).is_none() {
-                out.note(from, Verdict::Changed, format!("The input has no instance of {tag}, so its MeshService needs port {MESH_PORT}. Converting its Dataplanes adds that port."));
+                out.note(from, ConversionStatus::Changed, format!("The input has no instance of {tag}, so its MeshService needs port {MESH_PORT}. Converting its Dataplanes adds that port."));
             }
             (self.local(tag), in_cluster.or(own_port).unwrap_or(MESH_PORT))
         };
@@ -285,7 +285,7 @@ impl<'a> Services<'a> {
     }
 
     /// Writes the service for a subset, and returns its name.
-    fn subset(&mut self, tag: &str, tags: &Labels, protocol: &str, from: Id, out: &mut Output) -> Result<String> {
+    fn subset(&mut self, tag: &str, tags: &Labels, protocol: &str, from: DocumentId, out: &mut ConversionOutput) -> Result<String> {
         if let Some(name) = self.subsets.get(tag).and_then(|all| all.get(tags)) {
             return Ok(name.clone());
         }
@@ -299,7 +299,7 @@ impl<'a> Services<'a> {
                 json!(tags)
             ));
         }
-        let mut service = Service {
+        let mut service = KumaService {
             from,
             selector,
             ..self.mesh.services.get(tag).cloned().unwrap_or_default()
@@ -310,10 +310,10 @@ impl<'a> Services<'a> {
                 .map_or_else(|| self.mesh.name_of(tag), |port| port.to_string());
             out.note(
                 from,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 format!("The input lacks {tag}, so its subsets assume the target port `{target}` and the protocol {protocol}."),
             );
-            service.ports.push(ServicePort {
+            service.ports.push(KumaServicePort {
                 port: MESH_PORT,
                 target,
                 protocol: protocol.into(),
@@ -331,11 +331,11 @@ impl<'a> Services<'a> {
         if !self.names.insert(name.clone()) {
             name = with_hash(&name, &json!(tags).to_string());
         }
-        let ports: Vec<ServicePort> = service
+        let ports: Vec<KumaServicePort> = service
             .ports
             .iter()
             .take(1)
-            .map(|own| ServicePort {
+            .map(|own| KumaServicePort {
                 port: MESH_PORT,
                 ..own.clone()
             })
@@ -346,9 +346,9 @@ impl<'a> Services<'a> {
     }
 
     /// Writes a service in each of its zones. `names` are the labels for its host names.
-    fn generate(&mut self, tag: &str, name: &str, service: &Service, ports: &[ServicePort], mut names: Labels) {
+    fn generate(&mut self, tag: &str, name: &str, service: &KumaService, ports: &[KumaServicePort], mut names: Labels) {
         let (mesh, is_joined) = (self.mesh, self.kind() == Kind::MeshMultiZoneService);
-        let new = |kind, zone, labels, spec| New {
+        let new = |kind, zone, labels, spec| ConvertedResource {
             from: service.from,
             kind,
             mesh: mesh.name.clone(),
@@ -358,8 +358,7 @@ impl<'a> Services<'a> {
             labels,
             spec,
         };
-        let port =
-            |own: &ServicePort| json!({"name": port_name(own, ports, &mesh.name_of(tag)), "port": own.port, "appProtocol": own.protocol});
+        let port = |own: &KumaServicePort| json!({"name": port_name(own, ports, &mesh.name_of(tag)), "port": own.port, "appProtocol": own.protocol});
         let member = pairs(&[("kuma-2/service", name)]);
         if is_joined {
             let spec = json!({"selector": {"meshService": {"matchLabels": member}}, "ports": Vec::from_iter(ports.iter().map(port))});
@@ -372,7 +371,7 @@ impl<'a> Services<'a> {
         if machines.iter().all(|proxy| proxy.namespace.is_none()) {
             selector.extend(common(machines.iter().map(|proxy| &proxy.labels)).remove_entry(WORKLOAD));
         }
-        let with_target = |own: &ServicePort| {
+        let with_target = |own: &KumaServicePort| {
             let mut port = port(own);
             port["targetPort"] = own.target.parse::<u16>().map_or_else(|_| json!(own.target), |number| json!(number));
             port
@@ -385,7 +384,7 @@ impl<'a> Services<'a> {
     }
 
     /// Writes the services of all tags and subsets.
-    pub(crate) fn finish(mut self, out: &mut Output) {
+    pub(crate) fn finish(mut self, out: &mut ConversionOutput) {
         let mesh = self.mesh;
         let written = mesh
             .of_kind("MeshService")
@@ -396,7 +395,7 @@ impl<'a> Services<'a> {
             if let Some(own) = in_cluster.filter(|own| own.port.is_some() && service.zones.len() > 1 && !mesh.is_exclusive) {
                 out.note(
                     GENERAL,
-                    Verdict::Changed,
+                    ConversionStatus::Changed,
                     format!(
                         "Calls to the Service {}/{} stay in their cluster, unless you label it `ursa.io/multi-zone=true`.",
                         own.namespace, own.name
@@ -411,7 +410,7 @@ impl<'a> Services<'a> {
                 if service.ports.len() > 1 {
                     out.note(
                         service.from,
-                        Verdict::ByHand,
+                        ConversionStatus::ByHand,
                         format!(
                             "{tag} has inbounds with different ports and names, and callers reach only one of them: give them one name."
                         ),
@@ -421,7 +420,7 @@ impl<'a> Services<'a> {
                     true => names = mesh_name_labels(tag),
                     false => out.note(
                         service.from,
-                        Verdict::ByHand,
+                        ConversionStatus::ByHand,
                         format!("{tag}.mesh fits no label: write a HostnameGenerator for the service {name}."),
                     ),
                 }
@@ -437,7 +436,7 @@ impl<'a> Services<'a> {
             .iter()
             .any(|name| name.contains("svc") && self.published(&name.replace('.', "_")).is_none());
         if !mesh.is_exclusive && (unknown || (unnamed && mesh.is_complete)) {
-            out.note(GENERAL, Verdict::Changed, "A Kubernetes Service keeps its name `NAME_NAMESPACE_svc_PORT.mesh` only if the input has the Service or its Dataplanes, and mentions the name.");
+            out.note(GENERAL, ConversionStatus::Changed, "A Kubernetes Service keeps its name `NAME_NAMESPACE_svc_PORT.mesh` only if the input has the Service or its Dataplanes, and mentions the name.");
         }
         out.resources.append(&mut self.generated);
     }

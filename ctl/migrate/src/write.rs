@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
-use ursa_model::{Kind, Scope, kind::Encoding, labels};
+use ursa_model::{Kind, KindScope, kind::SpecEncoding, labels};
 
 use crate::{
     fields::{labels_of, set, text},
-    model::{File, GENERAL, Id, New, Output, PROTECTING, Verdict},
+    model::{ConversionOutput, ConversionStatus, ConvertedResource, DocumentId, GENERAL, ManifestFile, PROTECTING},
     read::{Content, Document},
-    report::{Entry, Report},
+    report::{MigrationReport, ReportEntry},
 };
 
 /// The namespace of Ursa's control plane.
@@ -93,9 +93,9 @@ fn file_name(name: &str) -> String {
 }
 
 /// Returns the folder and the document of a resource.
-fn place(new: &New, source: &Document) -> (String, Value) {
+fn place(new: &ConvertedResource, source: &Document) -> (String, Value) {
     let (kind, zone) = (new.kind.descriptor(), file_name(new.zone.as_deref().unwrap_or("default")));
-    let is_for_zone = kind.encoding == Encoding::Json && kind.scope == Scope::Mesh && kind.flags.provided_by_zone();
+    let is_for_zone = kind.encoding == SpecEncoding::Json && kind.scope == KindScope::Mesh && kind.flags.provided_by_zone();
     if new.namespace.is_some() || (is_for_zone && new.zone.is_none() && source.old().is_some_and(|old| old.stays_object)) {
         let written = &source.value["metadata"];
         let (mut own, mut annotations) = (new.labels.clone(), labels_of(&written["annotations"]));
@@ -128,12 +128,12 @@ fn place(new: &New, source: &Document) -> (String, Value) {
 pub(crate) struct Writer<'a> {
     documents: &'a [Document],
     /// The results of each document, with their folders.
-    results: BTreeMap<Id, Vec<(String, Value)>>,
-    notes: BTreeMap<Id, Vec<(Verdict, String)>>,
+    results: BTreeMap<DocumentId, Vec<(String, Value)>>,
+    notes: BTreeMap<DocumentId, Vec<(ConversionStatus, String)>>,
     /// The specs that have asked for each name in each folder.
     names: BTreeMap<String, BTreeSet<String>>,
-    /// The pairs of [`Output::shared`].
-    shared: Vec<(Id, Id)>,
+    /// The pairs of [`ConversionOutput::shared`].
+    shared: Vec<(DocumentId, DocumentId)>,
     calls_will_fail: bool,
 }
 
@@ -150,7 +150,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds results below the folder `prefix`. Returns the resources with their final names.
-    pub(crate) fn add(&mut self, prefix: &str, out: Output) -> Vec<New> {
+    pub(crate) fn add(&mut self, prefix: &str, out: ConversionOutput) -> Vec<ConvertedResource> {
         let (documents, mut written) = (self.documents, Vec::new());
         self.shared.extend(out.shared);
         self.calls_will_fail |= out.calls_will_fail;
@@ -184,7 +184,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds a result under a name that is free, and returns that name. An equal result is written only once.
-    fn insert(&mut self, id: Id, folder: String, mut value: Value, may_rename: bool) -> Option<String> {
+    fn insert(&mut self, id: DocumentId, folder: String, mut value: Value, may_rename: bool) -> Option<String> {
         let (field, pointer) = if value["kind"].is_string() {
             ("metadata.name", "/metadata/name")
         } else {
@@ -221,17 +221,17 @@ impl<'a> Writer<'a> {
                 self.notes
                     .entry(id)
                     .or_default()
-                    .push((Verdict::of_lost(text(&value["type"])), note));
+                    .push((ConversionStatus::of_lost(text(&value["type"])), note));
                 return None;
             }
             set(&mut value, field, json!(format!("{name}-{}", rivals.len())));
         }
     }
 
-    pub(crate) fn finish(mut self) -> (Vec<File>, Report) {
-        let (mut files, mut report) = (BTreeMap::<String, String>::new(), Report::default());
+    pub(crate) fn finish(mut self) -> (Vec<ManifestFile>, MigrationReport) {
+        let (mut files, mut report) = (BTreeMap::<String, String>::new(), MigrationReport::default());
         report.calls_will_fail = self.calls_will_fail;
-        let mut entries = BTreeMap::<Id, Entry>::new();
+        let mut entries = BTreeMap::<DocumentId, ReportEntry>::new();
         // The comments that stand alone between documents go with the next result.
         let mut pending = String::new();
         for (id, document) in self.documents.iter().enumerate() {
@@ -242,8 +242,12 @@ impl<'a> Writer<'a> {
             // A text that cannot be read may have callers or servers.
             let protects = document.old().is_some_and(|old| PROTECTING.contains(&old.kind.as_str()));
             let concerns_access = !notes.is_empty() && (protects || document.value.is_null());
-            let least = if document.old().is_some() { Verdict::Same } else { Verdict::Copied };
-            let verdict = notes.iter().map(|(verdict, _)| *verdict).fold(least, Verdict::max);
+            let least = if document.old().is_some() {
+                ConversionStatus::Same
+            } else {
+                ConversionStatus::Copied
+            };
+            let verdict = notes.iter().map(|(verdict, _)| *verdict).fold(least, ConversionStatus::max);
             let titles = sentences(
                 results
                     .iter()
@@ -255,7 +259,7 @@ impl<'a> Writer<'a> {
                 pending += &comments(document);
                 continue;
             }
-            if verdict >= Verdict::ByHand {
+            if verdict >= ConversionStatus::ByHand {
                 results.push(("by-hand".into(), document.value.clone()));
             } else if is_empty || matches!(document.content, Content::Other) {
                 results.push(("other".into(), document.value.clone()));
@@ -299,7 +303,7 @@ impl<'a> Writer<'a> {
             let notes = sentences(notes).iter().map(|note| document.restored(note)).collect();
             entries.insert(
                 id,
-                Entry {
+                ReportEntry {
                     verdict,
                     title: document.restored(&named),
                     source: format!("{}:{}", document.path, document.line),
@@ -313,7 +317,7 @@ impl<'a> Writer<'a> {
         for (id, other) in self.shared.iter().rev() {
             if let (Some(other), Some(entry)) = (entries.get(other).cloned(), entries.get_mut(id)) {
                 entry.results = other.results;
-                if other.verdict >= Verdict::ByHand && other.verdict > entry.verdict {
+                if other.verdict >= ConversionStatus::ByHand && other.verdict > entry.verdict {
                     entry.verdict = other.verdict;
                     entry.notes.insert(0, format!("Do what the report says for {}.", other.source));
                 }
@@ -321,7 +325,7 @@ impl<'a> Writer<'a> {
         }
         report.entries.extend(entries.into_values());
         for (verdict, note) in BTreeSet::from_iter(self.notes.remove(&GENERAL).unwrap_or_default()) {
-            report.entries.push(Entry {
+            report.entries.push(ReportEntry {
                 verdict,
                 title: "All files".into(),
                 source: String::new(),
@@ -332,14 +336,14 @@ impl<'a> Writer<'a> {
         }
         // A script that ignores the exit code then finds nothing to apply.
         let prefix = if report.is_safe() { "" } else { "unsafe/" };
-        let mut files: Vec<File> = files
+        let mut files: Vec<ManifestFile> = files
             .into_iter()
-            .map(|(path, text)| File {
+            .map(|(path, text)| ManifestFile {
                 path: format!("{prefix}{path}"),
                 text,
             })
             .collect();
-        files.push(File {
+        files.push(ManifestFile {
             path: "report.txt".into(),
             text: report.to_string(),
         });
@@ -348,7 +352,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Returns each note once, the worst first.
-fn sentences(mut notes: Vec<(Verdict, String)>) -> Vec<String> {
+fn sentences(mut notes: Vec<(ConversionStatus, String)>) -> Vec<String> {
     notes.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
     let mut seen = BTreeSet::new();
     notes

@@ -3,8 +3,8 @@ use std::path::Path;
 
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::Secret;
-use ursa_ctl_client::contexts::{Context, Contexts};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_ctl_client::forward::ClusterPort;
 
 use super::helm::Release;
@@ -15,10 +15,10 @@ use super::zone;
 /// The port of the REST API, which the chart's Service always has.
 const PORT: u16 = 5682;
 
-/// Builds the context for the global control plane of a cluster. Fails with [`Exit::NotFound`] if none has started there.
-pub(crate) fn context_of(cluster: &Cluster) -> Result<Context> {
+/// Builds the context for the global control plane of a cluster. Fails with [`FailureExitCode::NotFound`] if none has started there.
+pub(crate) fn context_of(cluster: &Cluster) -> Result<SavedContext> {
     let context = &cluster.context;
-    let missing = |why: &str| Error::new(Exit::NotFound, format!("{context} {why}"));
+    let missing = |why: &str| Error::new(FailureExitCode::NotFound, format!("{context} {why}"));
     let sets = cluster.all::<StatefulSet>("", "app.kubernetes.io/name=ursa-global")?;
     let set = match sets.as_slice() {
         [set] => set,
@@ -36,7 +36,7 @@ pub(crate) fn context_of(cluster: &Cluster) -> Result<Context> {
     let (namespace, release) = (set.namespace(), set.label("app.kubernetes.io/instance"));
     let secret = cluster.find::<Secret>(namespace, &format!("{release}-admin-token"))?;
     let secret = secret.ok_or_else(|| missing(&format!("has no Secret {release}-admin-token yet: look at the Pods in {namespace}")))?;
-    Ok(Context {
+    Ok(SavedContext {
         name: context.clone(),
         // Every certificate of the chart has this name, also one that the user provides.
         addresses: vec![format!("{}.{namespace}.svc:{PORT}", set.name())],
@@ -48,7 +48,7 @@ pub(crate) fn context_of(cluster: &Cluster) -> Result<Context> {
             object: format!("service/{}", set.name()),
             port: PORT,
         }),
-        ..Context::default()
+        ..SavedContext::default()
     })
 }
 
@@ -57,13 +57,13 @@ fn not_found(cluster: &Cluster, why: &str) -> Error {
 }
 
 /// Builds the context for a Deployment of a zone or of Kuma. Both have a Service of the same name, and keep the token in the same Secret.
-fn context_of_deployment(cluster: &Cluster, plane: &Deployment, ca_secret: &str) -> Result<Context> {
+fn context_of_deployment(cluster: &Cluster, plane: &Deployment, ca_secret: &str) -> Result<SavedContext> {
     let namespace = plane.namespace();
     let read = |secret: &str, key: &str| match secrets::read(cluster, namespace, secret, key)? {
         value if value.is_empty() => Err(not_found(cluster, &format!("{namespace} has no Secret {secret} with `{key}`"))),
         value => Ok(value),
     };
-    Ok(Context {
+    Ok(SavedContext {
         addresses: vec![format!("{}.{namespace}.svc:{PORT}", plane.name())],
         ca: read(ca_secret, "ca.crt")?,
         token: read("admin-user-token", "value")?.trim().to_owned(),
@@ -73,23 +73,23 @@ fn context_of_deployment(cluster: &Cluster, plane: &Deployment, ca_secret: &str)
             object: format!("service/{}", plane.name()),
             port: PORT,
         }),
-        ..Context::default()
+        ..SavedContext::default()
     })
 }
 
 /// Builds the context for the zone control plane of a cluster.
-pub(crate) fn context_of_zone(cluster: &Cluster) -> Result<Context> {
+pub(crate) fn context_of_zone(cluster: &Cluster) -> Result<SavedContext> {
     let all = zone::deployments(cluster)?;
     let plane = all.iter().find(|one| zone::is_control_plane(one));
     let plane = plane.ok_or_else(|| not_found(cluster, "it has no zone"))?;
-    Ok(Context {
+    Ok(SavedContext {
         name: format!("{}-zone", cluster.context),
         ..context_of_deployment(cluster, plane, "ursa-zone-authority")?
     })
 }
 
 /// Builds the context for the control plane of Kuma in a cluster. Source: Kuma's chart, `templates/cp-deployment.yaml`.
-pub(crate) fn context_of_kuma(cluster: &Cluster) -> Result<Context> {
+pub(crate) fn context_of_kuma(cluster: &Cluster) -> Result<SavedContext> {
     let all = cluster.all::<Deployment>("", "app=kuma-control-plane")?;
     let [plane] = all.as_slice() else {
         return Err(not_found(
@@ -113,8 +113,8 @@ pub(crate) fn context_of_kuma(cluster: &Cluster) -> Result<Context> {
 }
 
 /// Saves a context as the current one, and returns its name. It keeps the known clusters, and replaces no context of another control plane.
-pub(crate) fn save(mut context: Context, file: Option<&Path>) -> Result<String> {
-    let mut saved = Contexts::read(file)?;
+pub(crate) fn save(mut context: SavedContext, file: Option<&Path>) -> Result<String> {
+    let mut saved = ContextStore::read(file)?;
     while saved.named(&context.name).is_ok_and(|known| known.forward != context.forward) {
         context.name += "-kubernetes";
     }
@@ -126,7 +126,7 @@ pub(crate) fn save(mut context: Context, file: Option<&Path>) -> Result<String> 
 }
 
 /// Returns the cluster that a word means: a context of kubectl, or else a zone that `ursactl install` has saved.
-pub(crate) fn cluster(word: &str, login: &Context) -> Result<Cluster> {
+pub(crate) fn cluster(word: &str, login: &SavedContext) -> Result<Cluster> {
     match login.clusters.get(word) {
         Some(context) if !contexts()?.iter().any(|known| known == word) => Cluster::named(context),
         _ => Cluster::named(word),
@@ -134,14 +134,14 @@ pub(crate) fn cluster(word: &str, login: &Context) -> Result<Cluster> {
 }
 
 /// Fails unless the Helm release of a zone has joined the global control plane of `login`.
-pub(crate) fn require_member(zone: &Release, login: &Context) -> Result<()> {
+pub(crate) fn require_member(zone: &Release, login: &SavedContext) -> Result<()> {
     let secret = zone.chart_values()?.join.existing_secret;
     require_joined(&zone.cluster, &zone.namespace, &secret, login)
 }
 
 /// Fails unless a zone's join Secret is of the global control plane of `login`. Two meshes may have zones of the same name, so it compares
 /// their CAs.
-pub(crate) fn require_joined(cluster: &Cluster, namespace: &str, secret: &str, login: &Context) -> Result<()> {
+pub(crate) fn require_joined(cluster: &Cluster, namespace: &str, secret: &str, login: &SavedContext) -> Result<()> {
     let is_member = !secret.is_empty() && secrets::read(cluster, namespace, secret, "ca.crt")?.trim() == login.ca.trim();
     is_member.then_some(()).ok_or_else(|| {
         Error::failed(format!(

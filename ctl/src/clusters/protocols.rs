@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::Value;
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_diagnosis::{listed, why::counters::Reading};
+use ursa_diagnosis::{listed, why::counters::EnvoyCounters};
 use ursa_model::kind::dataplane::Dataplane;
 use ursa_model::kind::mesh_service::{MeshService, TargetPort};
 use ursa_model::labels::{K8S_NAMESPACE, WORKLOAD_NAME, ZONE};
@@ -99,7 +99,7 @@ struct PortCounts {
 
 impl PortCounts {
     /// Adds the counters of a listener. Only an inbound has the application behind it, and counts each request once.
-    fn add(&mut self, reading: &Reading, listener: &str, is_inbound: bool) {
+    fn add(&mut self, reading: &EnvoyCounters, listener: &str, is_inbound: bool) {
         let http = |counter: &str| reading.get(&format!("http.{listener}.downstream_{counter}"));
         self.errors += http("cx_protocol_error");
         if is_inbound {
@@ -114,7 +114,7 @@ impl PortCounts {
 }
 
 /// Returns the number of connections at an HTTP inbound on which a caller without a sidecar began TLS. No filter chain matches them.
-fn refused_tls(reading: &Reading, address: &str, port: u32) -> u64 {
+fn refused_tls(reading: &EnvoyCounters, address: &str, port: u32) -> u64 {
     let host = if address.contains(':') {
         format!("[{}]", address.replace(':', "_"))
     } else {
@@ -125,7 +125,7 @@ fn refused_tls(reading: &Reading, address: &str, port: u32) -> u64 {
 
 impl NamedPort {
     /// Adds up what the `proxies` have counted for this port, as its callers and as its servers.
-    fn counts(&self, services: &[ListedService], proxies: &[(ListedProxy, Reading)]) -> PortCounts {
+    fn counts(&self, services: &[ListedService], proxies: &[(ListedProxy, EnvoyCounters)]) -> PortCounts {
         let (mut counts, mut sections) = (PortCounts::default(), BTreeSet::from([self.name.clone()]));
         if let TargetPort::Number(number) = &self.target {
             sections.insert(number.to_string());
@@ -238,7 +238,7 @@ impl Ports {
 
     /// Returns the message about the ports that do not speak the protocol of their names. Call it when the Pods have sidecars. It waits a few seconds for ports
     /// that have had no calls.
-    pub(crate) fn verify(&self, client: &mut Client, mesh: &str, zone: &str) -> Result<Option<String>> {
+    pub(crate) fn verify(&self, client: &mut BlockingClient, mesh: &str, zone: &str) -> Result<Option<String>> {
         let deadline = Deadline::after(FIRST_CALLS);
         while !self.named.is_empty() {
             let services = client.list(&list_path(mesh, "meshservices", zone, &self.namespace), usize::MAX)?;
@@ -267,7 +267,7 @@ impl Ports {
     }
 
     /// Reads the statistics of the namespace's sidecars, and of other callers whose sidecars have answered calls to it with 400.
-    fn read_proxies(&self, client: &mut Client, mesh: &str, zone: &str) -> Result<Vec<(ListedProxy, Reading)>> {
+    fn read_proxies(&self, client: &mut BlockingClient, mesh: &str, zone: &str) -> Result<Vec<(ListedProxy, EnvoyCounters)>> {
         let mut all = client.list(&list_path(mesh, "dataplanes", zone, &self.namespace), usize::MAX)?;
         let traffic: TrafficSummary = client.read_as(&format!("/traffic?mesh={}&size=1000", part(mesh)))?;
         let refused = traffic.edges.iter().filter(|one| {
@@ -299,7 +299,7 @@ impl Ports {
             let path = format!("/meshes/{}/dataplanes/{}/stats?format=json", part(mesh), part(&proxy.name));
             let reading = client
                 .get(&path)
-                .and_then(|stats| Reading::parse(stats.to_string().as_bytes()).map_err(Error::failed));
+                .and_then(|stats| EnvoyCounters::parse(stats.to_string().as_bytes()).map_err(Error::failed));
             match reading {
                 Ok(reading) => read.push((listed, (proxy, reading))),
                 // A Pod may be starting or ending.
@@ -395,7 +395,7 @@ mod tests {
             let networking = json!({"address": "10.0.0.7", "inbound": [{"port": 8080}]});
             let proxy = json!({"name": "a", "labels": {"app": app, K8S_NAMESPACE: "shop"}, "networking": networking});
             let good = json!({"name": "http.self_inbound_dp_8080.downstream_rq_2xx", "value": successes});
-            let reading = Reading::parse(json!({"stats": [{"name": counter, "value": errors}, good]}).to_string().as_bytes());
+            let reading = EnvoyCounters::parse(json!({"stats": [{"name": counter, "value": errors}, good]}).to_string().as_bytes());
             let counts = ports.named[0].counts(&services, &[(typed(&proxy).unwrap(), reading.unwrap())]);
             let message = ports.mismatch(&[counts]).unwrap_or_default();
             assert_eq!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::Result;
 use ursa_diagnosis::hazards::{LOCKED, UNLOCKED};
 use ursa_model::hash::hashed;
@@ -166,7 +166,7 @@ pub(crate) fn sets_mode(policy: &Value, mode: &str) -> bool {
 }
 
 /// Lists all resources of a mesh in a collection, such as `meshtlses`.
-pub(crate) fn list(client: &mut Client, mesh: &str, collection: &str) -> Result<Vec<Value>> {
+pub(crate) fn list(client: &mut BlockingClient, mesh: &str, collection: &str) -> Result<Vec<Value>> {
     client.list(&format!("/meshes/{}/{collection}", part(mesh)), usize::MAX)
 }
 
@@ -177,7 +177,7 @@ pub(crate) fn reference(resource: &Value) -> Value {
 }
 
 /// Writes resources, and waits until the connected proxies run them.
-pub(crate) fn write(client: &mut Client, resources: &[Value], timeout: Duration) -> Result<()> {
+pub(crate) fn write(client: &mut BlockingClient, resources: &[Value], timeout: Duration) -> Result<()> {
     let answer = client.call(Method::POST, "/changesets", Some(&json!(resources)))?;
     Wait {
         wait: Some(Until::Proxies),
@@ -187,8 +187,8 @@ pub(crate) fn write(client: &mut Client, resources: &[Value], timeout: Duration)
 }
 
 /// Returns the names of the connected zones.
-pub(crate) fn online_zones(client: &mut Client) -> Result<BTreeSet<String>> {
-    let applied: ursa_api::applied::Applied = client.read_as("/zones/_applied")?;
+pub(crate) fn online_zones(client: &mut BlockingClient) -> Result<BTreeSet<String>> {
+    let applied: ursa_api::applied::ZonesApplied = client.read_as("/zones/_applied")?;
     Ok(applied.zones.into_iter().filter(|zone| zone.online).map(|zone| zone.name).collect())
 }
 

@@ -1,7 +1,7 @@
 //! Waits for a step in a cluster, shows what holds it up, and names the way out.
 use std::time::Duration;
 
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_runtime::lease::Deadline;
 
 use crate::terminal::{Progress, note};
@@ -53,7 +53,7 @@ pub(crate) fn repeat<T>(what: &str, timeout: Duration, mut check: impl FnMut() -
         };
         if deadline.has_passed() {
             return Err(Error::new(
-                Exit::Late,
+                FailureExitCode::Late,
                 format!("gave up {reason}\nRun the command again to continue."),
             ));
         }

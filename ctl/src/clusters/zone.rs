@@ -2,7 +2,7 @@
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, PodSpec};
 use serde::Deserialize;
-use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 
 use super::kubectl::{Cluster, Object};
@@ -85,7 +85,7 @@ impl Zone {
     }
 
     /// Fails unless the zone has joined the global control plane of `login`.
-    pub(crate) fn require_member(&self, cluster: &Cluster, login: &Context) -> Result<()> {
+    pub(crate) fn require_member(&self, cluster: &Cluster, login: &SavedContext) -> Result<()> {
         login::require_joined(cluster, &self.namespace, &self.join_secret, login)
     }
 }

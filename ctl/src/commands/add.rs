@@ -7,15 +7,15 @@ use clap::Args;
 use hyper::Method;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::{listed, suggest::UNLOCKED};
 use ursa_model::kind::mesh::{BY_NAME, OUTBOUND, PORT_PROTOCOLS};
 use ursa_model::labels::MESH;
 
 use super::apply::{DryRun, warnings};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::clusters::kubectl::{Cluster, Object, unknown};
 use crate::clusters::pods::{self, INJECTION, asks_for_sidecar, has_sidecar};
 use crate::clusters::protocols::Ports;
@@ -31,7 +31,7 @@ use crate::terminal::{confirm, note, print_data, warn};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
-pub struct Add {
+pub struct AddNamespacesArgs {
     /// The namespaces, each with its zone or its context of kubectl
     #[arg(value_name = "CLUSTER/NAMESPACE", required = true)]
     namespaces: Vec<String>,
@@ -47,7 +47,7 @@ pub struct Add {
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// The plan of `ursactl add` for one namespace.
@@ -68,7 +68,7 @@ impl Addition {
     }
 
     /// Returns the message about the ports that do not speak the protocols of their names. It only warns if that cannot be checked.
-    fn wrong_protocols(&self, client: &mut Client, mesh: &str) -> Option<String> {
+    fn wrong_protocols(&self, client: &mut BlockingClient, mesh: &str) -> Option<String> {
         let place = format!("{}/{}", self.zone, self.namespace);
         match self.ports.verify(client, mesh, &self.zone) {
             Ok(wrong) => wrong.map(|wrong| format!("in {place}, {wrong}")),
@@ -99,7 +99,7 @@ fn must_open(scope: Scope<'_>, policies: &[Value], is_in_mesh: bool, needs_resta
     )))
 }
 
-impl Add {
+impl AddNamespacesArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.place.access.resolve()?;
         let (mut client, mesh) = self.place.open_with(&context)?;
@@ -196,7 +196,7 @@ impl Add {
         require(wrong.is_empty(), wrong.join("\n"))
     }
 
-    fn plan(&self, word: &str, context: &Context, mesh: &str, tls: &[Value], reads_names: bool) -> Result<Addition> {
+    fn plan(&self, word: &str, context: &SavedContext, mesh: &str, tls: &[Value], reads_names: bool) -> Result<Addition> {
         let parts = word.rsplit_once('/');
         let (cluster, namespace) = parts.ok_or_else(|| Error::usage("write CLUSTER/NAMESPACE, such as east/shop"))?;
         let cluster = login::cluster(cluster, context)?;

@@ -4,13 +4,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::alarms::{Alarm, AlarmList, MAX_SILENCE_SECONDS, NotificationTest, ReceiverState, Severity, Silence, State};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_api::alarms::{
+    AlarmList, AlarmReceiverState, AlarmSeverity, AlarmSilence, AlarmState, MAX_SILENCE_SECONDS, NotificationTest, OnCallAlarm,
+};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_diagnosis::{CheckFinding, CheckStatus};
 
 use super::why::Form;
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::durations::age;
 use crate::kinds::part;
 use crate::terminal::{Colour, Paint, line, note, print, print_data, warn, width};
@@ -21,7 +23,7 @@ const NO_RECEIVER: &str = "no receiver gets notifications: set `notifications.re
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Alarms {
+pub struct AlarmsArgs {
     #[command(subcommand)]
     action: Option<Action>,
     /// Also show the alarms that were resolved in the last hour
@@ -31,7 +33,7 @@ pub struct Alarms {
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
     #[command(flatten)]
-    access: Access,
+    access: ConnectionArgs,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -47,7 +49,7 @@ enum Action {
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Remove the acknowledgement of an alarm
     #[command(alias = "unacknowledge")]
@@ -55,7 +57,7 @@ enum Action {
         /// The alarm's id
         id: String,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Send no new alarms of a service or a zone, during planned work
     Silence {
@@ -75,25 +77,25 @@ enum Action {
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// End a silence early
     Unsilence {
         /// The silence's id
         id: String,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Send a test notification to each receiver
     Test {
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
 }
 
-impl Alarms {
+impl AlarmsArgs {
     /// Returns the flags that select the control plane. `early_mesh` is a `--mesh` before the subcommand.
-    pub fn access(&mut self, early_mesh: Option<String>) -> &mut Access {
+    pub fn access(&mut self, early_mesh: Option<String>) -> &mut ConnectionArgs {
         match &mut self.action {
             Some(Action::Ack { access, .. } | Action::Unack { access, .. } | Action::Test { access }) => access,
             Some(Action::Unsilence { access, .. }) => access,
@@ -128,7 +130,7 @@ impl Alarms {
                 return print(&describe(&typed(&post(access, "_silences", Some(&request))?)?));
             }
             Some(Action::Unsilence { id, access }) => {
-                let ended: Silence = typed(&send(access, Method::DELETE, &format!("_silences/{}", part(id)), None)?)?;
+                let ended: AlarmSilence = typed(&send(access, Method::DELETE, &format!("_silences/{}", part(id)), None)?)?;
                 note(&line(&format!("The silence of {ended} has ended.")));
                 return Ok(());
             }
@@ -168,7 +170,7 @@ impl Alarms {
         for missing in &list.missing {
             warn(&format!("zone {} may have further problems: {}", missing.zone, missing.reason));
         }
-        for ReceiverState { name, problem, warning } in &list.receivers {
+        for AlarmReceiverState { name, problem, warning } in &list.receivers {
             if let Some(warning) = warning {
                 warn(warning);
             }
@@ -188,21 +190,21 @@ fn length_of_silence(text: &str) -> std::result::Result<Duration, String> {
     time.ok_or_else(|| "a silence lasts from 1s to 7d".to_owned())
 }
 
-fn read(client: &mut Client) -> Result<Value> {
+fn read(client: &mut BlockingClient) -> Result<Value> {
     let absent = "only a global control plane of version 0.5 or newer has this list; `ursactl check` shows what is wrong here";
     client.find("/alarms")?.ok_or_else(|| Error::failed(absent))
 }
 
-fn post(access: &Access, path: &str, body: Option<&Value>) -> Result<Value> {
+fn post(access: &ConnectionArgs, path: &str, body: Option<&Value>) -> Result<Value> {
     send(access, Method::POST, path, body)
 }
 
-fn send(access: &Access, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
+fn send(access: &ConnectionArgs, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
     let mut client = access.open()?;
     match client.call(method, &format!("/alarms/{path}"), body) {
         Ok(answer) => Ok(answer.body),
         // Tell an unknown alarm from a control plane that has no such route.
-        Err(error) if matches!(error.exit(), Exit::NotFound) => match read(&mut client)?.get("silences") {
+        Err(error) if matches!(error.exit(), FailureExitCode::NotFound) => match read(&mut client)?.get("silences") {
             None if path.starts_with("_silences") => Err(Error::failed("silences need a global control plane of version 0.6 or newer")),
             _ => Err(error),
         },
@@ -210,16 +212,16 @@ fn send(access: &Access, method: Method, path: &str, body: Option<&Value>) -> Re
     }
 }
 
-fn test(access: &Access) -> Result<()> {
+fn test(access: &ConnectionArgs) -> Result<()> {
     let NotificationTest { receivers } = typed(&post(access, "_test", None)?)?;
     if receivers.is_empty() {
         return Err(Error::failed(NO_RECEIVER));
     }
-    for ReceiverState { name, problem, warning } in &receivers {
+    for AlarmReceiverState { name, problem, warning } in &receivers {
         let finding = match (problem, warning) {
-            (None, None) => Finding::ok(format!("{name} has accepted the test")),
-            (None, Some(warning)) => Finding::new(Verdict::Warning, format!("{name} has accepted the test. {warning}"), ""),
-            (Some(problem), _) => Finding::new(Verdict::Failed, format!("{name}: {problem}"), ""),
+            (None, None) => CheckFinding::ok(format!("{name} has accepted the test")),
+            (None, Some(warning)) => CheckFinding::new(CheckStatus::Warning, format!("{name} has accepted the test. {warning}"), ""),
+            (Some(problem), _) => CheckFinding::new(CheckStatus::Failed, format!("{name}: {problem}"), ""),
         };
         print(&report::render(&finding, width(), Paint::stdout()))?;
     }
@@ -233,8 +235,8 @@ fn labelled(label: &str, text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("{label}{text}") }
 }
 
-fn describe(silence: &Silence) -> String {
-    let Silence {
+fn describe(silence: &AlarmSilence) -> String {
+    let AlarmSilence {
         id, until, by, comment, ..
     } = silence;
     let text = format!(
@@ -246,17 +248,17 @@ fn describe(silence: &Silence) -> String {
 }
 
 /// Formats an alarm: a line with its id and state, and its texts below. `width` is the terminal's width, if the text must fit.
-fn render(alarm: &Alarm, width: Option<usize>, paint: Paint) -> String {
+fn render(alarm: &OnCallAlarm, width: Option<usize>, paint: Paint) -> String {
     let about = &alarm.description;
     let (colour, state) = match (alarm.state, about.severity) {
-        (State::Firing, Severity::Critical) => (Colour::Red, "critical"),
-        (State::Firing, Severity::Warning) => (Colour::Yellow, "warning"),
-        (State::Recovering, _) => (Colour::Yellow, "recovering"),
-        (State::Unknown, _) => (Colour::Faint, "unknown"),
-        (State::Resolved, _) if alarm.assessment.as_ref().is_some_and(|ending| !ending.is_good()) => {
+        (AlarmState::Firing, AlarmSeverity::Critical) => (Colour::Red, "critical"),
+        (AlarmState::Firing, AlarmSeverity::Warning) => (Colour::Yellow, "warning"),
+        (AlarmState::Recovering, _) => (Colour::Yellow, "recovering"),
+        (AlarmState::Unknown, _) => (Colour::Faint, "unknown"),
+        (AlarmState::Resolved, _) if alarm.assessment.as_ref().is_some_and(|ending| !ending.is_good()) => {
             (Colour::Faint, "closed without evidence")
         }
-        (State::Resolved, _) => (Colour::Green, "resolved"),
+        (AlarmState::Resolved, _) => (Colour::Green, "resolved"),
     };
     let ago = |label: &str, time: Option<&String>| time.map(|time| format!("{label} {} ago", age(time))).unwrap_or_default();
     let facts = [

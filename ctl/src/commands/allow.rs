@@ -1,8 +1,8 @@
 //! `ursactl allow`: writes the MeshTrafficPermission for one caller and one service. The control plane resolves their names.
 use clap::Args;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
 use ursa_diagnosis::why::pair::PairPermissions;
 
@@ -13,7 +13,7 @@ use crate::terminal::{note, warn};
 use crate::wait::Until;
 
 #[derive(Args, Clone, Debug)]
-pub struct Allow {
+pub struct AllowArgs {
     /// A workload, a service or a SPIFFE ID: `store`, `store.shop` with its namespace, `east/store` in one zone. `outside` means all callers without a sidecar
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     caller: String,
@@ -24,8 +24,8 @@ pub struct Allow {
     pub flags: PairFlags,
 }
 
-impl Allow {
-    fn policies(&self, client: &mut Client, mesh: &str, caller: &str, not_running: bool) -> Result<PairPermissions> {
+impl AllowArgs {
+    fn policies(&self, client: &mut BlockingClient, mesh: &str, caller: &str, not_running: bool) -> Result<PairPermissions> {
         pair::policies(
             client,
             mesh,
@@ -35,7 +35,7 @@ impl Allow {
     }
 
     /// Returns the permissions for a workload that has no Pod now, such as a CronJob. Returns `None` if no known cluster has it.
-    fn policies_of_idle(&self, client: &mut Client, mesh: &str, context: &Context) -> Result<Option<PairPermissions>> {
+    fn policies_of_idle(&self, client: &mut BlockingClient, mesh: &str, context: &SavedContext) -> Result<Option<PairPermissions>> {
         let (named_zone, caller) = self.caller.split_once('/').unwrap_or(("", &self.caller));
         let Some((name, namespace)) = caller.rsplit_once('.') else {
             return Ok(None);
@@ -78,7 +78,7 @@ impl Allow {
         let context = flags.place.access.resolve()?;
         let (mut client, mesh) = flags.place.open_with(&context)?;
         let found = match self.policies(&mut client, &mesh, caller, flags.not_running) {
-            Err(error) if error.exit() == Exit::Failed && !caller.starts_with("spiffe:") => {
+            Err(error) if error.exit() == FailureExitCode::Failed && !caller.starts_with("spiffe:") => {
                 self.policies_of_idle(&mut client, &mesh, &context)?.ok_or(error)?
             }
             found => found?,

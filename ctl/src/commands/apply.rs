@@ -6,11 +6,11 @@ use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::history::ChangeWithValues;
 use ursa_api::writes::{ChangesetResult, WriteResult};
-use ursa_ctl_client::client::{Answer, Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::{ApiResponse, BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use super::rollout::{self, InWaves};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::difference;
 use crate::documents::{Document, Files};
 use crate::kinds::{Kinds, Target, part};
@@ -36,7 +36,7 @@ impl DryRun {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Apply {
+pub struct ApplyArgs {
     #[command(flatten)]
     files: Files,
     #[command(flatten)]
@@ -55,11 +55,11 @@ pub struct Apply {
     #[command(flatten)]
     waves: InWaves,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Diff {
+pub struct DiffArgs {
     #[command(flatten)]
     files: Files,
     /// Show what has changed since this revision or time, instead of comparing files
@@ -74,7 +74,7 @@ pub struct Diff {
     #[command(flatten)]
     set: Set,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// A resource from the files, paired with its stored version.
@@ -129,7 +129,7 @@ struct Steps {
 
 /// Compares the files with the stored resources, using a dry run at the control plane. With `is_dry`, that dry run also includes new
 /// resources and deletions. With `force`, an active rollout does not make it fail.
-fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
+fn steps(client: &mut BlockingClient, files: &Files, set: &Set, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
     }
@@ -161,7 +161,7 @@ fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool
 }
 
 /// Sets [`Step::rollout`] for each stored resource that a rollout changes.
-fn find_rollouts(client: &mut Client, steps: &mut [Step]) -> Result<()> {
+fn find_rollouts(client: &mut BlockingClient, steps: &mut [Step]) -> Result<()> {
     let stored = steps.iter().filter(|step| step.before.is_some() && step.document.kind.is_in_mesh());
     let meshes: BTreeSet<String> = stored.map(|step| step.document.mesh.clone()).collect();
     for mesh in meshes {
@@ -176,7 +176,7 @@ fn find_rollouts(client: &mut Client, steps: &mut [Step]) -> Result<()> {
 /// Passes on an error that must stop a write. A dry run changes nothing, so it only warns, and continues with an empty result.
 fn unless_dry<T: Default>(result: Result<T>, is_dry: bool) -> Result<T> {
     match result {
-        Err(error) if is_dry && error.exit() != Exit::Unreachable => {
+        Err(error) if is_dry && error.exit() != FailureExitCode::Unreachable => {
             warn(&error.to_string());
             Ok(T::default())
         }
@@ -195,7 +195,7 @@ pub(super) fn no_dry_runs() -> Error {
 }
 
 /// Asks the control plane for a dry run of the documents and the deletions. If it refuses, the documents stay as they were written.
-fn preview(client: &mut Client, mut asked: Vec<&mut Step>, delete: &[Pruned], force: bool) -> Result<Option<Result<Value>>> {
+fn preview(client: &mut BlockingClient, mut asked: Vec<&mut Step>, delete: &[Pruned], force: bool) -> Result<Option<Result<Value>>> {
     if asked.is_empty() && delete.is_empty() {
         return Ok(None);
     }
@@ -203,7 +203,14 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, delete: &[Pruned], fo
     let path = format!("/changesets?dryRun=true{}", and_force(force));
     let answer = match client.call(Method::POST, &path, Some(&Changes { put: &put, delete }.body())) {
         Ok(answer) => answer.body,
-        Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied | Exit::Failed) => return Ok(Some(Err(error))),
+        Err(error)
+            if matches!(
+                error.exit(),
+                FailureExitCode::NotFound | FailureExitCode::Denied | FailureExitCode::Failed
+            ) =>
+        {
+            return Ok(Some(Err(error)));
+        }
         Err(error) => return Err(error),
     };
     let changes = typed::<ChangesetResult>(&answer)?.changes;
@@ -215,7 +222,7 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, delete: &[Pruned], fo
     Ok(Some(Ok(answer)))
 }
 
-impl Apply {
+impl ApplyArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let shows_plan = self.plan.as_deref() == Some("");
@@ -231,7 +238,7 @@ impl Apply {
         // Report the preview's errors and warnings only in a dry run. Otherwise the real write reports them.
         let mut failed = Vec::new();
         match preview.filter(|_| is_dry) {
-            Some(Err(error)) if error.exit() == Exit::NotFound => failed.push(no_dry_runs()),
+            Some(Err(error)) if error.exit() == FailureExitCode::NotFound => failed.push(no_dry_runs()),
             Some(preview) => warnings(&preview?),
             None => {}
         }
@@ -279,7 +286,12 @@ impl Apply {
                     print_step(&format!("{} {what}\n{difference}", step.title()))?;
                 }
                 // Stop here, because the remaining resources would fail with the same error.
-                Err(error) if matches!(error.exit(), Exit::Unreachable | Exit::Denied | Exit::Closed) => {
+                Err(error)
+                    if matches!(
+                        error.exit(),
+                        FailureExitCode::Unreachable | FailureExitCode::Denied | FailureExitCode::Closed
+                    ) =>
+                {
                     return Err(error.about(step.title()));
                 }
                 Err(error) => failed.push(error.about(format!("{} ({})", step.title(), step.document.origin))),
@@ -319,7 +331,7 @@ impl Apply {
 
     /// Writes the resources atomically, in one changeset. Returns `None` without writing in two cases: no changeset is needed (for example,
     /// for a single resource), or the control plane does not support changesets.
-    fn together(&self, client: &mut Client, changes: &Changes<'_>) -> Result<Option<Answer>> {
+    fn together(&self, client: &mut BlockingClient, changes: &Changes<'_>) -> Result<Option<ApiResponse>> {
         let only_puts = changes.delete.is_empty();
         let path = match &self.plan {
             _ if changes.first_mesh().is_none() => return Ok(None),
@@ -332,7 +344,7 @@ impl Apply {
                 warnings(&answer.body);
                 Ok(Some(answer))
             }
-            Err(error) if error.exit() == Exit::NotFound && self.plan.is_none() && only_puts => Ok(None),
+            Err(error) if error.exit() == FailureExitCode::NotFound && self.plan.is_none() && only_puts => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -373,7 +385,7 @@ pub(super) fn if_planned(hash: &str, force: bool) -> String {
 }
 
 /// Prints the plan of a changeset, and its hash.
-pub(super) fn show_plan(client: &mut Client, changeset: &Value, force: bool) -> Result<()> {
+pub(super) fn show_plan(client: &mut BlockingClient, changeset: &Value, force: bool) -> Result<()> {
     let path = format!("/changesets?plan=true{}", and_force(force));
     let answer = client.call(Method::POST, &path, Some(changeset))?.body;
     let plan = typed::<ChangesetResult>(&answer)?.plan;
@@ -405,7 +417,7 @@ impl Step {
         }
     }
 
-    fn write(&self, client: &mut Client, query: &str, last: &mut Answer) -> Result<(&'static str, String)> {
+    fn write(&self, client: &mut BlockingClient, query: &str, last: &mut ApiResponse) -> Result<(&'static str, String)> {
         let path = self.document.kind.item(&self.document.mesh, &self.document.name);
         *last = client.call(Method::PUT, &(path + query), Some(&self.document.value))?;
         warnings(&last.body);
@@ -413,7 +425,7 @@ impl Step {
     }
 
     /// Returns the status to print after the write, such as `created` or `changed`, and the diff of the resource.
-    fn outcome(&self, client: &mut Client) -> Result<(&'static str, String)> {
+    fn outcome(&self, client: &mut BlockingClient) -> Result<(&'static str, String)> {
         let Some(before) = self.present() else {
             return Ok(("created", String::new()));
         };
@@ -445,11 +457,11 @@ pub(crate) fn warnings(answer: &Value) {
     result.warnings.iter().for_each(|warning| warn(warning));
 }
 
-impl Diff {
+impl DiffArgs {
     pub fn run(&self) -> Result<()> {
         // As with kubectl, exit code 1 means that there are differences, so failures need another code.
         self.compare().map_err(|error| match error.exit() {
-            Exit::Failed => Error::usage(error.to_string()),
+            FailureExitCode::Failed => Error::usage(error.to_string()),
             _ => error,
         })?;
         Ok(())
@@ -482,7 +494,7 @@ impl Diff {
             }
             if let Some(Err(refusal)) = preview {
                 warn(&match refusal.exit() {
-                    Exit::Failed => format!("the control plane would refuse it: {refusal}"),
+                    FailureExitCode::Failed => format!("the control plane would refuse it: {refusal}"),
                     _ => format!("the files are compared as written, and are not validated: {refusal}"),
                 });
             }
@@ -502,10 +514,10 @@ impl Diff {
             return Ok(());
         }
         print(&out)?;
-        Err(Error::new(Exit::Differs, "there are differences"))
+        Err(Error::new(FailureExitCode::Differs, "there are differences"))
     }
 
-    fn changes(&self, client: &mut Client, mesh: &str, from: &str) -> Result<Vec<ChangeWithValues>> {
+    fn changes(&self, client: &mut BlockingClient, mesh: &str, from: &str) -> Result<Vec<ChangeWithValues>> {
         let mut path = format!("/_changes?from={}", part(from));
         if let Some(to) = &self.to {
             path += &format!("&to={}", part(to));
@@ -517,7 +529,7 @@ impl Diff {
 
 /// Builds the query parameters that limit the change history to the resource type or resource named in `words`. If `words` is empty, the
 /// only filter is the mesh, and only if the user named one (`is_named`).
-pub(crate) fn selection(client: &mut Client, words: &[String], mesh: &str, is_named: bool) -> Result<String> {
+pub(crate) fn selection(client: &mut BlockingClient, words: &[String], mesh: &str, is_named: bool) -> Result<String> {
     if words.is_empty() {
         return Ok(if is_named { format!("&mesh={}", part(mesh)) } else { String::new() });
     }

@@ -3,29 +3,29 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 use ursa_api::index::{MyAccess, WhoAmI};
 use ursa_ctl_client::client::typed;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
-use crate::access::{Access, InMesh};
+use crate::access::{ConnectionArgs, MeshArgs};
 use crate::kinds::{Kinds, part};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, note, print, width};
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Auth {
+pub enum AuthCommand {
     /// Show your user name, groups and permissions
-    Whoami(Whoami),
+    Whoami(WhoamiArgs),
     /// Check whether you may do something, such as `can-i create meshtimeout`. Exit code 0: yes, 1: no
-    CanI(CanI),
+    CanI(CanIArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Whoami {
+pub struct WhoamiArgs {
     #[command(flatten)]
-    access: Access,
+    access: ConnectionArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct CanI {
+pub struct CanIArgs {
     /// The action: get, create, update, delete, or another right that an AccessRole can grant, such as generate-zone-token
     #[arg(value_name = "VERB")]
     verb: String,
@@ -39,12 +39,12 @@ pub struct CanI {
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Auth {
+impl AuthCommand {
     /// The connection flags of the chosen subcommand.
-    pub fn access(&mut self) -> &mut Access {
+    pub fn access(&mut self) -> &mut ConnectionArgs {
         match self {
             Self::Whoami(whoami) => &mut whoami.access,
             Self::CanI(can_i) => &mut can_i.place.access,
@@ -76,7 +76,7 @@ fn read_access(mut answer: Value) -> Result<(MyAccess, Vec<Rule>)> {
     Ok((typed(&answer)?, rules.unwrap_or_default()))
 }
 
-impl Whoami {
+impl WhoamiArgs {
     fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let user: WhoAmI = client.read_as("/who-am-i")?;
@@ -103,7 +103,7 @@ impl Whoami {
     }
 }
 
-impl CanI {
+impl CanIArgs {
     fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let access = match self.verb.to_ascii_lowercase().as_str() {
@@ -130,7 +130,7 @@ impl CanI {
         }
         match allowed {
             true => Ok(()),
-            false => Err(Error::new(Exit::No, "")),
+            false => Err(Error::new(FailureExitCode::No, "")),
         }
     }
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::authorities::{Authorities, Obstacles, Rotation};
-use ursa_ctl_client::client::{Client, typed};
+use ursa_api::authorities::{CaRotationView, MeshCaStatus, RotationBlockers};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_model::kind::ca_rotation::Step;
+use ursa_model::kind::ca_rotation::CaRotationStep;
 use ursa_questions::survey::IdentityAuthority;
 
 use super::apply::warnings;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::kinds::part;
 use crate::resource;
 use crate::table::{Cell, Table};
@@ -23,26 +23,26 @@ const PAUSE: Duration = Duration::from_secs(1);
 const DIGITS: usize = 12;
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Ca {
+pub enum CaCommand {
     /// Show each zone's CAs: when they expire, who uses them, and what a rotation waits for
-    Status(Status),
+    Status(CaStatusArgs),
     /// Replace the CAs that the zones have generated for a MeshIdentity, step by step
-    Rotate(Rotate),
+    Rotate(CaRotateArgs),
     /// Abort a rotation; zones that already use their new CA keep it
-    Abort(Abort),
+    Abort(CaAbortArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Status {
+pub struct CaStatusArgs {
     /// Print the API response as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    place: InMesh,
+    place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Rotate {
+pub struct CaRotateArgs {
     /// The MeshIdentity
     identity: String,
     /// Do not wait for these zones. They keep their CA, and cannot call the others until they are connected again
@@ -58,42 +58,44 @@ pub struct Rotate {
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
-    place: InMesh,
+    place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Abort {
+pub struct CaAbortArgs {
     /// The MeshIdentity
     identity: String,
     #[command(flatten)]
-    place: InMesh,
+    place: MeshArgs,
 }
 
 fn rotation_path(mesh: &str, identity: &str) -> String {
     format!("/meshes/{}/meshidentities/{}/_rotation", part(mesh), part(identity))
 }
 
-fn authorities(client: &mut Client, mesh: &str) -> Result<Value> {
+fn authorities(client: &mut BlockingClient, mesh: &str) -> Result<Value> {
     client.get(&format!("/meshes/{}/_authorities", part(mesh)))
 }
 
 /// Describes the current step of a rotation in one line.
-fn step(identity: &str, rotation: &Rotation) -> String {
+fn step(identity: &str, rotation: &CaRotationView) -> String {
     safe(&format!("Rotation of {identity}: {}\n", rotation.message))
 }
 
 /// Describes in one line what a rotation is waiting for. Empty if it is not waiting.
-fn obstacle(rotation: &Rotation) -> String {
+fn obstacle(rotation: &CaRotationView) -> String {
     rotation
         .waits_for
         .as_ref()
         .map_or_else(String::new, |why| safe(&format!("  waiting: {why}\n")))
 }
 
-impl Ca {
-    pub fn place(&mut self) -> &mut InMesh {
+impl CaCommand {
+    pub fn place(&mut self) -> &mut MeshArgs {
         match self {
-            Self::Status(Status { place, .. }) | Self::Rotate(Rotate { place, .. }) | Self::Abort(Abort { place, .. }) => place,
+            Self::Status(CaStatusArgs { place, .. })
+            | Self::Rotate(CaRotateArgs { place, .. })
+            | Self::Abort(CaAbortArgs { place, .. }) => place,
         }
     }
 
@@ -101,7 +103,7 @@ impl Ca {
         match self {
             Self::Status(status) => status.run(),
             Self::Rotate(rotate) => rotate.run(),
-            Self::Abort(Abort { identity, place }) => {
+            Self::Abort(CaAbortArgs { identity, place }) => {
                 let (mut client, mesh) = place.open()?;
                 let answer = client.call(Method::DELETE, &rotation_path(&mesh, identity), None)?;
                 print(&step(identity, &typed(&answer.body)?))
@@ -110,7 +112,7 @@ impl Ca {
     }
 }
 
-impl Status {
+impl CaStatusArgs {
     fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let answer = authorities(&mut client, &mesh)?;
@@ -118,7 +120,7 @@ impl Status {
             return print_data(&resource::json(&answer)?);
         }
         let mut table = Table::new(["IDENTITY", "ZONE", "CA", "EXPIRES", "PROXIES", "DETAILS"]).with_text();
-        let authorities: Authorities = typed(&answer)?;
+        let authorities: MeshCaStatus = typed(&answer)?;
         for zone in &authorities.zones {
             for facts in &zone.identities {
                 let first = |text: &str, length| text.chars().take(length).collect::<String>();
@@ -159,14 +161,14 @@ fn details(facts: &IdentityAuthority) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-impl Rotate {
+impl CaRotateArgs {
     fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let without: Vec<String> = self.without.iter().map(|zone| zone.trim().to_ascii_lowercase()).collect();
         let body = json!({"without": without, "ignoreOfflineProxies": self.ignore_offline_proxies, "dryRun": self.dry_run});
         let answer = client.call(Method::POST, &rotation_path(&mesh, &self.identity), Some(&body))?.body;
         if self.dry_run {
-            let Obstacles {
+            let RotationBlockers {
                 dry_run, waits_for: waits, ..
             } = typed(&answer)?;
             if !dry_run {
@@ -189,10 +191,10 @@ impl Rotate {
         Ok(())
     }
 
-    fn follow(&self, client: &mut Client, mesh: &str) -> Result<()> {
+    fn follow(&self, client: &mut BlockingClient, mesh: &str) -> Result<()> {
         let (mut last_step, mut last_obstacle) = (String::new(), String::new());
         loop {
-            let Authorities { rotations, .. } = typed(&authorities(client, mesh)?)?;
+            let MeshCaStatus { rotations, .. } = typed(&authorities(client, mesh)?)?;
             let rotation = rotations.iter().find(|rotation| rotation.identity == self.identity);
             let rotation = rotation.ok_or_else(|| Error::failed("the rotation is gone"))?;
             for (now, last) in [
@@ -205,8 +207,8 @@ impl Rotate {
                 }
             }
             match rotation.step {
-                Step::Done => return Ok(()),
-                Step::Aborted => return Err(Error::failed("somebody has aborted the rotation")),
+                CaRotationStep::Done => return Ok(()),
+                CaRotationStep::Aborted => return Err(Error::failed("somebody has aborted the rotation")),
                 _ => std::thread::sleep(PAUSE),
             }
         }

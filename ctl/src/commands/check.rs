@@ -11,17 +11,17 @@ use std::path::Path;
 use clap::Args;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_api::{applied::Applied, cluster::ClusterView, deletions::DeletionList, events::EventBody, in_effect::InEffect};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::check::{self, Report, limits, of_events, plane, retries};
-use ursa_diagnosis::health::Named;
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_api::{applied::ZonesApplied, cluster::ClusterView, deletions::DeletionList, events::EventBody, in_effect::PropagationStatus};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::contexts::SavedContext;
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_diagnosis::check::{self, HealthReport, limits, of_events, plane, retries};
+use ursa_diagnosis::health::NamedHealth;
+use ursa_diagnosis::{CheckFinding, CheckStatus};
 use ursa_runtime::clock::{ClockError, now_ms};
 
 use super::why::Form;
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::health::Overview;
 use crate::report::render;
 use crate::resource::{display_name, json as as_json};
@@ -34,7 +34,7 @@ mod planes;
 mod production;
 
 #[derive(Args, Clone, Debug)]
-pub struct Check {
+pub struct CheckArgs {
     /// Also check the production checklist, as far as a program can
     #[arg(long)]
     production: bool,
@@ -42,11 +42,11 @@ pub struct Check {
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 /// One check: its name and its function. The function returns no findings if the check does not apply.
-type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
+type Row = (&'static str, fn(&Facts) -> Vec<CheckFinding>);
 
 const CHECKS: [Row; 23] = [
     ("nodes", planes::nodes),
@@ -126,10 +126,10 @@ struct Facts {
     answers: BTreeMap<&'static str, Value>,
     /// The results of the health checks that the control plane runs itself. `None` for Kuma and for earlier Ursa releases, which have no
     /// such checks.
-    health: Option<Report>,
+    health: Option<HealthReport>,
     cluster: Option<ClusterView>,
-    applied: Option<Applied>,
-    in_effect: Option<InEffect>,
+    applied: Option<ZonesApplied>,
+    in_effect: Option<PropagationStatus>,
     deletions: Option<DeletionList>,
     /// The events in the responses, by path.
     events: BTreeMap<&'static str, Vec<EventBody>>,
@@ -137,17 +137,17 @@ struct Facts {
     nodes: Vec<(String, Option<String>)>,
     /// The paths that the control plane serves, but that could not be read.
     unread: Vec<(&'static str, Error)>,
-    context: Context,
+    context: SavedContext,
     /// The flags that selected the control plane. Suggested commands include the same flags.
-    access: Access,
+    access: ConnectionArgs,
     now: Option<OffsetDateTime>,
     /// The offset of this machine's clock from the control plane's. `None` if it is unknown or too small to matter.
     own_clock: Option<ClockError>,
 }
 
 impl Facts {
-    fn read(context: Context, access: Access) -> Result<Self> {
-        let mut client = Client::new(&context)?.with_stale_reads(warn);
+    fn read(context: SavedContext, access: ConnectionArgs) -> Result<Self> {
+        let mut client = BlockingClient::new(&context)?.with_stale_reads(warn);
         let nodes: Vec<(String, Option<String>)> = context
             .addresses
             .iter()
@@ -166,9 +166,9 @@ impl Facts {
             };
             match answer {
                 Ok(answer) => drop(answers.insert(path, answer)),
-                Err(error) if error.exit() == Exit::NotFound => {}
-                Err(error) if error.exit() == Exit::Failed && may_be_unknown(path, answers.contains_key(HEALTH)) => {}
-                Err(error) if matches!(error.exit(), Exit::Failed | Exit::Denied) => unread.push((path, error)),
+                Err(error) if error.exit() == FailureExitCode::NotFound => {}
+                Err(error) if error.exit() == FailureExitCode::Failed && may_be_unknown(path, answers.contains_key(HEALTH)) => {}
+                Err(error) if matches!(error.exit(), FailureExitCode::Failed | FailureExitCode::Denied) => unread.push((path, error)),
                 Err(error) => return Err(error),
             }
         }
@@ -220,7 +220,7 @@ impl Facts {
 
     /// Returns the findings of the health check `name`, which the control plane runs itself. If the control plane runs no health checks,
     /// calls `fallback` instead.
-    fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
+    fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
         match self.health {
             Some(_) => self.reported(name),
             None => fallback(self),
@@ -228,20 +228,20 @@ impl Facts {
     }
 
     /// Returns the findings of a check that control planes run since 0.6. For an older one, calls `fallback` instead.
-    fn with_codes(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
+    fn with_codes(&self, name: &str, fallback: fn(&Self) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
         match self.health.as_ref().is_some_and(|report| report.has_codes) {
             true => self.reported(name),
             false => fallback(self),
         }
     }
 
-    fn reported(&self, name: &str) -> Vec<Finding> {
+    fn reported(&self, name: &str) -> Vec<CheckFinding> {
         let all = self.health.iter().flat_map(|report| &report.checks);
         all.filter(|check| check.check == name).map(|check| check.finding.clone()).collect()
     }
 
     /// Returns the findings of a check of the control plane itself. An earlier release does not run it, so `fallback` does.
-    fn of_itself(&self, name: &str, fallback: impl FnOnce() -> Option<Vec<Finding>>) -> Vec<Finding> {
+    fn of_itself(&self, name: &str, fallback: impl FnOnce() -> Option<Vec<CheckFinding>>) -> Vec<CheckFinding> {
         match self.health.as_ref().is_some_and(|report| report.checks_itself) {
             true => self.reported(name),
             false => fallback().unwrap_or_default(),
@@ -249,7 +249,7 @@ impl Facts {
     }
 
     /// Like [`Facts::of_itself`], for a check of the control plane's nodes.
-    fn of_nodes(&self, name: &str, fallback: impl FnOnce(&ClusterView) -> Vec<Finding>) -> Vec<Finding> {
+    fn of_nodes(&self, name: &str, fallback: impl FnOnce(&ClusterView) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
         self.of_itself(name, || self.cluster.as_ref().map(fallback))
     }
 
@@ -261,8 +261,8 @@ impl Facts {
     }
 
     /// Returns the name and health of each resource in the overview list at `path`.
-    fn healths(&self, path: &str) -> Vec<Named> {
-        let named = |(name, overview): (&str, Overview)| Named {
+    fn healths(&self, path: &str) -> Vec<NamedHealth> {
+        let named = |(name, overview): (&str, Overview)| NamedHealth {
             name: name.to_owned(),
             health: overview.health(),
         };
@@ -275,11 +275,13 @@ impl Facts {
 }
 
 /// Returns all findings, each with the name of its check. Checks of the control plane that are not in [`CHECKS`] come last.
-fn findings(facts: &Facts) -> Vec<check::Check> {
-    let listed = CHECKS.iter().flat_map(|(name, check)| check::Check::all(name, check(facts)));
+fn findings(facts: &Facts) -> Vec<check::NamedCheckResult> {
+    let listed = CHECKS
+        .iter()
+        .flat_map(|(name, check)| check::NamedCheckResult::all(name, check(facts)));
     let reported = facts.health.iter().flat_map(|report| &report.checks);
     let others = reported.filter(|reported| CHECKS.iter().all(|(name, _)| *name != reported.check));
-    let mut all: Vec<check::Check> = listed.chain(others.cloned()).collect();
+    let mut all: Vec<check::NamedCheckResult> = listed.chain(others.cloned()).collect();
     for offer in all.iter_mut().filter(|check| check.finding.advice.ends_with(retries::APPLY)) {
         offer.finding.advice += &flags(&facts.access);
     }
@@ -287,7 +289,7 @@ fn findings(facts: &Facts) -> Vec<check::Check> {
 }
 
 /// Returns the flags with which `apply -f -` reaches the control plane that `access` names, each after a space.
-fn flags(access: &Access) -> String {
+fn flags(access: &ConnectionArgs) -> String {
     let path = |path: Option<&Path>| path.map(|path| path.display().to_string());
     let flags = [
         ("--config", path(access.config.as_deref())),
@@ -303,30 +305,30 @@ fn flags(access: &Access) -> String {
         .collect()
 }
 
-fn run_checks(context: Context, access: Access) -> Result<Vec<check::Check>> {
+fn run_checks(context: SavedContext, access: ConnectionArgs) -> Result<Vec<check::NamedCheckResult>> {
     Facts::read(context, access).map(|facts| findings(&facts))
 }
 
 /// Runs all checks, for a support bundle.
-pub(super) fn all(access: &Access) -> Result<Vec<check::Check>> {
+pub(super) fn all(access: &ConnectionArgs) -> Result<Vec<check::NamedCheckResult>> {
     run_checks(access.resolve()?, access.clone())
 }
 
 /// Runs all checks, and returns the warnings and failures as text. The installer prints this text when it finishes.
-pub(crate) fn problems(context: Context) -> Result<String> {
-    let mut found = run_checks(context, Access::default())?;
-    found.retain(|check| check.finding.verdict > Verdict::Ok);
+pub(crate) fn problems(context: SavedContext) -> Result<String> {
+    let mut found = run_checks(context, ConnectionArgs::default())?;
+    found.retain(|check| check.finding.verdict > CheckStatus::Ok);
     Ok(text(&found))
 }
 
-impl Check {
+impl CheckArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.access.resolve()?;
         let mut found = run_checks(context.clone(), self.access.clone())?;
         if self.production {
             found.extend(production::checks(&context)?);
         }
-        let has_failed = found.iter().any(|check| check.finding.verdict == Verdict::Failed);
+        let has_failed = found.iter().any(|check| check.finding.verdict == CheckStatus::Failed);
         match self.output {
             Form::Json => {
                 print_data(&as_json(&json!({"ok": !has_failed, "checks": found}))?)?;
@@ -334,17 +336,17 @@ impl Check {
             Form::Text => print(&(text(&found) + if self.production { production::BY_HAND } else { "" }))?,
         }
         match has_failed {
-            true => Err(Error::new(Exit::No, "a check has failed")),
+            true => Err(Error::new(FailureExitCode::No, "a check has failed")),
             false => Ok(()),
         }
     }
 }
 
-fn text(found: &[check::Check]) -> String {
+fn text(found: &[check::NamedCheckResult]) -> String {
     let (width, paint) = (width(), Paint::stdout());
     // Do not wrap the findings that contain a long shell command, which a line break would split.
     let commands = [retries::APPLY, ursa_model::port_protocol::FIELD_MANAGER];
-    let line = |check: &check::Check| {
+    let line = |check: &check::NamedCheckResult| {
         render(
             &check.finding,
             width.filter(|_| !commands.iter().any(|command| check.finding.advice.contains(command))),
@@ -352,10 +354,10 @@ fn text(found: &[check::Check]) -> String {
         )
     };
     let lines: String = found.iter().map(line).collect();
-    let count = |verdict: Verdict| found.iter().filter(|check| check.finding.verdict == verdict).count();
-    let (failed, warnings) = (count(Verdict::Failed), count(Verdict::Warning));
+    let count = |verdict: CheckStatus| found.iter().filter(|check| check.finding.verdict == verdict).count();
+    let (failed, warnings) = (count(CheckStatus::Failed), count(CheckStatus::Warning));
     let result = match (failed, warnings) {
-        (0, 0) if count(Verdict::Unknown) > 0 => "Nothing is known to be wrong, but not everything is known.".to_owned(),
+        (0, 0) if count(CheckStatus::Unknown) > 0 => "Nothing is known to be wrong, but not everything is known.".to_owned(),
         (0, 0) => paint.paint(Colour::Green, "All is well."),
         (0, warnings) => paint.paint(Colour::Yellow, &format!("Warnings: {warnings}.")),
         (failed, warnings) => paint.paint(Colour::Red, &format!("Failed: {failed}, warnings: {warnings}.")),

@@ -4,11 +4,11 @@ use std::time::Duration;
 use clap::Subcommand;
 use time::OffsetDateTime;
 use ursa_api::cluster::{ClusterView, MemberResult};
-use ursa_client::Change;
+use ursa_client::AdminChange;
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
 
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::durations::short;
 use crate::resource::json as as_json;
 use crate::table::{Cell, Table};
@@ -18,7 +18,7 @@ use crate::wait::duration;
 const MIB: u64 = 1024 * 1024;
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Cluster {
+pub enum ClusterCommand {
     /// Show the health of the nodes, the leader, and how full the store is
     #[command(alias = "members", alias = "list")]
     Status {
@@ -26,7 +26,7 @@ pub enum Cluster {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Add a node, and print the token that it joins with
     Add {
@@ -40,7 +40,7 @@ pub enum Cluster {
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
         valid_for: Duration,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Make a new node a voting member, once it has caught up
     Promote {
@@ -50,7 +50,7 @@ pub enum Cluster {
         #[arg(long, value_name = "N")]
         instead_of: Option<u64>,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Remove a node permanently; its number is never used again
     Remove {
@@ -60,7 +60,7 @@ pub enum Cluster {
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Change the address of a node
     Move {
@@ -70,7 +70,7 @@ pub enum Cluster {
         #[arg(long = "member-address", value_name = "HOST:PORT")]
         at: String,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
     /// Transfer leadership to another node
     Transfer {
@@ -78,12 +78,12 @@ pub enum Cluster {
         #[arg(long, value_name = "N")]
         to: Option<u64>,
         #[command(flatten)]
-        access: Access,
+        access: ConnectionArgs,
     },
 }
 
-impl Cluster {
-    pub fn access(&mut self) -> &mut Access {
+impl ClusterCommand {
+    pub fn access(&mut self) -> &mut ConnectionArgs {
         match self {
             Self::Status { access, .. }
             | Self::Add { access, .. }
@@ -105,12 +105,12 @@ impl Cluster {
             }
             Self::Add { id, at, valid_for, access } => {
                 let valid_for = format!("{}s", valid_for.as_secs());
-                (access, Change::AddNode(*id, at.clone(), valid_for))
+                (access, AdminChange::AddNode(*id, at.clone(), valid_for))
             }
-            Self::Promote { id, instead_of, access } => (access, Change::PromoteNode(*id, *instead_of)),
-            Self::Remove { id, access, .. } => (access, Change::RemoveNode(*id)),
-            Self::Move { id, at, access } => (access, Change::MoveNode(*id, at.clone())),
-            Self::Transfer { to, access } => (access, Change::TransferLead(*to)),
+            Self::Promote { id, instead_of, access } => (access, AdminChange::PromoteNode(*id, *instead_of)),
+            Self::Remove { id, access, .. } => (access, AdminChange::RemoveNode(*id)),
+            Self::Move { id, at, access } => (access, AdminChange::MoveNode(*id, at.clone())),
+            Self::Transfer { to, access } => (access, AdminChange::TransferLead(*to)),
         };
         let mut client = access.open()?;
         if let Self::Remove { id, yes: false, .. } = self

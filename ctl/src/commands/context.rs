@@ -1,17 +1,17 @@
 //! `ursactl login` and `context`: manage the saved control planes, and choose the current one.
 use clap::{Args, Subcommand};
-use ursa_api::index::{Index, WhoAmI};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::contexts::{Context, Contexts};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::index::{ApiIndex, WhoAmI};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::clusters::{kubectl, login};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, secret, width};
 
 #[derive(Args, Clone, Debug)]
-pub struct Login {
+pub struct LoginArgs {
     /// Address of the REST API; list several nodes with commas, so that ursactl can fail over. Or the context of kubectl whose cluster has
     /// the global control plane
     #[arg(value_name = "HOST:PORT", conflicts_with = "address")]
@@ -32,68 +32,68 @@ pub struct Login {
     #[arg(long, hide = true, value_parser = ["tokens"])]
     auth_type: Option<String>,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ContextCommand {
     /// List the contexts; a star marks the current one
     #[command(alias = "ls", alias = "get-contexts")]
-    List(ConfigFile),
+    List(ConfigFileArgs),
     /// Switch to another context
     #[command(alias = "switch", alias = "use-context")]
-    Use(Named),
+    Use(NamedContextArgs),
     /// Add a context, as `login` does
-    Add(Box<Login>),
+    Add(Box<LoginArgs>),
     /// Remove a context
     #[command(alias = "rm", alias = "delete", alias = "delete-context")]
-    Remove(Named),
+    Remove(NamedContextArgs),
     /// Print the name of the current context
     #[command(alias = "current-context")]
-    Current(ConfigFile),
+    Current(ConfigFileArgs),
     /// The context commands under their kumactl names
     #[command(subcommand, hide = true)]
-    ControlPlanes(ControlPlanes),
+    ControlPlanes(ControlPlanesCommand),
 }
 
 /// The context commands under their kumactl names.
 #[derive(Subcommand, Clone, Debug)]
-pub enum ControlPlanes {
+pub enum ControlPlanesCommand {
     /// List the contexts; a star marks the current one
-    List(ConfigFile),
+    List(ConfigFileArgs),
     /// Switch to another context
-    Switch(Named),
+    Switch(NamedContextArgs),
     /// Add a context, as `login` does
-    Add(Box<Login>),
+    Add(Box<LoginArgs>),
     /// Remove a context
-    Remove(Named),
+    Remove(NamedContextArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ConfigFile {
+pub struct ConfigFileArgs {
     /// File that stores the contexts [default: ~/.config/ursa/config.yaml]
     #[arg(long, value_name = "FILE", env = "URSACTL_CONFIG", hide_env_values = true, alias = "config-file")]
     config: Option<std::path::PathBuf>,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Named {
+pub struct NamedContextArgs {
     /// Name of the context
     #[arg(value_name = "NAME", required_unless_present = "name")]
     context: Option<String>,
     #[arg(long, value_name = "NAME", hide = true)]
     name: Option<String>,
     #[command(flatten)]
-    place: ConfigFile,
+    place: ConfigFileArgs,
 }
 
-impl Named {
+impl NamedContextArgs {
     fn name(&self) -> &str {
         self.context.as_ref().or(self.name.as_ref()).map_or("", String::as_str)
     }
 }
 
-impl Login {
+impl LoginArgs {
     pub fn run(&self) -> Result<()> {
         if self.name.as_ref().is_some_and(|name| name.trim().is_empty()) {
             return Err(Error::usage("--name is empty"));
@@ -137,7 +137,7 @@ impl Login {
     }
 
     fn to_address(&self, server: String) -> Result<()> {
-        let access = Access {
+        let access = ConnectionArgs {
             address: Some(server),
             context: None,
             ..self.access.clone()
@@ -158,7 +158,7 @@ impl Login {
             None => context.addresses.first().map(|address| host(address)).unwrap_or_default(),
         };
         let who = check(&context)?;
-        let mut contexts = Contexts::read(self.access.config.as_deref())?;
+        let mut contexts = ContextStore::read(self.access.config.as_deref())?;
         contexts.put(context.clone())?;
         note(&format!(
             "{} is the current context, {who}. It is kept in {}.",
@@ -170,9 +170,9 @@ impl Login {
 }
 
 /// Asks the control plane who the user is, to detect a wrong address or token at once.
-fn check(context: &Context) -> Result<String> {
-    let mut client = Client::new(context)?;
-    let index: Index = typed(&client.get("/")?).unwrap_or_default();
+fn check(context: &SavedContext) -> Result<String> {
+    let mut client = BlockingClient::new(context)?;
+    let index: ApiIndex = typed(&client.get("/")?).unwrap_or_default();
     if index.product != "Kuma" {
         return Err(Error::usage(format!("{} is not the REST API of a control plane", client.address())));
     }
@@ -183,12 +183,12 @@ fn check(context: &Context) -> Result<String> {
             let rights = if is_admin { ", an administrator" } else { "" };
             Ok(format!("as {}{rights}", user.name))
         }
-        Err(error) if error.exit() == Exit::NotFound => Ok("as an unknown user".to_owned()),
+        Err(error) if error.exit() == FailureExitCode::NotFound => Ok("as an unknown user".to_owned()),
         Err(error) => Err(error),
     }
 }
 
-impl ControlPlanes {
+impl ControlPlanesCommand {
     fn config(&mut self) -> &mut Option<std::path::PathBuf> {
         match self {
             Self::List(place) => &mut place.config,
@@ -211,34 +211,34 @@ impl ContextCommand {
 
     pub fn run(&self) -> Result<()> {
         match self {
-            Self::List(place) => list(&Contexts::read(place.config.as_deref())?),
+            Self::List(place) => list(&ContextStore::read(place.config.as_deref())?),
             Self::Use(named) => {
-                Contexts::read(named.place.config.as_deref())?.use_context(named.name())?;
+                ContextStore::read(named.place.config.as_deref())?.use_context(named.name())?;
                 note(&format!("{} is the current context.", named.name()));
                 Ok(())
             }
             Self::Add(login) => login.run(),
             Self::Remove(named) => {
-                Contexts::read(named.place.config.as_deref())?.remove(named.name())?;
+                ContextStore::read(named.place.config.as_deref())?.remove(named.name())?;
                 note(&format!("The context {} is removed.", named.name()));
                 Ok(())
             }
-            Self::Current(place) => match Contexts::read(place.config.as_deref())?.current() {
+            Self::Current(place) => match ContextStore::read(place.config.as_deref())?.current() {
                 Some(context) => print(&format!("{}\n", context.name)),
-                None => Err(Error::new(Exit::NotFound, "there is no current context")),
+                None => Err(Error::new(FailureExitCode::NotFound, "there is no current context")),
             },
             Self::ControlPlanes(command) => match command.clone() {
-                ControlPlanes::List(place) => Self::List(place),
-                ControlPlanes::Switch(named) => Self::Use(named),
-                ControlPlanes::Add(login) => Self::Add(login),
-                ControlPlanes::Remove(named) => Self::Remove(named),
+                ControlPlanesCommand::List(place) => Self::List(place),
+                ControlPlanesCommand::Switch(named) => Self::Use(named),
+                ControlPlanesCommand::Add(login) => Self::Add(login),
+                ControlPlanesCommand::Remove(named) => Self::Remove(named),
             }
             .run(),
         }
     }
 }
 
-fn list(contexts: &Contexts) -> Result<()> {
+fn list(contexts: &ContextStore) -> Result<()> {
     let current = contexts.current().map(|context| context.name.clone());
     let mut table = Table::new(["NAME", "CURRENT", "ADDRESS", "MESH", "TOKEN", "FROM"]);
     for context in contexts.all() {

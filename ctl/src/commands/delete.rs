@@ -6,13 +6,13 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::{history::ChangeWithValues, tokens::TokenState, writes::ChangesetResult};
-use ursa_ctl_client::client::{Answer, Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::{ApiResponse, BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use super::apply::{DryRun, and_force, if_planned, no_dry_runs, show_plan, warnings};
 use super::rollout::{self, InWaves};
 use super::token::zone_tokens;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::documents::Files;
 use crate::kinds::{Kinds, Target};
 use crate::terminal::{ask, note, print_step, safe, warn};
@@ -24,7 +24,7 @@ const TYPES: usize = 5;
 const BATCH: usize = 1000;
 
 #[derive(Args, Clone, Debug)]
-pub struct Delete {
+pub struct DeleteArgs {
     /// What to delete: `meshtimeout a b`, `meshtimeout/a zone/b`
     #[arg(value_name = "TYPE NAME", required_unless_present = "files", conflicts_with = "files")]
     words: Vec<String>,
@@ -47,10 +47,10 @@ pub struct Delete {
     #[command(flatten)]
     waves: InWaves,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Delete {
+impl DeleteArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
@@ -98,7 +98,7 @@ impl Delete {
             }
             return self.wait.after_writes(&mut client, 1, &answer);
         }
-        let (mut last, mut writes) = (Answer::default(), 0);
+        let (mut last, mut writes) = (ApiResponse::default(), 0);
         for target @ Target { kind, mesh, name } in &targets {
             let name = name.as_deref().unwrap_or_default();
             let title = safe(&kind.title(mesh, name));
@@ -108,7 +108,7 @@ impl Delete {
                     (last, writes) = (answer, writes + 1);
                     report_deleted(&mut client, target)?;
                 }
-                Err(error) if error.exit() == Exit::NotFound => self.report_missing(&title)?,
+                Err(error) if error.exit() == FailureExitCode::NotFound => self.report_missing(&title)?,
                 Err(error) => return Err(error.about(title)),
             }
         }
@@ -122,19 +122,19 @@ impl Delete {
         match self.ignore_not_found {
             true => print_step(&format!("{title} is not there\n")),
             false => Err(Error::new(
-                Exit::NotFound,
+                FailureExitCode::NotFound,
                 format!("there is no {title}; --ignore-not-found accepts that"),
             )),
         }
     }
 
     /// Prints what would be deleted, and fails if the control plane would refuse it.
-    fn preview(&self, client: &mut Client, targets: &[Target]) -> Result<()> {
+    fn preview(&self, client: &mut BlockingClient, targets: &[Target]) -> Result<()> {
         let mut deleted = BTreeSet::new();
         for batch in targets.chunks(BATCH) {
             match dry_run(client, batch, self.waves.force) {
                 // A denial names only the type, so find the resource at which the deletion would stop.
-                Err(denial) if denial.exit() == Exit::Denied && batch.len() > 1 => {
+                Err(denial) if denial.exit() == FailureExitCode::Denied && batch.len() > 1 => {
                     for target in batch {
                         let allowed = dry_run(client, std::slice::from_ref(target), self.waves.force);
                         for title in allowed.map_err(|error| error.about(title(target)))? {
@@ -158,7 +158,7 @@ impl Delete {
     }
 
     /// Asks for confirmation if the deletion also deletes other resources. Without a terminal, prints a warning and continues.
-    fn may_go_on(&self, client: &mut Client, targets: &[Target]) -> Result<bool> {
+    fn may_go_on(&self, client: &mut BlockingClient, targets: &[Target]) -> Result<bool> {
         let is_owner = |target: &&Target| !target.kind.is_in_mesh();
         let owners: Vec<&Target> = targets.iter().filter(is_owner).collect();
         if self.yes || owners.is_empty() {
@@ -168,11 +168,21 @@ impl Delete {
         let body = json!({"delete": references.collect::<Vec<_>>()});
         let others = match client.call(Method::POST, "/changesets?dryRun=true", Some(&body)) {
             Ok(answer) => others(&typed::<ChangesetResult>(&answer.body)?.changes, targets),
-            Err(error) if matches!(error.exit(), Exit::Failed | Exit::Denied) && owners.iter().any(|target| target.kind.name == "Mesh") => {
+            Err(error)
+                if matches!(error.exit(), FailureExitCode::Failed | FailureExitCode::Denied)
+                    && owners.iter().any(|target| target.kind.name == "Mesh") =>
+            {
                 Some("everything in it, which could not be listed".to_owned())
             }
             // Skip the prompt. Either the control plane does not support dry runs, or the deletion itself will report the error.
-            Err(error) if matches!(error.exit(), Exit::Failed | Exit::NotFound | Exit::Denied) => None,
+            Err(error)
+                if matches!(
+                    error.exit(),
+                    FailureExitCode::Failed | FailureExitCode::NotFound | FailureExitCode::Denied
+                ) =>
+            {
+                None
+            }
             Err(error) => return Err(error),
         };
         let Some(others) = others else { return Ok(true) };
@@ -194,7 +204,7 @@ fn title(target: &Target) -> String {
 }
 
 /// Prints that a resource is deleted. A deleted zone may join again, as in Kuma, so it warns of that zone's tokens.
-fn report_deleted(client: &mut Client, target: &Target) -> Result<()> {
+fn report_deleted(client: &mut BlockingClient, target: &Target) -> Result<()> {
     print_step(&format!("{} deleted\n", title(target)))?;
     if let Some(zone) = target.name.as_ref().filter(|_| target.kind.name == "Zone")
         && zone_tokens(client, zone, TokenState::Valid).is_ok_and(|ids| !ids.is_empty())
@@ -215,10 +225,10 @@ fn changeset(targets: &[Target]) -> Value {
 ///
 /// It never sends `DELETE`, because a control plane that ignores an unknown parameter would delete. Every version that has the route
 /// `/changesets` knows `dryRun`.
-fn dry_run(client: &mut Client, targets: &[Target], force: bool) -> Result<Vec<String>> {
+fn dry_run(client: &mut BlockingClient, targets: &[Target], force: bool) -> Result<Vec<String>> {
     let path = format!("/changesets?dryRun=true{}", and_force(force));
     let result: ChangesetResult = match client.call(Method::POST, &path, Some(&changeset(targets))) {
-        Err(error) if error.exit() == Exit::NotFound => {
+        Err(error) if error.exit() == FailureExitCode::NotFound => {
             return Err(no_dry_runs());
         }
         answer => typed(&answer?.body)?,

@@ -1,12 +1,12 @@
 //! `ursactl zone deletions`: shows the resources that a zone or the global control plane no longer had when it reconnected. Their deletion
 //! is pending, and an administrator can confirm or cancel it.
 use clap::Args;
-use ursa_api::deletions::{DeletionList, DeletionsView};
-use ursa_client::Change;
-use ursa_ctl_client::client::Client;
+use ursa_api::deletions::{DeletionList, PendingDeletionsView};
+use ursa_client::AdminChange;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::durations::age;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, width};
@@ -17,7 +17,7 @@ mod held;
 const GLOBAL: &str = "global";
 
 #[derive(Args, Clone, Debug)]
-pub struct Deletions {
+pub struct DeletionsArgs {
     /// The zone whose resources are missing, or `global` for the resources that the global control plane lacks and zones still hold
     #[arg(value_name = "ZONE", required_if_eq_any([("confirm", "true"), ("keep", "true"), ("restore", "true")]))]
     zone: Option<String>,
@@ -43,10 +43,10 @@ pub struct Deletions {
     #[arg(long, conflicts_with_all = ["confirm", "keep"])]
     dry_run: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
-impl Deletions {
+impl DeletionsArgs {
     pub fn run(&self) -> Result<()> {
         let (zone, holder) = (self.zone.clone().unwrap_or_default(), self.holder.as_deref());
         if holder.is_some() && zone != GLOBAL {
@@ -62,8 +62,8 @@ impl Deletions {
             return held::restore(&mut client, holder, self.dry_run);
         }
         let change = match (self.confirm, self.keep) {
-            (true, _) => Change::ConfirmDeletions(zone.clone(), self.kind.clone()),
-            (_, true) => Change::CancelDeletions(zone.clone()),
+            (true, _) => AdminChange::ConfirmDeletions(zone.clone(), self.kind.clone()),
+            (_, true) => AdminChange::CancelDeletions(zone.clone()),
             _ => return self.list(&mut client),
         };
         if holder.is_some() || (zone == GLOBAL && held::is_for_zones(&mut client)?) {
@@ -74,10 +74,10 @@ impl Deletions {
         Ok(())
     }
 
-    fn list(&self, client: &mut Client) -> Result<()> {
+    fn list(&self, client: &mut BlockingClient) -> Result<()> {
         let answer: DeletionList = client.read_as("/held-removals")?;
         let mut table = Table::new(["ZONE", "TYPE", "COUNT", "MISSING FOR", "DELETED", "NAMES"]).with_text();
-        let is_wanted = |item: &&DeletionsView| self.zone.as_ref().is_none_or(|zone| item.peer == *zone);
+        let is_wanted = |item: &&PendingDeletionsView| self.zone.as_ref().is_none_or(|zone| item.peer == *zone);
         for item in answer.items.iter().filter(is_wanted) {
             let names = if item.titles.is_empty() { &item.names } else { &item.titles };
             table.row([
@@ -108,7 +108,7 @@ impl Deletions {
 }
 
 /// Formats the time at which the resources will be deleted.
-fn when(item: &DeletionsView) -> String {
+fn when(item: &PendingDeletionsView) -> String {
     match (item.kept, &item.ends, item.connected) {
         (true, ..) => "never: kept".to_owned(),
         (_, None, false) => "not while the zone is offline".to_owned(),

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use hyper::Method;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 
@@ -12,7 +12,7 @@ use crate::terminal::{line, note, print_step, warn};
 use crate::wait::Until;
 
 #[derive(Args, Clone, Debug)]
-pub struct Deny {
+pub struct DenyArgs {
     /// A workload, a service or a SPIFFE ID: `store`, `store.shop` with its namespace, `east/store` in one zone
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     caller: String,
@@ -29,7 +29,7 @@ pub struct Deny {
     pub flags: PairFlags,
 }
 
-impl Deny {
+impl DenyArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.flags.place.open()?;
         let names = Vec::from_iter([Some(self.caller.as_str()), self.service.as_deref()].into_iter().flatten());
@@ -39,7 +39,7 @@ impl Deny {
         }
     }
 
-    fn write(&self, client: &mut Client, mesh: &str, names: &[&str]) -> Result<()> {
+    fn write(&self, client: &mut BlockingClient, mesh: &str, names: &[&str]) -> Result<()> {
         let Self { caller, flags, .. } = self;
         let deny = if self.service.is_some() { "deny=true&" } else { "" };
         let found = pair::policies(client, mesh, names, &format!("{deny}notRunning={}", flags.not_running))?;
@@ -77,7 +77,7 @@ impl Deny {
         change.wait(client, &written, flags, Until::All)
     }
 
-    fn lift(&self, client: &mut Client, mesh: &str, names: &[&str]) -> Result<()> {
+    fn lift(&self, client: &mut BlockingClient, mesh: &str, names: &[&str]) -> Result<()> {
         let found = pair::policies(client, mesh, names, "lift=true")?;
         if found.denial.is_empty() {
             return Err(Error::failed(

@@ -2,13 +2,13 @@
 use clap::Args;
 use serde_json::{Value, json};
 use ursa_api::events::EventBody;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::Result;
-use ursa_diagnosis::health::{Health, State};
-use ursa_state::events::Severity;
+use ursa_diagnosis::health::{HealthState, HealthStatus};
+use ursa_state::events::EventSeverity;
 
 use super::{events, rollout};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::{Kinds, Target};
@@ -23,15 +23,15 @@ const EVENTS: usize = 10;
 const NAMES: usize = 20;
 
 #[derive(Args, Clone, Debug)]
-pub struct Describe {
+pub struct DescribeArgs {
     /// What to describe: `proxy web-1`, `zone/east`
     #[arg(value_name = "TYPE NAME", required = true)]
     words: Vec<String>,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Describe {
+impl DescribeArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let targets = Kinds::read(&mut client)?.targets(&self.words, &mesh)?;
@@ -93,7 +93,7 @@ impl Page {
     }
 }
 
-fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> {
+fn describe(client: &mut BlockingClient, target: &Target, name: &str) -> Result<String> {
     let Target { kind, mesh, .. } = target;
     let path = kind.item(mesh, name);
     let resource = client.get(&path).map_err(|error| error.about(kind.title(mesh, name)))?;
@@ -156,13 +156,13 @@ fn ago(age: &str) -> String {
     if age.is_empty() { String::new() } else { format!("{age} ago") }
 }
 
-fn state(page: &mut Page, health: &Health, events: &[EventBody]) {
+fn state(page: &mut Page, health: &HealthStatus, events: &[EventBody]) {
     let (word, colour) = (health.state.name(), health::colour(health.state));
     page.text += &format!("{:<13} {}\n", "Status:", page.paint.paint(colour, word));
     page.field("Why", &health::reason(health));
     // The latest warning usually explains the problem.
-    let warning = events.iter().find(|event| event.severity == Severity::Warning);
-    if let Some(warning) = warning.filter(|_| health.state != State::Online) {
+    let warning = events.iter().find(|event| event.severity == EventSeverity::Warning);
+    if let Some(warning) = warning.filter(|_| health.state != HealthState::Online) {
         page.field("Last warning", &format!("{} ({} ago)", &warning.message, age(&warning.time)));
     }
 }

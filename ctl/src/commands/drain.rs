@@ -4,12 +4,12 @@ use std::time::Duration;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_model::duration::GoDuration;
-use ursa_rollout::drain::{Answer, Goal, Period, Phase, Plan, Status};
+use ursa_rollout::drain::{DrainDirection, DrainPeriodStats, DrainPhase, DrainPlan, DrainResult, DrainStatus};
 
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::kinds::part;
 use crate::resource;
 use crate::table::{Cell, Table};
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MAX_UNREACHABLE: u32 = 30;
 
 #[derive(Args, Clone, Debug)]
-pub struct Drain {
+pub struct DrainArgs {
     /// Run a drill: keep the zone drained for this time, then undrain it and print a report
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]
     drill: Option<Duration>,
@@ -31,12 +31,12 @@ pub struct Drain {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    pub steps: Steps,
+    pub steps: DrainStepArgs,
 }
 
 /// The arguments that `drain` and `undrain` share.
 #[derive(Args, Clone, Debug)]
-pub struct Steps {
+pub struct DrainStepArgs {
     /// The zone's name
     zone: String,
     /// How long to watch each of the three steps, which move 10%, 50% and 100% of the calls [default: 1m]
@@ -59,11 +59,11 @@ pub struct Steps {
     #[arg(long)]
     detach: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct DrainStatus {
+pub struct DrainStatusArgs {
     /// The zone's name
     zone: String,
     /// Wait until the drain or undrain ends or pauses; exit with 0 only if it reached its goal
@@ -73,7 +73,7 @@ pub struct DrainStatus {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 fn path(zone: &str, action: &str) -> String {
@@ -82,15 +82,15 @@ fn path(zone: &str, action: &str) -> String {
 
 fn about(zone: &str) -> impl Fn(Error) -> Error {
     move |error| match error.exit() {
-        Exit::NotFound => Error::new(
-            Exit::NotFound,
+        FailureExitCode::NotFound => Error::new(
+            FailureExitCode::NotFound,
             format!("there is no zone {zone} to drain: `ursactl zones` lists them. Drains need a global control plane of this version"),
         ),
         _ => error,
     }
 }
 
-impl Drain {
+impl DrainArgs {
     pub fn run(&self) -> Result<()> {
         let (steps, mut client) = (&self.steps, self.steps.access.open()?);
         let mut request = steps.request();
@@ -110,7 +110,7 @@ impl Drain {
     }
 }
 
-impl Steps {
+impl DrainStepArgs {
     pub fn undrain(&self) -> Result<()> {
         self.start(&mut self.access.open()?, "_undrain", &self.request())
     }
@@ -119,12 +119,12 @@ impl Steps {
         json!({"bake": self.bake.map(GoDuration), "extraLatency": self.extra_latency, "ignore": self.ignore, "now": self.now, "force": self.force})
     }
 
-    fn post(&self, client: &mut Client, action: &str, request: &Value) -> Result<Answer> {
+    fn post(&self, client: &mut BlockingClient, action: &str, request: &Value) -> Result<DrainResult> {
         let answer = client.call(Method::POST, &path(&self.zone, action), Some(request));
         typed(&answer.map_err(about(&self.zone))?.body)
     }
 
-    fn start(&self, client: &mut Client, action: &str, request: &Value) -> Result<()> {
+    fn start(&self, client: &mut BlockingClient, action: &str, request: &Value) -> Result<()> {
         // With `--now`, the drain has a single step and no progress to follow. So make this request wait until the zones have received the
         // change.
         let wait = if self.now { "?wait=5s" } else { "" };
@@ -142,15 +142,15 @@ impl Steps {
         }
         match answer.warnings.as_slice() {
             [] => Ok(()),
-            late => Err(Error::new(Exit::Late, late.join("; "))),
+            late => Err(Error::new(FailureExitCode::Late, late.join("; "))),
         }
     }
 }
 
-impl DrainStatus {
+impl DrainStatusArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
-        let status: Status = client.read_as(&path(&self.zone, "_drain")).map_err(about(&self.zone))?;
+        let status: DrainStatus = client.read_as(&path(&self.zone, "_drain")).map_err(about(&self.zone))?;
         if self.json {
             return print_data(&resource::json(&json!(status))?);
         }
@@ -159,25 +159,25 @@ impl DrainStatus {
         }
         print(&line(&status))?;
         print_report(&status)?;
-        if status.record.phase == Phase::Paused {
+        if status.record.phase == DrainPhase::Paused {
             note(&ways_on(&status));
         }
         Ok(())
     }
 }
 
-fn line(status: &Status) -> String {
+fn line(status: &DrainStatus) -> String {
     safe(&format!("{}: {}\n", status.zone, status.record.message))
 }
 
 /// Prints each step until the drain ends or pauses, and then the report.
-fn follow(client: &mut Client, mut status: Status) -> Result<()> {
+fn follow(client: &mut BlockingClient, mut status: DrainStatus) -> Result<()> {
     print(&line(&status))?;
     let (goal, is_drill, mut unreachable) = (status.record.goal, status.record.drill.is_some(), 0);
     while status.running {
         std::thread::sleep(PAUSE);
-        let next: Status = match client.read_as(&path(&status.zone, "_drain")) {
-            Err(error) if error.exit() == Exit::Unreachable && unreachable < MAX_UNREACHABLE => {
+        let next: DrainStatus = match client.read_as(&path(&status.zone, "_drain")) {
+            Err(error) if error.exit() == FailureExitCode::Unreachable && unreachable < MAX_UNREACHABLE => {
                 unreachable += 1;
                 continue;
             }
@@ -192,24 +192,24 @@ fn follow(client: &mut Client, mut status: Status) -> Result<()> {
     let record = &status.record;
     let is_same = record.drill.is_some() == is_drill && (is_drill || record.goal == goal);
     match record.phase {
-        Phase::Paused => Err(Error::new(Exit::Late, format!("it is paused. {}", ways_on(&status)))),
-        Phase::RolledBack => Err(Error::failed("calls got worse, so they were rolled back")),
+        DrainPhase::Paused => Err(Error::new(FailureExitCode::Late, format!("it is paused. {}", ways_on(&status)))),
+        DrainPhase::RolledBack => Err(Error::failed("calls got worse, so they were rolled back")),
         _ if !is_same => Err(Error::failed("another request has changed the drain")),
         _ if record.problem.is_some() => Err(Error::failed("the drill has failed")),
         _ => Ok(()),
     }
 }
 
-fn ways_on(status: &Status) -> String {
+fn ways_on(status: &DrainStatus) -> String {
     let (on, back) = match status.record.goal {
-        Goal::Drain => ("drain", "undrain"),
-        Goal::Undrain => ("undrain", "drain"),
+        DrainDirection::Drain => ("drain", "undrain"),
+        DrainDirection::Undrain => ("undrain", "drain"),
     };
     let zone = &status.zone;
     format!("Continue with `ursactl zone {on} {zone}`, finish with `--now` added, or go back with `ursactl zone {back} {zone}`.")
 }
 
-fn print_report(status: &Status) -> Result<()> {
+fn print_report(status: &DrainStatus) -> Result<()> {
     if !status.record.report.is_empty() {
         print(&format!("\n{}", report(&status.record.report).render(width(), Paint::stdout())))?;
     }
@@ -217,7 +217,7 @@ fn print_report(status: &Status) -> Result<()> {
     Ok(())
 }
 
-fn report(periods: &[Period]) -> Table {
+fn report(periods: &[DrainPeriodStats]) -> Table {
     let mut table = Table::new(["STEP", "MOVED", "SECONDS", "CALLS", "FAILED", "P99", "SERVED BY"]).with_text();
     for period in periods {
         let all = period.zones.values().sum::<u64>().max(1);
@@ -240,7 +240,7 @@ fn report(periods: &[Period]) -> Table {
 }
 
 /// Formats the plan of a drain.
-fn describe(zone: &str, plan: &Plan) -> String {
+fn describe(zone: &str, plan: &DrainPlan) -> String {
     let rate = |calls: f64| format!("{calls:.1}");
     let mut stays = Table::new(["MESH", "NAME", "CALLS/S", "WHY"]).with_text();
     for one in &plan.stays {

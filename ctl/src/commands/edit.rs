@@ -6,11 +6,11 @@ use std::process::Command;
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_runtime::{document, text};
 
 use super::apply::warnings;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::difference;
 use crate::kinds::Kinds;
 use crate::resource::{written, yaml};
@@ -21,17 +21,17 @@ const MAX_FILE: u64 = 8 * 1024 * 1024;
 const HEAD: &str = "# Save and close to apply your changes. An empty or unchanged file changes nothing.\n";
 
 #[derive(Args, Clone, Debug)]
-pub struct Edit {
+pub struct EditArgs {
     /// What to edit: `meshtimeout a`
     #[arg(value_name = "TYPE NAME", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Edit {
+impl EditArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let (target, name) = Kinds::read(&mut client)?.one(&self.words, &mesh)?;
@@ -84,7 +84,7 @@ impl Edit {
                     ))?;
                     return self.wait.after(&mut client, &answer);
                 }
-                Err(error) if error.exit() == Exit::Failed => {
+                Err(error) if error.exit() == FailureExitCode::Failed => {
                     same_as(&before, client.find(&path)?.as_ref(), &title)?;
                     problem = error.to_string();
                 }

@@ -2,18 +2,18 @@
 use clap::Args;
 use serde_json::Value;
 use ursa_api::events::EventBody;
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::Result;
-use ursa_state::events::Severity;
+use ursa_state::events::EventSeverity;
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::durations::age;
 use crate::kinds::{Kinds, Target, part};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
 
 #[derive(Args, Clone, Debug)]
-pub struct Events {
+pub struct EventsArgs {
     /// Only events about this: `proxy web-1`, `zone/east`, `meshtimeouts`, `node 2`, `user joe`
     #[arg(value_name = "TYPE [NAME]")]
     words: Vec<String>,
@@ -42,10 +42,10 @@ pub struct Events {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Events {
+impl EventsArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let mut query = vec![("subject", self.subject(&mut client, &mesh)?)];
@@ -88,7 +88,7 @@ impl Events {
         self.words.len() > 1 || self.words.iter().any(|word| word.contains('/'))
     }
 
-    fn subject(&self, client: &mut Client, mesh: &str) -> Result<String> {
+    fn subject(&self, client: &mut BlockingClient, mesh: &str) -> Result<String> {
         if let Some(subject) = no_resource(&self.words) {
             return Ok(subject);
         }
@@ -156,7 +156,7 @@ fn about(event: &EventBody) -> String {
 }
 
 fn colour(event: &EventBody) -> Option<Colour> {
-    (event.severity == Severity::Warning).then_some(Colour::Yellow)
+    (event.severity == EventSeverity::Warning).then_some(Colour::Yellow)
 }
 
 /// Builds a table of events in the given order. `named` adds a column with each event's subject.
@@ -181,7 +181,7 @@ pub(crate) fn table(events: &[EventBody], named: bool) -> Table {
 }
 
 /// The newest events about a resource. Empty if the control plane keeps no events.
-pub(crate) fn newest(client: &mut Client, target: &Target, limit: usize) -> Vec<EventBody> {
+pub(crate) fn newest(client: &mut BlockingClient, target: &Target, limit: usize) -> Vec<EventBody> {
     let events = client.list(&format!("/events?subject={}", part(&subject(target))), limit);
     events.and_then(|events| typed(&events.into())).unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::Value;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::Kind;
-use ursa_model::labels::table::{self, Form, Writer};
+use ursa_model::labels::table::{self, LabelOrAnnotation, LabelWriter};
 use ursa_model::read::{nearest, unknown_field};
 use ursa_model::schema::{CHOICES, DURATION};
 
@@ -20,7 +20,7 @@ const MAX_WIDTH: usize = 100;
 const MAX_SUGGESTIONS: usize = 4;
 
 #[derive(Args, Clone, Debug)]
-pub struct Explain {
+pub struct ExplainArgs {
     /// A type, or one of its fields: `meshtimeout`, `meshtimeout.spec.to.default.http`
     #[arg(value_name = "TYPE[.FIELD]")]
     path: String,
@@ -29,7 +29,7 @@ pub struct Explain {
     recursive: Option<bool>,
 }
 
-impl Explain {
+impl ExplainArgs {
     pub fn run(&self) -> Result<()> {
         let width = width().unwrap_or(MAX_WIDTH).min(MAX_WIDTH);
         print(&Field::find(&self.path)?.page(self.recursive == Some(true), width))
@@ -100,8 +100,11 @@ impl Field {
             out += &format!("\nFIELDS:\n{list}");
         }
         if !recursive && (self.path.is_empty() || self.path == ["labels"]) {
-            let keys = table::all().iter().filter(|key| key.form == Form::Label && key.is_for(self.kind));
-            let shown = keys.filter(|key| key.writer == Writer::User || (key.writer == Writer::Computed && !self.path.is_empty()));
+            let keys = table::all()
+                .iter()
+                .filter(|key| key.form == LabelOrAnnotation::Label && key.is_for(self.kind));
+            let shown =
+                keys.filter(|key| key.writer == LabelWriter::User || (key.writer == LabelWriter::Computed && !self.path.is_empty()));
             let entries = shown.map(|key| format!("  {}\n{}", key.name, indented(&key.description(), width)));
             out += &format!("\nLABELS:\n{}", Vec::from_iter(entries).join("\n"));
         }

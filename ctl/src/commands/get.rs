@@ -2,14 +2,14 @@
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::lists::List;
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::lists::ItemList;
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::LostProxy;
-use ursa_diagnosis::health::{Health, State};
+use ursa_diagnosis::health::{HealthState, HealthStatus};
 
 use super::watch::watch;
-use crate::access::{Access, InMesh};
+use crate::access::{ConnectionArgs, MeshArgs};
 use crate::format::{Format, FormatParser};
 use crate::health;
 use crate::kinds::{Kinds, Target, part};
@@ -35,7 +35,7 @@ pub(crate) struct ListOptions {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Get {
+pub struct GetArgs {
     /// What to show: `meshtimeouts`, `mesh default`, `zones,meshes`, `meshtimeout/a zone/b`
     #[arg(value_name = "TYPE [NAME]", required = true)]
     words: Vec<String>,
@@ -45,11 +45,11 @@ pub struct Get {
     #[arg(long, value_name = "REVISION", conflicts_with = "watch")]
     revision: Option<String>,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Proxies {
+pub struct ProxiesArgs {
     /// Only these proxies
     #[arg(value_name = "NAME")]
     names: Vec<String>,
@@ -59,16 +59,16 @@ pub struct Proxies {
     #[command(flatten)]
     shown: ListOptions,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Types {
+pub struct ApiResourcesArgs {
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
-impl Get {
+impl GetArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
@@ -81,7 +81,7 @@ impl Get {
     }
 }
 
-impl Proxies {
+impl ProxiesArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         if self.forget {
@@ -93,16 +93,16 @@ impl Proxies {
     }
 }
 
-fn forget(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
+fn forget(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<()> {
     let end = name
         .split_once('/')
         .map_or_else(|| part(name), |(zone, name)| format!("{}?zone={}", part(name), part(zone)));
     let answer = client.call(Method::DELETE, &format!("/meshes/{}/_lost-proxies/{end}", part(mesh)), None)?;
-    let forgotten = typed::<List<LostProxy>>(&answer.body)?.items;
+    let forgotten = typed::<ItemList<LostProxy>>(&answer.body)?.items;
     if forgotten.is_empty() {
         let advice = "A proxy is lost a minute after it has disconnected. If its Dataplane stays, delete that in its zone";
         return Err(Error::new(
-            Exit::NotFound,
+            FailureExitCode::NotFound,
             format!("mesh {mesh} has no lost proxy {name}. {advice}"),
         ));
     }
@@ -112,7 +112,7 @@ fn forget(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-impl Types {
+impl ApiResourcesArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let kinds = Kinds::read(&mut client)?;
@@ -150,7 +150,7 @@ pub(super) fn filters(selectors: &[String]) -> Result<Vec<String>> {
 }
 
 /// Prints resources in the requested format. With `--watch` it keeps printing changes.
-pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOptions, revision: Option<&str>) -> Result<()> {
+pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &ListOptions, revision: Option<&str>) -> Result<()> {
     if shown.watch {
         return watch(client, targets, shown);
     }
@@ -240,11 +240,11 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
 
 /// Returns a table row for each proxy that the control plane reports as lost in the last day (route `_lost`). `list` is the API path of the
 /// Dataplane list. Kuma has no such route, so the result is empty there.
-fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
-    let lost = client.read_as::<List<LostProxy>>(&format!("{list}/_lost"));
+fn lost_proxies(client: &mut BlockingClient, list: &str) -> Vec<Value> {
+    let lost = client.read_as::<ItemList<LostProxy>>(&format!("{list}/_lost"));
     let row = |lost: LostProxy| {
-        let health = Health::new(
-            State::Offline,
+        let health = HealthStatus::new(
+            HealthState::Offline,
             format!("lost {} ago: {}", crate::durations::age(&lost.time), lost.message),
         );
         json!({"mesh": lost.mesh, "name": lost.name, "labels": {"kuma.io/zone": lost.zone}, "health": health})

@@ -16,15 +16,15 @@ use axum::response::{IntoResponse, Response};
 use clap::Args;
 use hyper::http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
-use ursa_api::index::Index;
+use ursa_api::index::ApiIndex;
 use ursa_ctl_client::client::{runtime, tls_config};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_ctl_client::forward::ClusterPort;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
-use ursa_runtime::{CancellationToken, Tasks, serve};
+use ursa_runtime::{CancellationToken, TaskGroup, serve};
 
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::terminal::{note, print};
 
 /// If a node does not respond within this time, the next node is tried in parallel.
@@ -39,16 +39,16 @@ const MAX_BODY: usize = 16 * 1024 * 1024;
 const HOP_BY_HOP_HEADERS: [header::HeaderName; 4] = [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE, header::HOST];
 
 #[derive(Args, Clone, Debug)]
-pub struct Gui {
+pub struct GuiArgs {
     /// Local port to listen on [default: a free port]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 struct Forwarder {
-    client: ursa_runtime::outbound::Client<Body>,
+    client: ursa_runtime::outbound::OutboundHttpClient<Body>,
     /// The `host:port` of each node.
     nodes: Vec<String>,
     /// The port in a cluster that takes the place of the nodes.
@@ -63,10 +63,10 @@ struct Forwarder {
     host: String,
 }
 
-impl Gui {
+impl GuiArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.access.resolve()?;
-        if self.access.open()?.read_as::<Index>("/")?.gui.is_empty() {
+        if self.access.open()?.read_as::<ApiIndex>("/")?.gui.is_empty() {
             return Err(Error::failed("this control plane has no GUI: it is of an earlier version"));
         }
         let tls = Arc::unwrap_or_clone(tls_config(&context)?);
@@ -89,7 +89,14 @@ impl Gui {
             print(&format!("http://{host}/gui/#key={key}\n"))?;
             note("Open this address in a browser on this machine; keep it as secret as your token. Press Ctrl-C to stop.");
             let app = Router::new().fallback(forward).with_state(Arc::new(forwarder));
-            serve::http(listener, app, serve::Limits::default(), Tasks::new(), CancellationToken::new()).await;
+            serve::http(
+                listener,
+                app,
+                serve::ListenerLimits::default(),
+                TaskGroup::new(),
+                CancellationToken::new(),
+            )
+            .await;
             Ok(())
         })
     }
@@ -214,7 +221,7 @@ impl Forwarder {
             .parse()
             .map_err(|error| format!("{node}: {error}"))?;
         let answer = self.client.request(request).await;
-        let (mut head, body) = answer.map_err(|error| format!("{node}: {}", Chain(&error)))?.into_parts();
+        let (mut head, body) = answer.map_err(|error| format!("{node}: {}", ErrorChain(&error)))?.into_parts();
         self.best.store(place, Ordering::Relaxed);
         clean(&mut head.headers);
         Ok(Response::from_parts(head, Body::new(body)))

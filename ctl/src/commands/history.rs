@@ -2,12 +2,12 @@
 use clap::Args;
 use hyper::Method;
 use serde_json::json;
-use ursa_api::history::{ChangeWithValues, Entry, RolledBack};
+use ursa_api::history::{ChangeWithValues, HistoryEntry, RollbackResult};
 use ursa_ctl_client::client::typed;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use super::apply::{selection, warnings};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::difference;
 use crate::durations::age;
 use crate::kinds::{Kinds, part};
@@ -21,7 +21,7 @@ use crate::wait::Wait;
 const NAMES: usize = 4;
 
 #[derive(Args, Clone, Debug)]
-pub struct History {
+pub struct HistoryArgs {
     /// Only changes to this type or resource: `meshtimeouts`, `meshtimeout a`
     #[arg(value_name = "TYPE [NAME]")]
     words: Vec<String>,
@@ -35,11 +35,11 @@ pub struct History {
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Rollback {
+pub struct RollbackArgs {
     /// A revision, as `history` shows them, or a time such as 2026-01-31T10:00:00Z
     #[arg(value_name = "REVISION")]
     to: String,
@@ -58,10 +58,10 @@ pub struct Rollback {
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl History {
+impl HistoryArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let mut query: Vec<String> = Vec::new();
@@ -73,10 +73,10 @@ impl History {
         let mut list = |more: &str| client.list(&format!("{path}{more}").replace("?&", "?"), self.limit as usize);
         let found = match list("&skipEmpty=true") {
             // Releases up to 0.5 refuse this parameter.
-            Err(why) if matches!(why.exit(), Exit::Failed | Exit::Usage) => list(""),
+            Err(why) if matches!(why.exit(), FailureExitCode::Failed | FailureExitCode::Usage) => list(""),
             found => found,
         };
-        let mut changes: Vec<Entry> = typed(&found?.into())?;
+        let mut changes: Vec<HistoryEntry> = typed(&found?.into())?;
         changes.reverse();
         if changes.is_empty() {
             note("The history has no matching changes.");
@@ -104,7 +104,7 @@ impl History {
     }
 }
 
-impl Rollback {
+impl RollbackArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let mut body = json!({"to": self.to, "dryRun": true});
@@ -126,7 +126,7 @@ impl Rollback {
         }
         let path = if self.force { "/_rollback?force=true" } else { "/_rollback" };
         let answer = client.call(Method::POST, path, Some(&body))?.body;
-        let plan: RolledBack<ChangeWithValues> = typed(&answer)?;
+        let plan: RollbackResult<ChangeWithValues> = typed(&answer)?;
         let paint = Paint::stdout();
         let changes = &plan.changes;
         let mut shown = String::new();
@@ -150,7 +150,9 @@ impl Rollback {
             // An earlier attempt may have made the change, and then have waited in vain.
             return match self.dry_run {
                 true => Ok(()),
-                false => self.wait.after_writes(&mut client, 0, &ursa_ctl_client::client::Answer::default()),
+                false => self
+                    .wait
+                    .after_writes(&mut client, 0, &ursa_ctl_client::client::ApiResponse::default()),
             };
         }
         if self.dry_run {

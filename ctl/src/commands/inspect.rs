@@ -1,15 +1,15 @@
 //! `ursactl inspect`: shows who may call whom, and which policy decides it.
 use clap::Args;
 use serde_json::{Value, json};
-use ursa_api::inspect::{InboundRules, Layout, Meta, Port, Rule, Rules};
-use ursa_ctl_client::client::{Client, PAGE, typed};
+use ursa_api::inspect::{InspectedInboundRules, InspectedRule, InspectedRules, LayoutPort, ProxyLayout, ResourceMeta};
+use ursa_ctl_client::client::{BlockingClient, PAGE, typed};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_model::kind::{caller::SpiffeIdMatchType, dataplane_insight::DataplaneInsight, mesh_traffic_permission::Access};
-use ursa_model::on_demand::Loaded;
+use ursa_model::kind::{caller::SpiffeIdMatchType, dataplane_insight::DataplaneInsight, mesh_traffic_permission::PermissionMatch};
+use ursa_model::on_demand::LoadedServices;
 
 use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::kinds::{Kind, Kinds, Target};
 use crate::resource::{ZONE, json as as_json, label, meta, reported_workload};
 use crate::table::{Cell, Table};
@@ -28,7 +28,7 @@ const SERVICES: usize = 20;
 const PERMISSION: &str = "MeshTrafficPermission";
 
 #[derive(Args, Clone, Debug)]
-pub struct Inspect {
+pub struct InspectArgs {
     /// `proxy NAME`: its allowed callers, its destinations and the policies that apply; `meshservice NAME`: its allowed callers; `meshtimeout NAME`
     /// or another policy: the proxies that it applies to
     #[arg(value_name = "TYPE [NAME]", required = true)]
@@ -41,10 +41,10 @@ pub struct Inspect {
     #[command(flatten)]
     details: Details,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Inspect {
+impl InspectArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
@@ -83,7 +83,7 @@ impl Inspect {
         Ok(())
     }
 
-    fn proxy(&self, client: &mut Client, target: &Target, path: &str, title: &str) -> Result<()> {
+    fn proxy(&self, client: &mut BlockingClient, target: &Target, path: &str, title: &str) -> Result<()> {
         if self.view.show(&self.details, client, path)? {
             return Ok(());
         }
@@ -91,11 +91,11 @@ impl Inspect {
         let layout = client.get(&format!("{path}/_layout"))?;
         // This request fails if the proxy is offline, its zone runs an older version, or the user lacks access. In that case the output
         // lists all services that the proxy may call, taken from the `_layout` response.
-        let loaded = client.read_as::<Loaded>(&format!("{path}/_destinations")).ok();
+        let loaded = client.read_as::<LoadedServices>(&format!("{path}/_destinations")).ok();
         if self.json {
             return print_data(&as_json(&json!({"rules": rules, "layout": layout, "destinations": loaded}))?);
         }
-        let (rules, layout): (Rules, Layout) = (typed(&rules)?, typed(&layout)?);
+        let (rules, layout): (InspectedRules, ProxyLayout) = (typed(&rules)?, typed(&layout)?);
         let paint = Paint::stdout();
         let mut out = format!("{}\n", paint.paint(Colour::Bold, &safe(title)));
         // The global control plane knows whether the proxy has a certificate, but only the zone knows the proxy's SPIFFE ID.
@@ -127,7 +127,7 @@ impl Inspect {
             Some(loaded) => Some((outbound, cause(loaded, &outbound.kri)?)),
             None => Some((outbound, "")),
         });
-        let (outbounds, causes): (Vec<&Port>, Vec<&str>) = outbounds.unzip();
+        let (outbounds, causes): (Vec<&LayoutPort>, Vec<&str>) = outbounds.unzip();
         let services: Vec<&str> = outbounds.iter().map(|outbound| outbound.kri.as_str()).collect();
         let verdicts = Some(services.as_slice()).filter(|services| services.len() <= SERVICES);
         let verdicts = verdicts.and_then(|services| verdicts_of(client, &target.mesh, meta(&overview).name, services));
@@ -141,7 +141,7 @@ impl Inspect {
         Ok(())
     }
 
-    fn service(&self, client: &mut Client, kinds: &Kinds, target: &Target, path: &str, title: &str) -> Result<()> {
+    fn service(&self, client: &mut BlockingClient, kinds: &Kinds, target: &Target, path: &str, title: &str) -> Result<()> {
         let proxies = client.list(&format!("{path}/_dataplanes"), PAGE)?;
         if self.json {
             return print_data(&as_json(&json!({"total": proxies.len(), "items": proxies}))?);
@@ -172,7 +172,7 @@ impl Inspect {
         Ok(())
     }
 
-    fn policy(&self, client: &mut Client, path: &str, title: &str) -> Result<()> {
+    fn policy(&self, client: &mut BlockingClient, path: &str, title: &str) -> Result<()> {
         let proxies = client.list(&format!("{path}/_resources/dataplanes"), usize::MAX)?;
         if self.json {
             return print_data(&as_json(&json!({"total": proxies.len(), "items": proxies}))?);
@@ -190,21 +190,21 @@ impl Inspect {
 }
 
 /// Lists the policies from which the rules come.
-fn by<'a>(rules: impl IntoIterator<Item = &'a Rule>) -> String {
+fn by<'a>(rules: impl IntoIterator<Item = &'a InspectedRule>) -> String {
     names(rules.into_iter().flat_map(|rule| &rule.origin).map(|origin| &origin.resource_meta))
 }
 
-fn names<'a>(policies: impl IntoIterator<Item = &'a Meta>) -> String {
+fn names<'a>(policies: impl IntoIterator<Item = &'a ResourceMeta>) -> String {
     let mut names = Vec::from_iter(policies.into_iter().map(|policy| policy.name.as_str()));
     names.dedup();
     names.join(", ")
 }
 
 /// Returns a row for each permission entry: port, caller, decision, and the policy that made the decision.
-fn permissions(rules: &Rules) -> Vec<[String; 4]> {
+fn permissions(rules: &InspectedRules) -> Vec<[String; 4]> {
     let mut found = Vec::new();
     let of_kind = rules.rules.iter().filter(|rules| rules.kind == PERMISSION);
-    for InboundRules { inbound, rules } in of_kind.flat_map(|rules| &rules.inbound_rules) {
+    for InspectedInboundRules { inbound, rules } in of_kind.flat_map(|rules| &rules.inbound_rules) {
         for (rule, conf) in rules.iter().flat_map(|rule| rule.conf.iter().map(move |conf| (rule, conf))) {
             let row = |caller: &str, how: &str| [inbound.port.to_string(), caller.to_owned(), how.to_owned(), by([rule])];
             found.extend(conf.get("externalAuth").map(|_| row("everybody", "checked by a service")));
@@ -223,7 +223,7 @@ fn permissions(rules: &Rules) -> Vec<[String; 4]> {
 /// Formats a permission entry: the callers that it matches and, if it is limited to certain requests, those requests.
 /// An entry with a condition that this version does not know is printed as JSON, so that it does not seem to match more.
 fn caller(entry: &Value) -> String {
-    let Some(access) = typed::<Access>(entry).ok().filter(|access| json!(access) == *entry) else {
+    let Some(access) = typed::<PermissionMatch>(entry).ok().filter(|access| json!(access) == *entry) else {
         return entry.to_string();
     };
     let identity = match &access.spiffe_id {
@@ -238,7 +238,7 @@ fn caller(entry: &Value) -> String {
     }
 }
 
-fn callers(rules: &Rules) -> Table {
+fn callers(rules: &InspectedRules) -> Table {
     let mut table = Table::new(["PORT", "CALLER", "", "BY"]);
     for row in permissions(rules) {
         table.row(row.iter().map(Cell::from));
@@ -248,7 +248,7 @@ fn callers(rules: &Rules) -> Table {
 
 /// Returns the reason why an on-demand proxy has loaded the service that `port` belongs to. Returns `None` if the proxy has not loaded that
 /// service.
-fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
+fn cause(loaded: &LoadedServices, port: &str) -> Option<&'static str> {
     // A prefix match finds the service, because the KRI (Kuma resource identifier) of a port is the KRI of its service followed by the
     // port's section name.
     let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;
@@ -257,7 +257,7 @@ fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
 
 /// Formats a proxy's destinations. For each outbound, `causes` says why the proxy has loaded it, and `verdicts` says whether
 /// calls to it work.
-fn destinations(outbounds: &[&Port], causes: &[&str], verdicts: Option<&[String]>) -> Table {
+fn destinations(outbounds: &[&LayoutPort], causes: &[&str], verdicts: Option<&[String]>) -> Table {
     let mut table = Table::new(["SERVICE", "ZONE", "PORT", "PROTOCOL", "LOADED BECAUSE", "WORKS"]).with_text();
     for (number, outbound) in outbounds.iter().enumerate() {
         // A KRI has the form kri_<type>_<mesh>_<zone>_<namespace>_<name>_<section>.
@@ -277,7 +277,7 @@ fn destinations(outbounds: &[&Port], causes: &[&str], verdicts: Option<&[String]
 }
 
 /// Lists each policy type with where it applies and the policies that contribute to it.
-fn policies(rules: &Rules) -> Table {
+fn policies(rules: &InspectedRules) -> Table {
     let mut table = Table::new(["TYPE", "WHERE", "FROM"]);
     for of_kind in &rules.rules {
         let mut row = |place: &str, from: String| table.row([of_kind.kind.as_str(), place.trim_end(), &from].map(Cell::from));
@@ -285,7 +285,7 @@ fn policies(rules: &Rules) -> Table {
             let place = format!("calls to {} {}", to.resource_meta.name, to.resource_section_name);
             row(if to.resource_meta.kind == "Mesh" { "every call" } else { &place }, by([&to.rule]));
         }
-        for InboundRules { inbound, rules } in &of_kind.inbound_rules {
+        for InspectedInboundRules { inbound, rules } in &of_kind.inbound_rules {
             row(&format!("inbound {}", inbound.port), by(rules));
         }
         if let Some(rule) = &of_kind.proxy_rule {

@@ -11,8 +11,8 @@ use hyper::Method;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::{Value, json};
 use ursa_api::tokens::TokenState;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::check::tokens;
 
@@ -36,7 +36,7 @@ mod volume;
 const RELEASE: &str = "ursa";
 
 #[derive(Args, Clone, Debug)]
-pub struct Install {
+pub struct InstallArgs {
     /// Contexts of kubectl. The first gets the global control plane, unless another has it
     #[arg(value_name = "[ZONE=]CONTEXT", required = true)]
     clusters: Vec<String>,
@@ -125,9 +125,9 @@ impl Step {
     }
 }
 
-impl Install {
+impl InstallArgs {
     pub fn run(&self) -> Result<()> {
-        let current = Contexts::read(self.config.as_deref())?.current().cloned().unwrap_or_default();
+        let current = ContextStore::read(self.config.as_deref())?.current().cloned().unwrap_or_default();
         let (global, zones) = self.find(&current)?;
         let names = Vec::from_iter(zones.iter().map(|zone| zone.zone().to_owned()));
         let was_beside_kuma = zones.iter().any(Release::is_beside_kuma);
@@ -158,7 +158,7 @@ impl Install {
         wait_for_pods(global, self.timeout)?;
         let (mut context, mut client) = until("the global control plane", self.timeout, || {
             let context = login::context_of(&global.cluster)?;
-            let mut client = Client::new(&context)?;
+            let mut client = BlockingClient::new(&context)?;
             client.get("/meshes/default")?;
             Ok((context, client))
         })?;
@@ -222,7 +222,7 @@ impl Install {
     }
 
     /// Returns the releases of the global control plane and of the zones. It plans those that do not exist.
-    fn find(&self, current: &Context) -> Result<(Release, Vec<Release>)> {
+    fn find(&self, current: &SavedContext) -> Result<(Release, Vec<Release>)> {
         requirements::of_helm()?;
         let (mut globals, mut zones, mut ids) = (Vec::new(), Vec::<Release>::new(), BTreeMap::new());
         for word in &self.clusters {
@@ -307,7 +307,7 @@ impl Install {
 }
 
 /// Deletes the Secret of an earlier zone of this name if its token is revoked. The global control plane then makes a new one.
-fn replace_revoked_token(client: &mut Client, global: &Release, zone: &str) -> Result<()> {
+fn replace_revoked_token(client: &mut BlockingClient, global: &Release, zone: &str) -> Result<()> {
     let name = format!("{}-join-{zone}", global.name);
     if let Some(token) = tokens::describe(&secrets::read(&global.cluster, &global.namespace, &name, "token")?)
         && zone_tokens(client, zone, TokenState::Revoked)?.contains(&token.id)

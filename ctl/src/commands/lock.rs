@@ -10,8 +10,8 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_ctl_client::client::{Answer, Client};
-use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::client::{ApiResponse, BlockingClient};
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 use ursa_diagnosis::suggest::{SuggestionsBody, UNLOCKED};
@@ -22,7 +22,7 @@ use self::changes::{Changes, Facts};
 use self::cluster::Inventory;
 use super::apply::DryRun;
 use super::rollout::{GATES, Watch};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::clusters::kubectl::unknown;
 use crate::clusters::unlocked::{self, ADDING, Scope, is_opening, reference};
 use crate::clusters::waiting::require;
@@ -46,7 +46,7 @@ const MAX_WAITS: usize = 3;
 const HOUR: u64 = 3600;
 
 #[derive(Args, Clone, Debug)]
-pub struct Lock {
+pub struct LockArgs {
     /// The namespace, in all zones or in one
     #[arg(value_name = "[ZONE/]NAMESPACE")]
     namespace: String,
@@ -74,7 +74,7 @@ pub struct Lock {
     #[command(flatten)]
     dry_run: DryRun,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// Returns the longest window that has no call from before `age` seconds. The control plane rounds long windows up to minutes or hours.
@@ -92,7 +92,7 @@ fn age(resource: &Value) -> u64 {
     age.and_then(|age| age.try_into().ok()).unwrap_or(0)
 }
 
-fn suggestions(client: &mut Client, mesh: &str, window: u64) -> Result<SuggestionsBody> {
+fn suggestions(client: &mut BlockingClient, mesh: &str, window: u64) -> Result<SuggestionsBody> {
     let found: SuggestionsBody = client.read_as(&format!("/meshes/{}/_suggestions/permissions?window={window}s", part(mesh)))?;
     if let Some(missing) = found.missing.first() {
         let (zone, reason) = (&missing.zone, &missing.reason);
@@ -108,7 +108,7 @@ fn suggestions(client: &mut Client, mesh: &str, window: u64) -> Result<Suggestio
 }
 
 /// Returns the suggestions once they rest on enough calls. `age` is the number of seconds since the namespace was opened.
-fn recorded(client: &mut Client, mesh: &str, window: u64, age: u64) -> Result<(SuggestionsBody, u64)> {
+fn recorded(client: &mut BlockingClient, mesh: &str, window: u64, age: u64) -> Result<(SuggestionsBody, u64)> {
     let (needed, mut waited) = (MIN_RECORDING.min(window + REPORT_DELAY), 0);
     for _ in 0..=MAX_WAITS {
         let seen = suggestions(client, mesh, window)?;
@@ -130,7 +130,7 @@ fn missing_seconds(needed: u64, window: u64, age: u64, known: u64) -> u64 {
     needed.saturating_sub(age).max(needed.min(window).saturating_sub(known))
 }
 
-impl Lock {
+impl LockArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.place.access.resolve()?;
         let (mut client, mesh) = self.place.open_with(&context)?;
@@ -228,7 +228,7 @@ impl Lock {
         Ok(())
     }
 
-    fn roll_out(&self, client: &mut Client, mesh: &str, scopes: &BTreeSet<Scope<'_>>, changes: &Changes) -> Result<()> {
+    fn roll_out(&self, client: &mut BlockingClient, mesh: &str, scopes: &BTreeSet<Scope<'_>>, changes: &Changes) -> Result<()> {
         require(
             self.yes || confirm(&format!("Lock {}?", self.namespace), "--yes")?,
             "nothing was changed",
@@ -249,7 +249,7 @@ impl Lock {
     fn read_clusters<'a>(
         &self,
         scopes: &BTreeSet<Scope<'a>>,
-        context: &Context,
+        context: &SavedContext,
         stored: &[Value],
         mesh: &str,
     ) -> Result<Vec<(Scope<'a>, Inventory)>> {
@@ -286,7 +286,14 @@ impl Lock {
     }
 
     /// Handles a namespace that no policy of `add` opens: it is locked already, or the user has misspelt it.
-    fn confirm_locked(&self, client: &mut Client, context: &Context, mesh: &str, named: Scope<'_>, stored: &[Value]) -> Result<()> {
+    fn confirm_locked(
+        &self,
+        client: &mut BlockingClient,
+        context: &SavedContext,
+        mesh: &str,
+        named: Scope<'_>,
+        stored: &[Value],
+    ) -> Result<()> {
         let services = unlocked::list(client, mesh, "meshservices")?;
         let of_services = services.iter().map(|one| Scope {
             zone: label(one, ZONE),
@@ -333,7 +340,7 @@ fn missing_mark(scope: Scope<'_>, inventory: &Inventory, stored: &[Value], mesh:
 }
 
 /// Writes the marks of a namespace that an earlier release has locked. They change no proxy, so they need no rollout.
-fn write_marks(client: &mut Client, marks: &[Value]) -> Result<()> {
+fn write_marks(client: &mut BlockingClient, marks: &[Value]) -> Result<()> {
     match marks {
         [] => Ok(()),
         marks => client.call(Method::POST, "/changesets", Some(&json!(marks))).map(drop),
@@ -341,12 +348,12 @@ fn write_marks(client: &mut Client, marks: &[Value]) -> Result<()> {
 }
 
 /// Fails unless every proxy of the namespace runs all changes so far. A disconnected proxy would still let everybody in.
-fn in_effect(client: &mut Client, namespace: &str) -> Result<()> {
+fn in_effect(client: &mut BlockingClient, namespace: &str) -> Result<()> {
     Wait {
         wait: Some(Until::All),
         timeout: Duration::from_secs(60),
     }
-    .after_writes_in(client, 0, &Answer::default(), &crate::wait::Scope::namespace(namespace))
+    .after_writes_in(client, 0, &ApiResponse::default(), &crate::wait::Scope::namespace(namespace))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use ursa_ctl_client::error::{Error, Result};
-use ursa_migrate::{File, Options, Verdict};
+use ursa_migrate::{ConversionStatus, ManifestFile, MigrationOptions};
 use ursa_runtime::text;
 
 use super::why::Form;
@@ -30,7 +30,7 @@ const FOLDERS: [(&str, &str); 8] = [
 ];
 
 #[derive(Args, Clone, Debug)]
-pub struct Migrate {
+pub struct MigrateArgs {
     /// An export, a file or a folder with its subfolders, `-` for standard input; may be repeated
     #[arg(short = 'f', long = "file", alias = "filename", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
@@ -54,7 +54,7 @@ pub struct Migrate {
     output: Form,
 }
 
-impl Migrate {
+impl MigrateArgs {
     pub(crate) fn run(&self) -> Result<()> {
         let to = self.to.display();
         if self.to.exists() && !self.to.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
@@ -62,7 +62,7 @@ impl Migrate {
                 "{to} exists, and is not an empty folder: remove it, or choose another --to"
             )));
         }
-        let options = Options {
+        let options = MigrationOptions {
             global: self.global,
             kuma_namespace: self.kuma_namespace.clone(),
             namespace: self.namespace.clone(),
@@ -80,7 +80,7 @@ impl Migrate {
         }
         match self.output {
             Form::Json => print_data(&json(&serde_json::json!(report))?)?,
-            Form::Text => print(&safe(&report.text(Verdict::Changed)))?,
+            Form::Text => print(&safe(&report.text(ConversionStatus::Changed)))?,
         }
         if !report.is_safe() {
             return Err(Error::failed(format!(
@@ -95,7 +95,7 @@ impl Migrate {
 }
 
 /// Reads all files. Each gets its path below the folder that names it, and with several inputs the name of that folder too.
-fn read(inputs: &[PathBuf]) -> Result<Vec<File>> {
+fn read(inputs: &[PathBuf]) -> Result<Vec<ManifestFile>> {
     let (mut files, mut names) = (Vec::new(), BTreeSet::new());
     let all = inputs
         .iter()
@@ -133,7 +133,7 @@ fn read(inputs: &[PathBuf]) -> Result<Vec<File>> {
                 None if is_yaml(&name) => name.clone(),
                 None => format!("{name}.yaml"),
             };
-            files.push(File { path, text });
+            files.push(ManifestFile { path, text });
         }
     }
     Ok(files)

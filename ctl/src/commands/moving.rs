@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use ursa_ctl_client::error::Result;
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 
 mod delivery;
 mod export;
@@ -16,22 +16,22 @@ mod status;
 mod successors;
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Move {
+pub enum MoveCommand {
     /// Print the resources of a Kuma control plane, with its CAs, for `ursactl migrate`; --mesh limits it to one mesh
-    Export(export::Export),
+    Export(export::MoveExportArgs),
     /// Issue the token for a machine's converted Dataplane; it binds the name and all labels
-    Token(machines::Token),
+    Token(machines::MoveTokenArgs),
     /// Before you stop a machine's sidecar: end the calls from the proxies of the other control plane
-    Withdraw(machines::Withdraw),
+    Withdraw(machines::MoveWithdrawArgs),
     /// Wait until a machine's sidecar is ready at Kuma or at Ursa, and let the proxies of the other call it
-    Announce(machines::Machines),
+    Announce(machines::MoveMachinesArgs),
     /// Show which proxies are left at Kuma, and the next step
-    Status(status::Status),
+    Status(status::MoveStatusArgs),
     /// When all proxies have moved: replace Kuma's CA and SPIFFE IDs with Ursa's own
-    Identities(identities::Identities),
+    Identities(identities::MoveIdentitiesArgs),
 }
 
-impl Move {
+impl MoveCommand {
     pub fn run(&self) -> Result<()> {
         match self {
             Self::Export(export) => export.run(),
@@ -44,7 +44,7 @@ impl Move {
     }
 
     /// The connection flags of the chosen subcommand.
-    pub fn place(&mut self) -> &mut InMesh {
+    pub fn place(&mut self) -> &mut MeshArgs {
         match self {
             Self::Export(export) => &mut export.place,
             Self::Token(token) => &mut token.place,

@@ -5,12 +5,12 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::writes::ChangesetResult;
-use ursa_ctl_client::client::{Answer, Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::{ApiResponse, BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::{listed, why::pair::PairPermissions};
 use ursa_model::Kind;
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::kinds::part;
 use crate::resource::{meta, yaml};
 use crate::terminal::{line, print_data, print_step};
@@ -28,11 +28,11 @@ pub struct PairFlags {
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// Asks the control plane for the policies of a caller. `names` has the caller, and the service unless all are meant.
-pub(crate) fn policies(client: &mut Client, mesh: &str, names: &[&str], query: &str) -> Result<PairPermissions> {
+pub(crate) fn policies(client: &mut BlockingClient, mesh: &str, names: &[&str], query: &str) -> Result<PairPermissions> {
     let of_mesh = format!("/meshes/{}", part(mesh));
     let names = Vec::from_iter(names.iter().map(|name| part(name))).join("/");
     let answer = client
@@ -41,7 +41,7 @@ pub(crate) fn policies(client: &mut Client, mesh: &str, names: &[&str], query: &
     let Some(answer) = answer? else {
         return Err(match client.find(&of_mesh)? {
             Some(_) => Error::failed("this control plane is of an earlier version: upgrade it, or apply a MeshTrafficPermission"),
-            None => Error::new(Exit::NotFound, format!("there is no mesh {mesh}")),
+            None => Error::new(FailureExitCode::NotFound, format!("there is no mesh {mesh}")),
         });
     };
     typed(&answer)
@@ -77,7 +77,7 @@ impl PairChange<'_> {
     }
 
     /// Writes the change in one revision. Prints a line for each policy; `effect` ends the lines of those that are written.
-    pub(crate) fn write(&self, client: &mut Client, effect: &str) -> Result<Answer> {
+    pub(crate) fn write(&self, client: &mut BlockingClient, effect: &str) -> Result<ApiResponse> {
         let kind = Kind::MeshTrafficPermission.name();
         let written = client.call(Method::POST, "/changesets", Some(&self.body()))?;
         super::apply::warnings(&written.body);
@@ -91,7 +91,7 @@ impl PairChange<'_> {
     }
 
     /// Waits until the change is in effect. `until` applies unless `--wait` says otherwise.
-    pub(crate) fn wait(&self, client: &mut Client, written: &Answer, flags: &PairFlags, until: Until) -> Result<()> {
+    pub(crate) fn wait(&self, client: &mut BlockingClient, written: &ApiResponse, flags: &PairFlags, until: Until) -> Result<()> {
         let wait = Wait {
             wait: flags.wait.wait.or(Some(until)),
             ..flags.wait

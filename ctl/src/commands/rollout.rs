@@ -4,14 +4,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::history::Name;
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_model::kind::rollout::{Phase, RolloutStatus};
+use ursa_api::history::TypedResourceName;
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_model::kind::rollout::{RolloutPhase, RolloutStatus};
 use ursa_rollout::waves;
 
 use super::apply::warnings;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::documents::{Document, ROLLOUT_ANNOTATIONS};
 use crate::durations::age;
 use crate::kinds::part;
@@ -78,7 +78,7 @@ impl Watch {
     }
 
     /// Adds these flags to `request`, and sends it to the route `path`, which starts a rollout.
-    pub(crate) fn start(&self, client: &mut Client, mesh: &str, path: &str, mut request: Value) -> Result<()> {
+    pub(crate) fn start(&self, client: &mut BlockingClient, mesh: &str, path: &str, mut request: Value) -> Result<()> {
         request["bake"] = json!(self.bake.map(|bake| format!("{}s", bake.as_secs())));
         request["minCalls"] = json!(self.min_calls);
         request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
@@ -106,11 +106,11 @@ fn invalid_waves(why: waves::Error) -> Error {
 }
 
 /// Prints each wave with its zones.
-fn show_waves(client: &mut Client, text: &str) -> Result<()> {
+fn show_waves(client: &mut BlockingClient, text: &str) -> Result<()> {
     let listed = client
         .list("/zones", usize::MAX)
         .map_err(|error| error.about("the zones of --rollout"))?;
-    let mut zones = waves::Zones::new();
+    let mut zones = waves::LabelsByZone::new();
     for zone in &listed {
         zones.insert(meta(zone).name.to_owned(), typed(&zone["labels"]).unwrap_or_default());
     }
@@ -122,7 +122,7 @@ fn show_waves(client: &mut Client, text: &str) -> Result<()> {
 
 impl InWaves {
     /// Checks and prints the waves of `--rollout`, for a dry run or a plan.
-    pub(crate) fn preview(&self, client: &mut Client) -> Result<()> {
+    pub(crate) fn preview(&self, client: &mut BlockingClient) -> Result<()> {
         self.rollout.as_ref().map_or(Ok(()), |text| show_waves(client, text))
     }
 
@@ -164,45 +164,45 @@ impl InWaves {
     }
 
     /// Starts the rollout. `request` is an object with the field `put`, `delete` or both.
-    pub(crate) fn start(&self, client: &mut Client, mesh: &str, mut request: Value) -> Result<()> {
+    pub(crate) fn start(&self, client: &mut BlockingClient, mesh: &str, mut request: Value) -> Result<()> {
         request["waves"] = json!(self.rollout);
         self.watch.start(client, mesh, &collection(mesh), request)
     }
 }
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Rollout {
+pub enum RolloutCommand {
     /// List the rollouts, or show one with its call statistics. `apply --rollout` starts one
-    Status(Status),
+    Status(RolloutStatusArgs),
     /// Start no further wave; the rollout is still rolled back if calls get worse
-    Pause(One),
+    Pause(RolloutNameArgs),
     /// Watch the current wave again, then continue
-    Resume(One),
+    Resume(RolloutNameArgs),
     /// Start the next wave now, without waiting for the checks (gates) of the current wave
-    Promote(Promote),
+    Promote(RolloutPromoteArgs),
     /// Roll the changes back in all zones
-    Abort(One),
+    Abort(RolloutNameArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct One {
+pub struct RolloutNameArgs {
     /// The rollout [default: the only one that is running or paused]
     name: Option<String>,
     #[command(flatten)]
-    place: InMesh,
+    place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Promote {
+pub struct RolloutPromoteArgs {
     /// Skip all remaining waves, and apply the change to all zones now
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    one: One,
+    one: RolloutNameArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Status {
+pub struct RolloutStatusArgs {
     /// Only this rollout, with details
     name: Option<String>,
     /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
@@ -212,14 +212,14 @@ pub struct Status {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    place: InMesh,
+    place: MeshArgs,
 }
 
 fn collection(mesh: &str) -> String {
     format!("/meshes/{}/rollouts", part(mesh))
 }
 
-fn progress(client: &mut Client, mesh: &str, name: &str) -> Result<ursa_rollout::Progress> {
+fn progress(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<ursa_rollout::RolloutProgress> {
     let answer = client.read_as(&format!("{}/{}/_progress", collection(mesh), part(name)));
     answer.map_err(|error| error.about(format!("rollout {name} in mesh {mesh}")))
 }
@@ -233,32 +233,32 @@ fn is_active(rollout: &Value) -> bool {
 }
 
 /// The running and paused rollouts of a mesh. Empty if the control plane has no rollouts.
-pub(crate) fn active(client: &mut Client, mesh: &str) -> Result<Vec<Value>> {
+pub(crate) fn active(client: &mut BlockingClient, mesh: &str) -> Result<Vec<Value>> {
     match client.list(&collection(mesh), usize::MAX) {
         Ok(all) => Ok(all.into_iter().filter(is_active).collect()),
-        Err(error) if error.exit() == Exit::NotFound => Ok(Vec::new()),
+        Err(error) if error.exit() == FailureExitCode::NotFound => Ok(Vec::new()),
         Err(error) => Err(error.about(format!("the rollouts of mesh {mesh}"))),
     }
 }
 
 /// Returns the name of the rollout that changes a resource. Pass the rollouts of the resource's mesh.
 pub(crate) fn changing(rollouts: &[Value], kind: &str, name: &str) -> Option<String> {
-    // The model's `Change` would refuse a kind that only a later version knows.
-    let changes = |rollout: &Value| typed::<Vec<Name>>(&rollout["spec"]["changes"]).unwrap_or_default();
-    let is_meant = |change: &Name| change.kind == kind && change.name == name;
+    // The model's `RolloutChange` would refuse a kind that only a later version knows.
+    let changes = |rollout: &Value| typed::<Vec<TypedResourceName>>(&rollout["spec"]["changes"]).unwrap_or_default();
+    let is_meant = |change: &TypedResourceName| change.kind == kind && change.name == name;
     let found = rollouts.iter().find(|rollout| changes(rollout).iter().any(is_meant));
     found.map(|rollout| safe(meta(rollout).name))
 }
 
 /// Returns the given rollout name, or else the name of the only active rollout.
-fn chosen(client: &mut Client, mesh: &str, name: Option<&String>) -> Result<String> {
+fn chosen(client: &mut BlockingClient, mesh: &str, name: Option<&String>) -> Result<String> {
     if let Some(name) = name {
         return Ok(name.clone());
     }
     let all = client.list(&collection(mesh), usize::MAX)?;
     match Vec::from_iter(all.iter().filter(|one| is_active(one)).map(|one| meta(one).name)).as_slice() {
         [] => Err(Error::new(
-            Exit::NotFound,
+            FailureExitCode::NotFound,
             format!("no rollout is running in mesh {mesh}; `ursactl rollout status` shows those that have ended"),
         )),
         [name] => Ok((*name).to_owned()),
@@ -267,7 +267,7 @@ fn chosen(client: &mut Client, mesh: &str, name: Option<&String>) -> Result<Stri
 }
 
 /// Prints each step until the rollout ends or pauses.
-fn follow(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
+fn follow(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<()> {
     let (mut printed, mut shown) = (String::new(), Progress::default());
     loop {
         let now = progress(client, mesh, name)?;
@@ -278,9 +278,14 @@ fn follow(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
             message.clone_into(&mut printed);
         }
         match now.phase {
-            Phase::Running => shown.show(&now.summary),
-            Phase::Succeeded => return Ok(()),
-            Phase::Paused => return Err(Error::new(Exit::Late, format!("the rollout is paused. {}", ways_on(name, mesh)))),
+            RolloutPhase::Running => shown.show(&now.summary),
+            RolloutPhase::Succeeded => return Ok(()),
+            RolloutPhase::Paused => {
+                return Err(Error::new(
+                    FailureExitCode::Late,
+                    format!("the rollout is paused. {}", ways_on(name, mesh)),
+                ));
+            }
             _ if now.going_back => shown.show("the machines of this wave go back"),
             _ if now.is_upgrade => return Err(Error::failed("the upgrade was stopped; earlier waves keep the new version")),
             _ => return Err(Error::failed("the rollout has ended, and no zone has its changes")),
@@ -293,11 +298,11 @@ fn ways_on(name: &str, mesh: &str) -> String {
     format!("Continue with `ursactl rollout resume {name} --mesh {mesh}`, or with `promote` or `abort` in place of `resume`.")
 }
 
-impl Rollout {
-    pub fn place(&mut self) -> &mut InMesh {
+impl RolloutCommand {
+    pub fn place(&mut self) -> &mut MeshArgs {
         match self {
             Self::Status(status) => &mut status.place,
-            Self::Pause(one) | Self::Resume(one) | Self::Abort(one) | Self::Promote(Promote { one, .. }) => &mut one.place,
+            Self::Pause(one) | Self::Resume(one) | Self::Abort(one) | Self::Promote(RolloutPromoteArgs { one, .. }) => &mut one.place,
         }
     }
 
@@ -307,7 +312,7 @@ impl Rollout {
             Self::Pause(one) => (one, "_pause"),
             Self::Resume(one) => (one, "_resume"),
             Self::Abort(one) => (one, "_abort"),
-            Self::Promote(Promote { one, all }) => (one, if *all { "_promote?all=true" } else { "_promote" }),
+            Self::Promote(RolloutPromoteArgs { one, all }) => (one, if *all { "_promote?all=true" } else { "_promote" }),
         };
         let (mut client, mesh) = one.place.open()?;
         let name = chosen(&mut client, &mesh, one.name.as_ref())?;
@@ -316,7 +321,7 @@ impl Rollout {
     }
 }
 
-impl Status {
+impl RolloutStatusArgs {
     fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         if self.follow {
@@ -346,14 +351,14 @@ impl Status {
                 note(&format!("Zone {} is missing here: {}", missing.zone, missing.reason));
             }
         }
-        if now.phase == Phase::Paused {
+        if now.phase == RolloutPhase::Paused {
             note(&ways_on(name, &mesh));
         }
         Ok(())
     }
 
     /// Lists the rollouts: active ones first, then the newest.
-    fn list(&self, client: &mut Client, mesh: &str) -> Result<()> {
+    fn list(&self, client: &mut BlockingClient, mesh: &str) -> Result<()> {
         let mut stored = client.list(&collection(mesh), usize::MAX)?;
         stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::durations::parse(meta(rollout).modification_time))));
         let all = stored
@@ -382,7 +387,7 @@ impl Status {
     }
 }
 
-fn calls(numbers: &ursa_rollout::Calls) -> Table {
+fn calls(numbers: &ursa_rollout::RolloutCallStats) -> Table {
     let mut table = Table::new(["CALLS", "COUNT", "FAILED", "REFUSED", "P99"]);
     for (title, figures) in [
         ("with the changes", &numbers.with),

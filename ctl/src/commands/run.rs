@@ -15,13 +15,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_ctl_client::client::{Client, runtime};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::{BlockingClient, runtime};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
 use ursa_model::read::nearest;
 use ursa_runtime::lease::{Deadline, within};
 
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::resource::{DISPLAY_NAME, WORKLOAD, ZONE, display_name, label};
 use crate::terminal::{Progress, note, warn};
 
@@ -39,7 +39,7 @@ const POLL: Duration = Duration::from_millis(100);
 const NO_DEMO: &str = "start it with `make demo`, and type the `source` command that it prints";
 
 #[derive(Args, Clone, Debug)]
-pub struct Run {
+pub struct RunWorkloadArgs {
     /// Name of the workload, which becomes the name of its service
     name: String,
     /// Port on which the program listens at 127.0.0.1; it gets the variable PORT. Leave it out if the program only makes calls
@@ -82,7 +82,7 @@ fn failed(error: std::io::Error) -> Error {
     Error::failed(format!("cannot run the sidecar: {error}"))
 }
 
-impl Run {
+impl RunWorkloadArgs {
     /// Runs the program, and exits with its code.
     pub fn run(&self) -> Result<()> {
         std::process::exit(self.exit_code()?)
@@ -105,11 +105,11 @@ impl Run {
         let demo = demo.ok_or_else(|| Error::usage(format!("there is no demo in {}: {NO_DEMO}", folder.display())))?;
         let zone = demo.zones.get(&self.zone);
         let zone = zone.ok_or_else(|| Error::usage(format!("--zone: the demo has the zones {}", listed(demo.zones.keys()))))?;
-        let access = Access {
+        let access = ConnectionArgs {
             address: Some(zone.ip.to_string()),
             ca_file: Some(zone.ca_file.clone()),
             token_file: Some(zone.token_file.clone()),
-            ..Access::default()
+            ..ConnectionArgs::default()
         };
         let mut client = access.open()?;
         let claims = json!({"mesh": "default", "workload": name, "validFor": "720h"});
@@ -167,7 +167,7 @@ impl Run {
     }
 
     /// Returns the `networking` of the Dataplane, and the variables for the program.
-    fn networking(&self, client: &mut Client, ip: Ipv4Addr) -> Result<(Value, BTreeMap<String, String>)> {
+    fn networking(&self, client: &mut BlockingClient, ip: Ipv4Addr) -> Result<(Value, BTreeMap<String, String>)> {
         let (mut inbound, mut outbound, mut variables) = (Vec::new(), Vec::new(), BTreeMap::new());
         if let Some(port) = self.port {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -201,7 +201,7 @@ impl Run {
 
     /// Finds a called service. It prefers one that runs, and then the own zone. It waits for a service that is just starting, but only briefly
     /// if the name looks misspelt.
-    fn service(&self, client: &mut Client, called: &str) -> Result<Value> {
+    fn service(&self, client: &mut BlockingClient, called: &str) -> Result<Value> {
         let (zone, name) = called.split_once('/').map_or((None, called), |(zone, name)| (Some(zone), name));
         let (soon, latest, mut progress) = (Deadline::after(START / 20), Deadline::after(START), Progress::default());
         loop {
@@ -221,7 +221,7 @@ impl Run {
                 }
             };
             return Err(Error::new(
-                Exit::NotFound,
+                FailureExitCode::NotFound,
                 format!("--calls: the demo has no service {called}. {advice}"),
             ));
         }

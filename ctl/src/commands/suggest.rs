@@ -2,11 +2,11 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use ursa_api::index::Index;
-use ursa_ctl_client::error::{Exit, Result};
-use ursa_diagnosis::suggest::{Suggestions, SuggestionsBody};
+use ursa_api::index::ApiIndex;
+use ursa_ctl_client::error::{FailureExitCode, Result};
+use ursa_diagnosis::suggest::{PolicySuggestions, SuggestionsBody};
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::durations::in_words;
 use crate::kinds::part;
 use crate::resource::yaml;
@@ -14,14 +14,14 @@ use crate::terminal::{line, print_data, warn};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
-pub struct Suggest {
+pub struct SuggestArgs {
     #[arg(value_enum, value_name = "WHAT")]
     what: What,
     /// Time window of the calls, at most 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
     window: Duration,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -36,10 +36,10 @@ enum What {
     External,
 }
 
-impl Suggest {
+impl SuggestArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let index: Index = client.read_as("/")?;
+        let index: ApiIndex = client.read_as("/")?;
         let what = match self.what {
             What::Permissions => "permissions",
             What::Timeouts => "timeouts",
@@ -49,7 +49,7 @@ impl Suggest {
         let window = self.window.as_secs();
         let answer = client.read_as(&format!("/meshes/{}/_suggestions/{what}?window={window}s", part(&mesh)));
         let answer = answer.map_err(|error| match error.exit() {
-            Exit::NotFound => error.about(format!("suggestions for mesh {mesh}")),
+            FailureExitCode::NotFound => error.about(format!("suggestions for mesh {mesh}")),
             _ => error,
         })?;
         let doubts = doubts(&answer, window, &index.zone.unwrap_or_default());
@@ -90,7 +90,7 @@ fn document(what: What, answer: &SuggestionsBody, doubts: &[String]) -> Result<S
             all.iter().map(|one| comment(&format!("  {one}"))).collect::<String>()
         ),
     };
-    let Suggestions {
+    let PolicySuggestions {
         items: suggested,
         skipped,
         unused,

@@ -11,13 +11,13 @@ use clap::Args;
 use hyper::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::Timestamp;
 use ursa_runtime::version;
 
 use super::check;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::kinds::{Kind, Kinds};
 use crate::terminal::{line, note, print_data};
 
@@ -53,7 +53,7 @@ const MAX_ITEMS: usize = 10_000;
 const MAX_PROXIES: usize = 20;
 
 #[derive(Args, Clone, Debug)]
-pub struct SupportBundle {
+pub struct SupportBundleArgs {
     /// Also include the configuration and statistics of this proxy's Envoy; may be repeated
     #[arg(long = "proxy", value_name = "NAME")]
     proxies: Vec<String>,
@@ -61,7 +61,7 @@ pub struct SupportBundle {
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Default, Serialize)]
@@ -81,7 +81,7 @@ impl Bundle {
         }
     }
 
-    fn add_list(&mut self, client: &mut Client, name: &str, path: &str) {
+    fn add_list(&mut self, client: &mut BlockingClient, name: &str, path: &str) {
         let items = client.list(path, MAX_ITEMS);
         if items.as_ref().is_ok_and(|items| items.len() == MAX_ITEMS) {
             self.missing
@@ -98,7 +98,7 @@ fn is_included(kind: &Kind) -> bool {
 }
 
 /// Fetches one route. A plain text response becomes a list of lines.
-fn read(client: &mut Client, path: &str) -> Result<Value> {
+fn read(client: &mut BlockingClient, path: &str) -> Result<Value> {
     let answer = client.call(Method::GET, path, None)?;
     Ok(if answer.body.is_null() {
         answer.text.lines().collect()
@@ -107,7 +107,7 @@ fn read(client: &mut Client, path: &str) -> Result<Value> {
     })
 }
 
-impl SupportBundle {
+impl SupportBundleArgs {
     pub fn run(&self) -> Result<()> {
         if self.proxies.len() > MAX_PROXIES {
             return Err(Error::usage(format!("name at most {MAX_PROXIES} proxies")));

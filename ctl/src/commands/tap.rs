@@ -8,15 +8,15 @@ use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
 use ursa_model::Timestamp;
 use ursa_runtime::lease::Deadline;
-use ursa_traffic::tap::{Call, CallResult, Update};
+use ursa_traffic::tap::{CallResult, TapUpdate, TappedCall};
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::kinds::part;
 use crate::terminal::{Colour, Paint, line, note, print, print_data};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
-pub struct Tap {
+pub struct TapArgs {
     /// The called service: NAME, or NAME.NAMESPACE
     #[arg(value_name = "SERVICE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: String,
@@ -29,7 +29,7 @@ pub struct Tap {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// The flags that choose the calls of a tap.
@@ -51,11 +51,11 @@ pub(super) struct CallFilter {
 
 /// Taps a service, and passes each update to `show`, until that breaks or the time is over. `more` has further query parameters.
 pub(super) fn watch(
-    place: &InMesh,
+    place: &MeshArgs,
     service: &str,
     filter: &CallFilter,
     more: &str,
-    mut show: impl FnMut(Update) -> Result<ControlFlow<()>>,
+    mut show: impl FnMut(TapUpdate) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let (mut client, mesh) = place.open()?;
     let mut path = format!(
@@ -74,7 +74,7 @@ pub(super) fn watch(
             told.clear();
             return Ok(ControlFlow::Continue(()));
         };
-        let update: Update = typed(update)?;
+        let update: TapUpdate = typed(update)?;
         let state = match update.proxies {
             0 => format!("No proxy that may call {service} can be tapped at the moment."),
             _ => format!("Tapping the callers of {service}."),
@@ -93,7 +93,7 @@ pub(super) fn watch(
     })
 }
 
-impl Tap {
+impl TapArgs {
     pub fn run(&self) -> Result<()> {
         let (mut count, mut columns) = (0, Columns([20; 2]));
         watch(&self.place, &self.service, &self.filter, "", |update| {
@@ -122,13 +122,13 @@ impl Tap {
 /// The widths of the columns of caller and instance. They only grow, because rows are printed as they come.
 struct Columns([usize; 2]);
 
-fn ends(call: &Call) -> [String; 2] {
+fn ends(call: &TappedCall) -> [String; 2] {
     let instance = if call.instance.is_empty() { "-" } else { &call.instance };
     [line(&format!("{} in {}", call.proxy, call.from.zone)), line(instance)]
 }
 
 impl Columns {
-    fn widen(&mut self, calls: &[Call]) {
+    fn widen(&mut self, calls: &[TappedCall]) {
         for [from, to] in calls.iter().map(ends) {
             self.0 = [self.0[0].max(from.len().min(60)), self.0[1].max(to.len().min(60))];
         }
@@ -143,7 +143,7 @@ impl Columns {
         self.aligned(["START (UTC)", "CALLER", "INSTANCE", "STATUS", "DURATION", "CALL"]) + "\n"
     }
 
-    fn row(&self, call: &Call, paint: Paint) -> String {
+    fn row(&self, call: &TappedCall, paint: Paint) -> String {
         let time = format!(
             "{}.{:03}",
             Timestamp(call.start_ms).rfc3339().get(11..19).unwrap_or_default(),
@@ -175,10 +175,10 @@ mod tests {
 
     #[test]
     fn tapped_path_has_control_characters_escaped() {
-        let call = Call {
+        let call = TappedCall {
             method: "GET".to_owned(),
             path: "/\u{1b}[2J\u{9b}\u{202e}\nx".to_owned(),
-            ..Call::default()
+            ..TappedCall::default()
         };
         let row = Columns([1, 1]).row(&call, Paint(false));
         assert!(row.ends_with("GET /\\u{1b}[2J\\u{9b}\\u{202e} x\n"), "{row}");

@@ -4,12 +4,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use hyper::Method;
 use serde_json::{Map, Value, json};
-use ursa_api::{applied::Applied, tokens::TokenKind};
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::{applied::ZonesApplied, tokens::TokenKind};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_model::labels::ZONE;
 
-use crate::access::{Access, InMesh};
+use crate::access::{ConnectionArgs, MeshArgs};
 use crate::terminal::{print, warn};
 use crate::wait::duration;
 
@@ -19,27 +19,27 @@ mod revoke;
 pub(super) use revoke::{revoke_zone, zone_tokens};
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Token {
+pub enum TokenCommand {
     /// Issue a token for a user of the API
     #[command(alias = "user-token")]
-    User(User),
+    User(UserTokenArgs),
     /// Issue a token for a zone control plane
     #[command(alias = "zone-token")]
-    Zone(Zone),
+    Zone(ZoneTokenArgs),
     /// Issue a token for a proxy
     #[command(alias = "dataplane-token", alias = "proxy")]
-    Dataplane(Dataplane),
+    Dataplane(DataplaneTokenArgs),
     /// Show the issued tokens, and those that zones and proxies use
     #[command(alias = "ls")]
-    List(list::List),
+    List(list::TokenListArgs),
     /// Revoke a token, and disconnect the zone or the proxies that use it
-    Revoke(revoke::Revoke),
+    Revoke(revoke::TokenRevokeArgs),
     /// Replace the key that signs one kind of token
-    RotateKey(revoke::RotateKey),
+    RotateKey(revoke::RotateKeyArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct User {
+pub struct UserTokenArgs {
     /// The user's name
     #[arg(long)]
     name: String,
@@ -50,11 +50,11 @@ pub struct User {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Zone {
+pub struct ZoneTokenArgs {
     /// The zone's name
     #[arg(long, visible_alias = "name", value_name = "NAME")]
     zone: String,
@@ -65,11 +65,11 @@ pub struct Zone {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Dataplane {
+pub struct DataplaneTokenArgs {
     /// Only for the proxy of this name
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
@@ -86,19 +86,19 @@ pub struct Dataplane {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Token {
+impl TokenCommand {
     pub fn run(&self) -> Result<()> {
         match self {
-            Self::User(User {
+            Self::User(UserTokenArgs {
                 name,
                 group,
                 valid_for,
                 access,
             }) => issue(&mut access.open()?, "user", &json!({"name": name, "groups": group}), *valid_for),
-            Self::Zone(Zone {
+            Self::Zone(ZoneTokenArgs {
                 zone,
                 scope,
                 valid_for,
@@ -110,7 +110,7 @@ impl Token {
                 let tags = tags(&Vec::from_iter(zones.chain(dataplane.tag.clone())))?;
                 let body = json!({"mesh": mesh, "name": dataplane.name, "workload": dataplane.workload, "tags": tags});
                 issue(&mut client, "dataplane", &body, dataplane.valid_for)?;
-                let Ok(Applied { zones: known, .. }) = client.read_as("/zones/_applied") else {
+                let Ok(ZonesApplied { zones: known, .. }) = client.read_as("/zones/_applied") else {
                     return Ok(());
                 };
                 for zone in dataplane.zone.iter().filter(|zone| known.iter().all(|one| one.name != **zone)) {
@@ -128,24 +128,24 @@ impl Token {
     }
 
     /// The flags of the chosen subcommand, if it takes a mesh.
-    pub fn place(&mut self) -> Option<&mut InMesh> {
+    pub fn place(&mut self) -> Option<&mut MeshArgs> {
         match self {
-            Self::Dataplane(Dataplane { place, .. })
-            | Self::Revoke(revoke::Revoke { place, .. })
-            | Self::RotateKey(revoke::RotateKey { place, .. }) => Some(place),
+            Self::Dataplane(DataplaneTokenArgs { place, .. })
+            | Self::Revoke(revoke::TokenRevokeArgs { place, .. })
+            | Self::RotateKey(revoke::RotateKeyArgs { place, .. }) => Some(place),
             Self::User(_) | Self::Zone(_) | Self::List(_) => None,
         }
     }
 
     /// The connection flags of the chosen subcommand.
-    pub fn access(&mut self) -> &mut Access {
+    pub fn access(&mut self) -> &mut ConnectionArgs {
         match self {
             Self::User(user) => &mut user.access,
             Self::Zone(zone) => &mut zone.access,
             Self::List(list) => &mut list.access,
-            Self::Dataplane(Dataplane { place, .. })
-            | Self::Revoke(revoke::Revoke { place, .. })
-            | Self::RotateKey(revoke::RotateKey { place, .. }) => &mut place.access,
+            Self::Dataplane(DataplaneTokenArgs { place, .. })
+            | Self::Revoke(revoke::TokenRevokeArgs { place, .. })
+            | Self::RotateKey(revoke::RotateKeyArgs { place, .. }) => &mut place.access,
         }
     }
 }
@@ -172,7 +172,7 @@ impl From<Kind> for TokenKind {
 /// Explains the answer of a control plane that lacks the routes for listing and revoking.
 fn explain_absence(error: Error) -> Error {
     match error.exit() {
-        Exit::NotFound => {
+        FailureExitCode::NotFound => {
             Error::failed("the control plane is Kuma or older than 0.5: edit its revocation list or signing keys, which are secrets")
         }
         _ => error,
@@ -193,7 +193,7 @@ fn tags(flags: &[String]) -> Result<Value> {
     Ok(Value::Object(tags))
 }
 
-pub(super) fn issue(client: &mut Client, kind: &str, body: &Value, valid_for: Duration) -> Result<()> {
+pub(super) fn issue(client: &mut BlockingClient, kind: &str, body: &Value, valid_for: Duration) -> Result<()> {
     let mut body = body.clone();
     body["validFor"] = json!(format!("{}s", valid_for.as_secs()));
     let answer = client.call(Method::POST, &format!("/tokens/{kind}"), Some(&body))?;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use ursa_ctl_client::error::{Error, Result};
-use ursa_traffic::tap::Update;
+use ursa_traffic::tap::TapUpdate;
 
 use super::tap::{CallFilter, watch};
-use super::traffic::{CLEAR, FIGURES, Traffic, figures, more};
+use super::traffic::{CLEAR, FIGURES, TrafficArgs, figures, more};
 use crate::durations::in_words;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, print, print_data, width};
@@ -19,17 +19,17 @@ const ONCE: Duration = Duration::from_secs(10);
 const MAX_NAME: usize = 70;
 
 #[derive(Args, Clone, Debug)]
-pub struct Top {
+pub struct TopArgs {
     /// Tap the service, and sum up its calls from now on; --from, --path, --failed and --for need this
     #[arg(long, value_name = "WHAT", value_parser = ["path", "instance", "caller"], requires = "service", conflicts_with_all = ["zone", "step"])]
     by: Option<String>,
     #[command(flatten)]
     filter: CallFilter,
     #[command(flatten)]
-    pub traffic: Traffic,
+    pub traffic: TrafficArgs,
 }
 
-impl Top {
+impl TopArgs {
     pub fn run(&self) -> Result<()> {
         let traffic = &self.traffic;
         let is_live = !traffic.json && std::io::stdout().is_terminal();
@@ -42,7 +42,7 @@ impl Top {
                 )),
             };
         };
-        let (mut filter, mut last) = (self.filter.clone(), Update::default());
+        let (mut filter, mut last) = (self.filter.clone(), TapUpdate::default());
         filter.time = filter.time.or((!is_live).then_some(ONCE));
         watch(
             &traffic.place,
@@ -72,7 +72,7 @@ fn shortened(name: &str) -> String {
         .map_or_else(|| name.to_owned(), |(end, _)| format!("{}…", &name[..end]))
 }
 
-fn table(by: &str, update: &Update) -> String {
+fn table(by: &str, update: &TapUpdate) -> String {
     let top = update.top.clone().unwrap_or_default();
     if top.groups.is_empty() && update.proxies == 0 {
         return "No proxy is tapped, so the calls are unknown.\n".to_owned();
@@ -106,9 +106,9 @@ mod tests {
         let shown = |proxies| {
             table(
                 "path",
-                &Update {
+                &TapUpdate {
                     proxies,
-                    ..Update::default()
+                    ..TapUpdate::default()
                 },
             )
         };

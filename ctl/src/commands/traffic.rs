@@ -3,16 +3,16 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
-use ursa_api::{alarms::AlarmList, lists::Page};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::incident::{Blame, Incident, Incidents};
-use ursa_diagnosis::services::Services;
+use ursa_api::{alarms::AlarmList, lists::ListPage};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_diagnosis::incident::{IncidentCauseKind, IncidentList, TrafficIncident};
+use ursa_diagnosis::services::ServiceHealthList;
 use ursa_model::read::nearest;
-use ursa_traffic::picture::{AcceptedCalls, EdgeFigures, Figures, Missing, TrafficSummary, ZoneFigures};
+use ursa_traffic::picture::{AcceptedCalls, EdgeFigures, MissingZone, TrafficFigures, TrafficSummary, ZoneFigures};
 use ursa_traffic::{alarms::percent, edge::OUTSIDE, outcome::PASSTHROUGH, report::OTHERS, tap, timeline::History};
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::durations::{age, in_words};
 use crate::kinds::part;
 use crate::table::{Cell, Table};
@@ -27,7 +27,7 @@ pub(super) const CLEAR: &str = "\x1b[H\x1b[J";
 const RED_SHARE: f64 = 0.01;
 
 #[derive(Args, Clone, Debug)]
-pub struct Traffic {
+pub struct TrafficArgs {
     /// Only calls to and from this service
     #[arg(value_name = "SERVICE")]
     pub(super) service: Option<String>,
@@ -50,7 +50,7 @@ pub struct Traffic {
     #[arg(long)]
     pub(super) json: bool,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -70,7 +70,7 @@ struct ApiPaths {
     history: Option<String>,
 }
 
-impl Traffic {
+impl TrafficArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let question = self.question(&mesh);
@@ -105,7 +105,7 @@ impl Traffic {
     }
 
     /// Fails if the argument names neither a service nor a workload. Call it only if there are no calls, because a deleted service keeps them.
-    fn require_service(&self, client: &mut Client, mesh: &str) -> Result<()> {
+    fn require_service(&self, client: &mut BlockingClient, mesh: &str) -> Result<()> {
         let Some(name) = self
             .service
             .as_deref()
@@ -117,11 +117,11 @@ impl Traffic {
         let Some(services) = client.find(&format!("/_health/services?mesh={}", part(mesh)))? else {
             return Ok(());
         };
-        let services: Services = typed(&services)?;
+        let services: ServiceHealthList = typed(&services)?;
         let names = Vec::from_iter(services.items.iter().map(|one| one.service.name.as_str()));
         for label in [ursa_model::labels::WORKLOAD, ursa_model::labels::WORKLOAD_NAME] {
             let callers = format!("/meshes/{}/dataplanes?size=1&filter[labels.{label}]={}", part(mesh), part(name));
-            if names.contains(&name) || client.read_as::<Page<Value>>(&callers)?.total != 0 {
+            if names.contains(&name) || client.read_as::<ListPage<Value>>(&callers)?.total != 0 {
                 return Ok(());
             }
         }
@@ -129,7 +129,7 @@ impl Traffic {
             .map(|near| format!(". Did you mean {near}?"))
             .unwrap_or_default();
         Err(Error::new(
-            Exit::NotFound,
+            FailureExitCode::NotFound,
             format!("there is no service or workload {name} in mesh {mesh}{hint}"),
         ))
     }
@@ -187,14 +187,14 @@ pub(super) struct Accept {
     /// The service or outside host, as its alarm names it: `pay`, `pay.shop`, `api.example.com:443`
     service: String,
     #[command(flatten)]
-    pub(super) place: InMesh,
+    pub(super) place: MeshArgs,
 }
 
 impl Accept {
     pub(super) fn run(&self) -> Result<()> {
         let ((mut client, mesh), name) = (self.place.open()?, &self.service);
-        let incidents: Incidents = client.read_as(&format!("/traffic/alarms?mesh={}", part(&mesh)))?;
-        let services = incidents.alarms.iter().flat_map(Incident::services);
+        let incidents: IncidentList = client.read_as(&format!("/traffic/alarms?mesh={}", part(&mesh)))?;
+        let services = incidents.alarms.iter().flat_map(TrafficIncident::services);
         let mut known = Vec::from_iter(services.map(|service| (service.name.clone(), service.namespace.clone())));
         // The global control plane also has the alarms that a zone has forgotten.
         if let Some(list) = client.find("/alarms")? {
@@ -206,13 +206,13 @@ impl Accept {
         }
         if !known.iter().any(|(service, namespace)| tap::names(name, service, namespace)) {
             return Err(Error::new(
-                Exit::NotFound,
+                FailureExitCode::NotFound,
                 format!("no alarm of mesh {mesh} is about {name}; `ursactl alarms` lists them"),
             ));
         }
         let path = format!("/meshes/{}/_accept-calls/{}", part(&mesh), part(name));
         let accepted: AcceptedCalls = typed(&client.call(hyper::Method::POST, &path, None)?.body)?;
-        if let Some(Missing { zone, reason, .. }) = accepted.missing.first() {
+        if let Some(MissingZone { zone, reason, .. }) = accepted.missing.first() {
             let done = accepted.zones.len();
             let all = done + accepted.missing.len();
             return Err(Error::failed(format!(
@@ -228,18 +228,18 @@ impl Accept {
 
 fn not_counted(error: Error) -> Error {
     match error.exit() {
-        Exit::NotFound => error.about("this control plane does not count calls".to_owned()),
+        FailureExitCode::NotFound => error.about("this control plane does not count calls".to_owned()),
         _ => error,
     }
 }
 
 /// Fetches the call statistics and the alarms, as JSON.
-fn ask(client: &mut Client, question: &ApiPaths) -> Result<(Value, Value)> {
+fn ask(client: &mut BlockingClient, question: &ApiPaths) -> Result<(Value, Value)> {
     Ok((client.get(&question.traffic).map_err(not_counted)?, client.get(&question.alarms)?))
 }
 
 fn shown(picture: &Value, alarms: &Value, limit: usize, paint: Paint) -> Result<String> {
-    let (picture, incidents): (TrafficSummary, Incidents) = (typed(picture)?, typed(alarms)?);
+    let (picture, incidents): (TrafficSummary, IncidentList) = (typed(picture)?, typed(alarms)?);
     let mut out: String = incidents.alarms.iter().map(|incident| sentence(incident, paint)).collect();
     out += &missing(&picture.missing, paint);
     if picture.edges.is_empty() {
@@ -333,8 +333,8 @@ fn bytes(count: u64) -> String {
 }
 
 /// Formats a warning line for each zone whose statistics are missing from a response.
-fn missing(zones: &[Missing], paint: Paint) -> String {
-    let text = |Missing { zone, reason, .. }: &Missing| line(&format!("zone {zone} is missing here: {reason}"));
+fn missing(zones: &[MissingZone], paint: Paint) -> String {
+    let text = |MissingZone { zone, reason, .. }: &MissingZone| line(&format!("zone {zone} is missing here: {reason}"));
     zones.iter().map(|zone| paint.paint(Colour::Yellow, &text(zone)) + "\n").collect()
 }
 
@@ -349,19 +349,19 @@ fn over_time(history: &History, paint: Paint) -> String {
 }
 
 /// Formats an alarm: what is wrong, since when, why, and what to do.
-fn sentence(incident: &Incident, paint: Paint) -> String {
+fn sentence(incident: &TrafficIncident, paint: Paint) -> String {
     // A control plane of an earlier release sends the alarm without a description, so build the description here.
     let plain = incident
         .summary
         .is_empty()
-        .then(|| Incident::without_evidence(incident.alarm.clone()));
-    let Incident {
+        .then(|| TrafficIncident::without_evidence(incident.alarm.clone()));
+    let TrafficIncident {
         summary, reason, advice, ..
     } = plain.as_ref().unwrap_or(incident);
     let colour = if incident.is_acute() { Colour::Red } else { Colour::Yellow };
     let certainty = match (incident.alarm.certain, incident.blame) {
         (true, _) => "",
-        (false, Blame::Denial) => "notice: ",
+        (false, IncidentCauseKind::Denial) => "notice: ",
         (false, _) => "maybe: ",
     };
     let since = &incident.since;
@@ -381,7 +381,7 @@ fn sentence(incident: &Incident, paint: Paint) -> String {
     )
 }
 
-fn rate(figures: &Figures) -> String {
+fn rate(figures: &TrafficFigures) -> String {
     match figures.calls_per_second {
         rate if rate < 10.0 => format!("{rate:.1}"),
         rate => format!("{rate:.0}"),
@@ -392,7 +392,7 @@ fn rate(figures: &Figures) -> String {
 pub(super) const FIGURES: [&str; 8] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "RETRIES", "WHY"];
 
 /// Formats the statistics of one caller-service pair, or of one time interval, as table cells.
-pub(super) fn figures(of: &Figures) -> [Cell; 8] {
+pub(super) fn figures(of: &TrafficFigures) -> [Cell; 8] {
     let share = |share: f64| match share >= RED_SHARE {
         true => Cell::from(percent(share)).colour(Colour::Red),
         false => Cell::from(percent(share)),

@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::{Context, Contexts};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::{listed, suggest::UNLOCKED};
 
 use super::apply::DryRun;
@@ -32,7 +32,7 @@ use crate::terminal::{confirm, note, print_data, print_step, warn};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
-pub struct Uninstall {
+pub struct UninstallArgs {
     /// The clusters, as zones or contexts of kubectl
     #[arg(value_name = "CLUSTER", required = true)]
     clusters: Vec<String>,
@@ -99,7 +99,7 @@ fn plan_restarts(cluster: &Cluster, labelled: &[Namespace], timeout: Option<Dura
 }
 
 impl Removal {
-    fn plan(cluster: Cluster, current: &Context, timeout: Option<Duration>) -> Result<Self> {
+    fn plan(cluster: Cluster, current: &SavedContext, timeout: Option<Duration>) -> Result<Self> {
         let (zone, global) = (Release::find(&cluster, helm::ZONE)?, Release::find(&cluster, helm::GLOBAL)?);
         let rendered = if zone.is_none() { Zone::find(&cluster)? } else { None };
         let found = zone.as_ref().map(|zone| (zone.zone(), zone.is_beside_kuma()));
@@ -250,7 +250,7 @@ fn is_data(object: &AnyObject) -> bool {
 }
 
 /// Returns the policies that let calls pass while Pods lose their sidecars. Adds to `obstacles` what would break all the same.
-fn prepare(context: &Context, all: &[Removal], obstacles: &mut Vec<String>) -> Result<Vec<Value>> {
+fn prepare(context: &SavedContext, all: &[Removal], obstacles: &mut Vec<String>) -> Result<Vec<Value>> {
     require(
         !context.addresses.is_empty(),
         "the global control plane is not known: run `ursactl login CONTEXT`",
@@ -261,7 +261,7 @@ fn prepare(context: &Context, all: &[Removal], obstacles: &mut Vec<String>) -> R
             .iter()
             .try_for_each(|zone| zone.require_member(&one.cluster, context))?;
     }
-    let client = &mut Client::new(context)?;
+    let client = &mut BlockingClient::new(context)?;
     if all.iter().any(|one| one.global.is_some()) {
         let zones = client.list("/zones", usize::MAX)?;
         let others = zones
@@ -288,9 +288,9 @@ fn prepare(context: &Context, all: &[Removal], obstacles: &mut Vec<String>) -> R
     Ok(policies)
 }
 
-impl Uninstall {
+impl UninstallArgs {
     pub fn run(&self) -> Result<()> {
-        let current = Contexts::read(self.config.as_deref())?.current().cloned().unwrap_or_default();
+        let current = ContextStore::read(self.config.as_deref())?.current().cloned().unwrap_or_default();
         let mut all: Vec<Removal> = Vec::new();
         for word in &self.clusters {
             let cluster = login::cluster(word, &current)?;
@@ -300,7 +300,7 @@ impl Uninstall {
         // The global control plane goes last.
         all.sort_by_key(|one| one.global.is_some());
         let homes = Vec::from_iter(all.iter().filter(|one| one.global.is_some()).map(|one| &one.cluster));
-        let is_removed = |context: &Context| {
+        let is_removed = |context: &SavedContext| {
             all.iter()
                 .any(|one| context.forward.as_ref().is_some_and(|port| port.context == one.cluster.context))
         };
@@ -312,7 +312,7 @@ impl Uninstall {
             [] => Some(current.clone()),
             [home] => match login::context_of(home) {
                 // It has never started, so it has no zones.
-                Err(error) if error.exit() == Exit::NotFound => None,
+                Err(error) if error.exit() == FailureExitCode::NotFound => None,
                 context => Some(context?),
             },
             _ => {
@@ -367,7 +367,7 @@ impl Uninstall {
         require(self.yes || confirm(&question, "--yes")?, "nothing was changed")?;
 
         if let Some(context) = context.as_ref().filter(|_| !policies.is_empty()) {
-            match unlocked::write(&mut Client::new(context)?, &policies, self.timeout) {
+            match unlocked::write(&mut BlockingClient::new(context)?, &policies, self.timeout) {
                 Err(error) if self.force => warn(&error.to_string()),
                 written => written?,
             }
@@ -395,7 +395,7 @@ impl Uninstall {
                 .filter_map(|one| Some((one.rendered.as_ref()?.name.clone(), one.cluster.context.clone())));
             login.clusters.extend(zones);
             if !login.name.is_empty() {
-                Contexts::read(self.config.as_deref())?.put(login)?;
+                ContextStore::read(self.config.as_deref())?.put(login)?;
             }
             return Err(Error::failed(format!(
                 "the sidecars are out, but {}. Then run this command again: it deletes Ursa's data, and revokes the zone's token",
@@ -403,7 +403,7 @@ impl Uninstall {
             )));
         }
         all.iter().try_for_each(|one| one.remove(self.timeout))?;
-        let mut saved = Contexts::read(self.config.as_deref())?;
+        let mut saved = ContextStore::read(self.config.as_deref())?;
         if let Some(mut context) = context.filter(|_| homes.is_empty()) {
             for zone in all.iter().flat_map(|one| &one.zone_name) {
                 self.forget(&context, zone)?;
@@ -425,12 +425,12 @@ impl Uninstall {
     ///
     /// The global control plane's release stays as it is: Helm would give it this program's chart and images. So the zone's join Secret
     /// stays too, with the revoked token. Without that Secret, the release would issue a new token. `install` replaces it.
-    fn forget(&self, context: &Context, zone: &str) -> Result<()> {
-        let client = &mut Client::new(context)?;
+    fn forget(&self, context: &SavedContext, zone: &str) -> Result<()> {
+        let client = &mut BlockingClient::new(context)?;
         let path = format!("/zones/{}", part(zone));
         until(&format!("the deletion of zone {zone}"), self.timeout, || {
             match client.call(Method::DELETE, &path, None) {
-                Err(error) if error.exit() != Exit::NotFound => Err(error),
+                Err(error) if error.exit() != FailureExitCode::NotFound => Err(error),
                 _ => Ok(()),
             }
         })?;

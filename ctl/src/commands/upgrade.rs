@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::Value;
-use ursa_api::{cluster::ClusterView, index::Index};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::{cluster::ClusterView, index::ApiIndex};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
-use ursa_model::{Kind, Labels, capabilities::Release, labels};
+use ursa_model::{Kind, Labels, capabilities::UrsaRelease, labels};
 
 use self::notes::{Condition, Note, Time};
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::health::Overview;
 use crate::resource::{ZONE, display_name, label, meta};
 use crate::table::{Cell, Table};
@@ -26,40 +26,40 @@ mod proxies;
 mod stored;
 mod target;
 
-pub(crate) use clusters::Clusters;
+pub(crate) use clusters::UpgradeClustersArgs;
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Upgrade {
+pub enum UpgradeCommand {
     /// Show the order of an upgrade to this program's version, and the changes that concern your mesh; it changes nothing
-    Check(Check),
+    Check(UpgradeCheckArgs),
     /// Upgrade the control planes in Kubernetes clusters to this program's version, with Helm: the global one, and then each zone
-    Clusters(Clusters),
+    Clusters(UpgradeClustersArgs),
     /// List the machines and workloads whose proxies are not up to date, or upgrade them in waves
-    Proxies(proxies::Proxies),
+    Proxies(proxies::UpgradeProxiesArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Check {
+pub struct UpgradeCheckArgs {
     /// The version to upgrade from [default: that of the oldest control plane]
     #[arg(long, value_name = "VERSION", value_parser = release)]
-    from: Option<Release>,
+    from: Option<UrsaRelease>,
     /// Also show the notes that do not seem to concern your mesh
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
-fn release(text: &str) -> std::result::Result<Release, String> {
+fn release(text: &str) -> std::result::Result<UrsaRelease, String> {
     let known = text
         .trim_start_matches('v')
         .parse()
         .ok()
-        .filter(|given| Release::all().any(|release| release == *given));
+        .filter(|given| UrsaRelease::all().any(|release| release == *given));
     known.ok_or_else(|| {
         format!(
             "must be one of {}",
-            Vec::from_iter(Release::all().map(|release| release.to_string())).join(", ")
+            Vec::from_iter(UrsaRelease::all().map(|release| release.to_string())).join(", ")
         )
     })
 }
@@ -68,27 +68,27 @@ fn release(text: &str) -> std::result::Result<Release, String> {
 struct Mesh {
     is_global: bool,
     /// The release of the oldest node of the control plane that answers.
-    own: Release,
+    own: UrsaRelease,
     cluster: ClusterView,
     /// Each zone's release, and whether the zone is connected. Kuma has no release.
-    zones: BTreeMap<String, (Option<Release>, bool)>,
+    zones: BTreeMap<String, (Option<UrsaRelease>, bool)>,
     /// The number of proxies that are older than this program, by zone.
     old_proxies: BTreeMap<String, usize>,
     proxies: Vec<Value>,
 }
 
 /// Reads a list. A kind that the control plane lacks has no resources.
-fn list(client: &mut Client, path: &str) -> Result<Vec<Value>> {
+fn list(client: &mut BlockingClient, path: &str) -> Result<Vec<Value>> {
     match client.list(path, usize::MAX) {
-        Err(error) if error.exit() == Exit::NotFound => Ok(Vec::new()),
+        Err(error) if error.exit() == FailureExitCode::NotFound => Ok(Vec::new()),
         listed => listed,
     }
 }
 
 /// Finds the release of the node that answers. Releases up to 0.4 all report the same number, so their routes tell them apart.
-fn own_release(client: &mut Client) -> Result<Release> {
-    let index: Index = client.read_as("/")?;
-    if let Some(release) = Release::of_control_plane(&index.version) {
+fn own_release(client: &mut BlockingClient) -> Result<UrsaRelease> {
+    let index: ApiIndex = client.read_as("/")?;
+    if let Some(release) = UrsaRelease::of_control_plane(&index.version) {
         return Ok(release);
     }
     #[derive(Default, Deserialize)]
@@ -100,33 +100,38 @@ fn own_release(client: &mut Client) -> Result<Release> {
     let has_type = |types: &Features, kind: Kind| types.resources.iter().any(|one| meta(one).name == kind.name());
     let types: Features = client.read_as("/_resources")?;
     Ok(match client.find("/_health")?.as_ref().map(typed::<Features>).transpose()? {
-        Some(health) if health.checks_itself => Release::V0_5,
-        Some(_) => Release::V0_4,
-        None if has_type(&types, Kind::CaRotation) || has_type(&types, Kind::Rollout) => Release::V0_3,
-        None if has_type(&types, Kind::MeshJWT) => Release::V0_2,
-        None => Release::V0_1,
+        Some(health) if health.checks_itself => UrsaRelease::V0_5,
+        Some(_) => UrsaRelease::V0_4,
+        None if has_type(&types, Kind::CaRotation) || has_type(&types, Kind::Rollout) => UrsaRelease::V0_3,
+        None if has_type(&types, Kind::MeshJWT) => UrsaRelease::V0_2,
+        None => UrsaRelease::V0_1,
     })
 }
 
 /// Whether a proxy's version is that of an earlier release of Ursa. A proxy that has never connected has no version.
 fn is_older(version: &str) -> bool {
-    let is_kumas = version.parse::<Release>().is_ok_and(|number| number > Release::CURRENT) && !version.contains("ursa");
-    !version.is_empty() && !is_kumas && Release::of_version(version).is_none_or(|release| release < Release::CURRENT)
+    let is_kumas = version.parse::<UrsaRelease>().is_ok_and(|number| number > UrsaRelease::CURRENT) && !version.contains("ursa");
+    !version.is_empty() && !is_kumas && UrsaRelease::of_version(version).is_none_or(|release| release < UrsaRelease::CURRENT)
 }
 
 impl Mesh {
-    fn read(client: &mut Client) -> Result<Self> {
+    fn read(client: &mut BlockingClient) -> Result<Self> {
         let cluster = client
             .find("/cluster")?
             .ok_or_else(|| Error::failed("the control plane is not Ursa: see docs/guides/migrate-from-kuma.md"))?;
         let cluster: ClusterView = typed(&cluster)?;
         let levels = cluster.members.iter().filter_map(|member| member.feature_levels);
         let own = levels
-            .map(|levels| Release::of_level(levels.max))
-            .fold(own_release(client)?, Release::min);
+            .map(|levels| UrsaRelease::of_level(levels.max))
+            .fold(own_release(client)?, UrsaRelease::min);
         let is_global = match client.get("/zones/_applied") {
             Ok(_) => true,
-            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) && client.read_as::<Index>("/")?.mode != "global" => false,
+            Err(error)
+                if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed)
+                    && client.read_as::<ApiIndex>("/")?.mode != "global" =>
+            {
+                false
+            }
             Err(error) => return Err(error.about("the zones")),
         };
         let zones = if is_global { list(client, "/zones/_overview")? } else { Vec::new() };
@@ -151,8 +156,11 @@ impl Mesh {
         })
     }
 
-    fn oldest(&self) -> Release {
-        self.zones.values().filter_map(|(release, _)| *release).fold(self.own, Release::min)
+    fn oldest(&self) -> UrsaRelease {
+        self.zones
+            .values()
+            .filter_map(|(release, _)| *release)
+            .fold(self.own, UrsaRelease::min)
     }
 
     /// Whether a proxy runs in Kubernetes, or else on a machine.
@@ -181,7 +189,7 @@ impl Mesh {
         table.row([self.title().into(), self.own.to_string().into(), own_proxies]);
         for (zone, (release, is_online)) in &self.zones {
             let version = match *release {
-                Some(Release::V0_3) => "0.3 or older".to_owned(),
+                Some(UrsaRelease::V0_3) => "0.3 or older".to_owned(),
                 Some(release) => release.to_string(),
                 None => "Kuma, or never connected".to_owned(),
             };
@@ -202,7 +210,7 @@ impl Mesh {
     }
 
     /// Returns the steps from the oldest control plane to the release `to`.
-    fn steps(&self, to: Release) -> Vec<String> {
+    fn steps(&self, to: UrsaRelease) -> Vec<String> {
         let mut steps = Vec::new();
         if let Some(nodes) = Some(self.unhealthy_nodes()).filter(|nodes| !nodes.is_empty()) {
             steps.push(format!(
@@ -233,7 +241,7 @@ impl Mesh {
 
 /// Decides which notes concern the mesh. It reads each kind once.
 struct Judge<'a> {
-    client: &'a mut Client,
+    client: &'a mut BlockingClient,
     mesh: &'a Mesh,
     lists: BTreeMap<Kind, Vec<Value>>,
 }
@@ -294,7 +302,7 @@ fn item(text: &str) -> String {
         .collect()
 }
 
-impl Check {
+impl UpgradeCheckArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let mesh = Mesh::read(&mut client)?;
@@ -303,13 +311,16 @@ impl Check {
         if !mesh.is_global {
             out += "This is only one zone. If it has a global control plane, ask that one about the whole mesh.\n";
         }
-        if mesh.own <= Release::CURRENT {
+        if mesh.own <= UrsaRelease::CURRENT {
             out += &stored::report(&mut client, self.all)?;
         }
-        let Some(to) = Release::all().find(|release| *release > from) else {
+        let Some(to) = UrsaRelease::all().find(|release| *release > from) else {
             out += &match mesh.old_proxies.values().sum::<usize>() {
-                _ if from > Release::CURRENT => {
-                    format!("The mesh is newer than this ursactl ({}): use a newer ursactl.\n", Release::CURRENT)
+                _ if from > UrsaRelease::CURRENT => {
+                    format!(
+                        "The mesh is newer than this ursactl ({}): use a newer ursactl.\n",
+                        UrsaRelease::CURRENT
+                    )
                 }
                 0 => {
                     format!("Everything runs {from}. To prepare the next upgrade, run this command with the ursactl of the next version.\n")
@@ -318,7 +329,9 @@ impl Check {
                     "All control planes run {from}, and {count} proxies are older: `ursactl upgrade proxies` shows how to upgrade them.\n"
                 ),
             };
-            let previous = Release::all().rfind(|release| *release < from).map(|previous| previous.to_string());
+            let previous = UrsaRelease::all()
+                .rfind(|release| *release < from)
+                .map(|previous| previous.to_string());
             out += &previous
                 .map(|previous| format!("For the notes of the last upgrade: ursactl upgrade check --from {previous}\n"))
                 .unwrap_or_default();
@@ -326,12 +339,15 @@ impl Check {
         };
         out += &format!("From {from} to {to}, in this order:\n");
         let mut steps = mesh.steps(to);
-        steps.push(match to < Release::CURRENT {
-            true => format!("Run this command again: do not skip a version on the way to {}.", Release::CURRENT),
+        steps.push(match to < UrsaRelease::CURRENT {
+            true => format!(
+                "Run this command again: do not skip a version on the way to {}.",
+                UrsaRelease::CURRENT
+            ),
             false => "Upgrade the proxies: `ursactl upgrade proxies` lists them. The old ones keep working until then.".to_owned(),
         });
         out.extend(steps.iter().zip(1..).map(|(step, number)| hanging(&format!("  {number}. "), step)));
-        if mesh.is_global && to == Release::CURRENT && mesh.runs_proxies(true) {
+        if mesh.is_global && to == UrsaRelease::CURRENT && mesh.runs_proxies(true) {
             out += "In Kubernetes, `ursactl upgrade clusters` upgrades the control planes in this order.\n";
         }
         print(&(out + &notes_for(&mut client, &mesh, from, self.all)?))
@@ -339,7 +355,7 @@ impl Check {
 }
 
 /// Formats the notes for the upgrade from a release that concern the mesh, or all of them, and says whether there is a way back.
-fn notes_for(client: &mut Client, mesh: &Mesh, from: Release, shows_all: bool) -> Result<String> {
+fn notes_for(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<String> {
     let mut out = String::new();
     let (all, mut shown) = (notes::of(from), 0);
     let mut judge = Judge {

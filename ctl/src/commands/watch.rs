@@ -7,7 +7,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, Result};
 
 use super::get::{ListOptions, filters};
@@ -46,7 +46,7 @@ fn key(resource: &Value) -> Key {
 }
 
 /// Watches a list and sends its events to `news`. Returns the error that ended the watch.
-fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>) -> Error {
+fn follow(client: &mut BlockingClient, path: &str, news: &SyncSender<Result<WatchEvent>>) -> Error {
     let mut listed = BTreeMap::new();
     let ended = client.follow(path, |message| {
         let Message { event, resource, total } = typed(message)?;
@@ -68,7 +68,7 @@ fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>
 }
 
 /// Prints the selected resources, and then every change.
-pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &ListOptions) -> Result<()> {
+pub(crate) fn watch(client: &mut BlockingClient, targets: Vec<Target>, shown: &ListOptions) -> Result<()> {
     let mut names = Vec::new();
     let mut first = None;
     for target in targets {

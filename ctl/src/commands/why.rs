@@ -1,12 +1,12 @@
 //! `ursactl why`: asks the control plane whether a proxy can call a service, and where the call fails if not.
 use clap::{Args, ValueEnum};
 use serde_json::Value;
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::why::{Answer, Outcome};
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_diagnosis::why::{CallPrognosis, ExplanationBody};
+use ursa_diagnosis::{CheckFinding, CheckStatus};
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::kinds::part;
 use crate::report::render;
 use crate::resource::{json, yaml};
@@ -21,7 +21,7 @@ pub(crate) enum Form {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Why {
+pub struct WhyArgs {
     /// The caller: a Dataplane, a workload or a service, in all zones or as ZONE/NAME in one; or `outside` for callers without a sidecar
     caller: String,
     /// The destination, as the application names it: `backend`, `backend:8080`, `http://backend.svc.mesh.local`, `127.0.0.1:10001`
@@ -30,10 +30,10 @@ pub struct Why {
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Why {
+impl WhyArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let answers = by_zone(&self.caller, |caller| explain(&mut client, &mesh, caller, &self.service))?;
@@ -43,7 +43,7 @@ impl Why {
         }
         match answers.iter().all(|one| one.answer.works) {
             true => Ok(()),
-            false => Err(Error::new(Exit::No, "the call does not work")),
+            false => Err(Error::new(FailureExitCode::No, "the call does not work")),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Why {
 struct ZoneAnswer {
     /// Empty if the caller runs in only one zone.
     zone: String,
-    answer: Answer,
+    answer: ExplanationBody,
     /// The response, with any fields that this version does not know.
     body: Value,
 }
@@ -77,7 +77,12 @@ fn by_zone(caller: &str, mut ask: impl FnMut(&str) -> Result<Value>) -> Result<V
     for zone in zones {
         answers.push(answer_for(&format!("{zone}/{caller}"), zone)?);
     }
-    let worst_first = [Outcome::Fails, Outcome::MayFail, Outcome::Unknown, Outcome::Works];
+    let worst_first = [
+        CallPrognosis::Fails,
+        CallPrognosis::MayFail,
+        CallPrognosis::Unknown,
+        CallPrognosis::Works,
+    ];
     answers.sort_by_key(|one| {
         (
             worst_first.iter().position(|outcome| *outcome == one.answer.outcome),
@@ -111,33 +116,33 @@ fn path(mesh: &str, caller: &str, service: &str) -> String {
 }
 
 /// Asks the control plane whether `caller` can call `service`, and returns its explanation.
-fn explain(client: &mut Client, mesh: &str, caller: &str, service: &str) -> Result<Value> {
+fn explain(client: &mut BlockingClient, mesh: &str, caller: &str, service: &str) -> Result<Value> {
     match client.find(&path(mesh, caller, service))? {
         Some(answer) => Ok(answer),
         None => match client.find(&format!("/meshes/{}", part(mesh)))? {
             Some(_) => Err(Error::failed("this control plane cannot say why: it is of an earlier version")),
-            None => Err(Error::new(Exit::NotFound, format!("there is no mesh {mesh}"))),
+            None => Err(Error::new(FailureExitCode::NotFound, format!("there is no mesh {mesh}"))),
         },
     }
 }
 
 /// Formats an answer: the headline, the steps from the worst to the best, and the resources that would help.
-fn text(answer: &Answer) -> Result<String> {
+fn text(answer: &ExplanationBody) -> Result<String> {
     let (width, paint) = (width(), Paint::stdout());
     // A control plane of an earlier version sends no headline.
     let mut answer = match answer.headline.is_empty() {
-        true => Answer::of(answer.steps.clone()),
+        true => ExplanationBody::of(answer.steps.clone()),
         false => answer.clone(),
     };
     let colour = match answer.outcome {
-        Outcome::Works => Colour::Green,
-        Outcome::MayFail | Outcome::Unknown => Colour::Yellow,
-        Outcome::Fails => Colour::Red,
+        CallPrognosis::Works => Colour::Green,
+        CallPrognosis::MayFail | CallPrognosis::Unknown => Colour::Yellow,
+        CallPrognosis::Fails => Colour::Red,
     };
     let mut out = paint.paint(colour, &line(&answer.headline)) + "\n\n";
     answer.steps.sort_by_key(|step| std::cmp::Reverse(step.verdict));
     for step in &answer.steps {
-        out += &render(&Finding::new(step.verdict, &step.message, &step.advice), width, paint);
+        out += &render(&CheckFinding::new(step.verdict, &step.message, &step.advice), width, paint);
     }
     let examples = answer.steps.iter().filter_map(|step| step.example.as_ref());
     for example in examples {
@@ -152,14 +157,14 @@ fn text(answer: &Answer) -> Result<String> {
 
 /// Returns a short text for each of `services` that says whether `caller` can call it. Returns `None` if the control plane cannot answer.
 /// The requests do not ask for Envoy statistics, so they never wait for a proxy.
-pub(crate) fn verdicts(client: &mut Client, mesh: &str, caller: &str, services: &[&str]) -> Option<Vec<String>> {
+pub(crate) fn verdicts(client: &mut BlockingClient, mesh: &str, caller: &str, services: &[&str]) -> Option<Vec<String>> {
     let mut verdict = |service: &&str| {
-        let answer: Answer = client.read_as(&(path(mesh, caller, service) + "?statistics=false")).ok()?;
-        let failed = answer.steps.iter().find(|step| step.verdict == Verdict::Failed);
+        let answer: ExplanationBody = client.read_as(&(path(mesh, caller, service) + "?statistics=false")).ok()?;
+        let failed = answer.steps.iter().find(|step| step.verdict == CheckStatus::Failed);
         Some(match (failed, answer.headline.split_once(": "), answer.outcome) {
             (Some(step), ..) => format!("no: {}", step.message),
-            (_, Some((_, reason)), Outcome::MayFail) => format!("partly: {reason}"),
-            (_, Some((_, reason)), Outcome::Unknown) => format!("not known: {reason}"),
+            (_, Some((_, reason)), CallPrognosis::MayFail) => format!("partly: {reason}"),
+            (_, Some((_, reason)), CallPrognosis::Unknown) => format!("not known: {reason}"),
             _ => "yes".to_owned(),
         })
     };

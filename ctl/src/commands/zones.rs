@@ -4,16 +4,16 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::applied::{Applied, ZoneState};
-use ursa_api::{lists::List, writes::EnrolmentToken};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Exit, Result};
-use ursa_diagnosis::health::State;
+use ursa_api::applied::{ZoneSyncState, ZonesApplied};
+use ursa_api::{lists::ItemList, writes::EnrolmentToken};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{FailureExitCode, Result};
+use ursa_diagnosis::health::HealthState;
 use ursa_rollout::drain;
 
-use super::deletions::Deletions;
-use super::drain::{Drain, DrainStatus, Steps};
-use crate::access::Access;
+use super::deletions::DeletionsArgs;
+use super::drain::{DrainArgs, DrainStatusArgs, DrainStepArgs};
+use crate::access::ConnectionArgs;
 use crate::durations::age;
 use crate::health::{self, Overview};
 use crate::kinds::part;
@@ -23,31 +23,31 @@ use crate::terminal::{Colour, Paint, line, note, print, width};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
-pub struct Zones {
+pub struct ZonesArgs {
     /// Only these zones
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum Zone {
+pub enum ZoneCommand {
     /// Print a single-use token. With it, `ursactl vm install` sets up a machine as a zone
-    Enroll(Enroll),
+    Enroll(ZoneEnrollArgs),
     /// Move the calls that a zone serves to other zones, in steps; roll back if the calls get worse
-    Drain(Drain),
+    Drain(DrainArgs),
     /// Let a drained zone serve calls again, in steps
-    Undrain(Steps),
+    Undrain(DrainStepArgs),
     /// Show the progress and the report of a zone's drain
-    DrainStatus(DrainStatus),
+    DrainStatus(DrainStatusArgs),
     /// Show, confirm, cancel or undo pending deletions. If a zone or the global control plane reconnects without some of its resources, the other
     /// side waits before it deletes its copies
-    Deletions(Deletions),
+    Deletions(DeletionsArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Enroll {
+pub struct ZoneEnrollArgs {
     /// The zone's name
     zone: String,
     /// How long the token is valid, at most 30d
@@ -60,14 +60,14 @@ pub struct Enroll {
     #[arg(long, value_name = "URL")]
     reached_at: Vec<String>,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
-impl Zone {
-    pub fn access(&mut self) -> &mut Access {
+impl ZoneCommand {
+    pub fn access(&mut self) -> &mut ConnectionArgs {
         match self {
             Self::Enroll(enroll) => &mut enroll.access,
-            Self::Drain(Drain { steps, .. }) | Self::Undrain(steps) => &mut steps.access,
+            Self::Drain(DrainArgs { steps, .. }) | Self::Undrain(steps) => &mut steps.access,
             Self::DrainStatus(status) => &mut status.access,
             Self::Deletions(deletions) => &mut deletions.access,
         }
@@ -97,7 +97,7 @@ impl Zone {
             note("This context uses localhost, which other machines cannot reach: add --reached-at https://HOST:5682.");
         }
         let body = json!({"name": enroll.zone, "validFor": format!("{}s", enroll.valid_for.as_secs()), "replace": enroll.replace, "addresses": addresses});
-        let answer = Client::new(&context)?.call(Method::POST, "/enrolments", Some(&body))?.body;
+        let answer = BlockingClient::new(&context)?.call(Method::POST, "/enrolments", Some(&body))?.body;
         let (EnrolmentToken { token, expires, .. }, zone) = (typed(&answer)?, &enroll.zone);
         print(&format!("{}\n", line(&token)))?;
         note(&format!("The token lets one machine join as zone {zone}, until {expires}."));
@@ -105,7 +105,7 @@ impl Zone {
     }
 }
 
-impl Zones {
+impl ZonesArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let mut zones = match self.names.as_slice() {
@@ -127,19 +127,19 @@ impl Zones {
         // Only Ursa's global control plane has this route.
         let applied = match client.read_as("/zones/_applied") {
             Ok(applied) => applied,
-            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Applied::default(),
+            Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => ZonesApplied::default(),
             Err(error) => return Err(error),
         };
-        let drains: Vec<drain::Status> = match client.get("/zones/_drains") {
-            Ok(list) => typed::<List<_>>(&list)?.items,
-            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Vec::new(),
+        let drains: Vec<drain::DrainStatus> = match client.get("/zones/_drains") {
+            Ok(list) => typed::<ItemList<_>>(&list)?.items,
+            Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => Vec::new(),
             Err(error) => return Err(error),
         };
         print(&table(&zones, &applied, &drains).render(width(), Paint::stdout()))
     }
 }
 
-fn table(zones: &[Value], applied: &Applied, drains: &[drain::Status]) -> Table {
+fn table(zones: &[Value], applied: &ZonesApplied, drains: &[drain::DrainStatus]) -> Table {
     let mut table = Table::new(["NAME", "STATUS", "DRAINED", "CHANGES", "CONNECTED", "VERSION", "WHY"]).with_text();
     for zone in zones {
         let overview = Overview::of(zone);
@@ -160,17 +160,17 @@ fn table(zones: &[Value], applied: &Applied, drains: &[drain::Status]) -> Table 
 }
 
 /// Formats the percentage of a zone's calls that a drain has moved to other zones.
-fn drained(drain: &drain::Status) -> Cell {
+fn drained(drain: &drain::DrainStatus) -> Cell {
     match (drain.record.shift.percent, drain.record.phase) {
-        (percent, drain::Phase::Paused) => Cell::from(format!("{percent} %, paused")).colour(Colour::Yellow),
+        (percent, drain::DrainPhase::Paused) => Cell::from(format!("{percent} %, paused")).colour(Colour::Yellow),
         (0, _) => Cell::default(),
         (percent, _) => Cell::from(format!("{percent} %")).colour(Colour::Yellow),
     }
 }
 
 /// Formats whether the zone is up to date, and if not, which revision it has.
-fn behind(zone: &ZoneState, newest: u64, state: State) -> Cell {
-    if zone.applied && state == State::Behind {
+fn behind(zone: &ZoneSyncState, newest: u64, state: HealthState) -> Cell {
+    if zone.applied && state == HealthState::Behind {
         return Cell::from("deletions pending").colour(Colour::Yellow);
     }
     if zone.applied {

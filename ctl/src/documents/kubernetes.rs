@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::{
     Kind,
-    kind::Encoding,
+    kind::SpecEncoding,
     labels,
     read::{CONVERTER, METADATA, unknown_field},
 };
@@ -77,7 +77,7 @@ pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Converted> {
     let kind = object.remove("kind").unwrap_or_default();
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
     // In the REST API, the older, Protobuf-based resource kinds have their fields at the top level, not under `spec`.
-    if known.is_some_and(|kind| kind.descriptor().encoding != Encoding::Json) {
+    if known.is_some_and(|kind| kind.descriptor().encoding != SpecEncoding::Json) {
         let spec = take_map(&mut object, "", "spec")?;
         if let Some(key) = spec.keys().find(|key| IDENTITY.iter().any(|known| known.eq_ignore_ascii_case(key))) {
             return Err(Error::usage(format!(

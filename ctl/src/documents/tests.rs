@@ -288,7 +288,7 @@ fn misspelt_top_level_key_is_rejected_with_a_suggestion() {
 fn spec_fields_are_not_mistaken_for_misplaced_keys() {
     for model in ursa_model::kind::ALL
         .iter()
-        .filter(|kind| kind.descriptor().encoding != Encoding::Json && !kind.descriptor().read_only)
+        .filter(|kind| kind.descriptor().encoding != SpecEncoding::Json && !kind.descriptor().read_only)
     {
         let kind = Kind {
             name: model.name().to_owned(),

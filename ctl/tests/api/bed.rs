@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use axum::Router;
 use tempfile::TempDir;
-use ursa_runtime::{CancellationToken, Tasks, serve, tls};
+use ursa_runtime::{CancellationToken, TaskGroup, serve, tls};
 
 use crate::mock::{Shared, TOKEN, answer};
 
@@ -13,7 +13,7 @@ pub struct Bed {
     pub api: Shared,
     pub folder: TempDir,
     pub address: String,
-    _tasks: Tasks,
+    _tasks: TaskGroup,
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -36,14 +36,14 @@ impl Bed {
         let identity = tls::ServerTls::load_or_create(&folder.path().join("tls"), &["127.0.0.1".to_owned()]).unwrap();
         std::fs::write(folder.path().join("ca.crt"), identity.ca_pem()).unwrap();
         std::fs::write(folder.path().join("token"), TOKEN).unwrap();
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let served = serve::https(
             listener,
             identity.server_config(&["http/1.1"]),
             app,
-            serve::Limits::default(),
+            serve::ListenerLimits::default(),
             tasks.clone(),
             CancellationToken::new(),
         );

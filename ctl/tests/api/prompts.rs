@@ -1,7 +1,7 @@
 //! Tests logins that prompt, with a script in place of kubectl and its credential plugin.
 use std::os::unix::fs::PermissionsExt;
 
-use ursa_ctl_client::contexts::Contexts;
+use ursa_ctl_client::contexts::ContextStore;
 use ursa_ctl_client::forward::ClusterPort;
 
 use crate::bed::Bed;
@@ -29,7 +29,7 @@ esac
 fn behind_kubectl() -> (Bed, String) {
     let bed = Bed::new();
     std::fs::set_permissions(bed.file("kubectl", KUBECTL), PermissionsExt::from_mode(0o755)).unwrap();
-    let mut saved = Contexts::read(Some(&bed.folder.path().join(".config/ursa/config.yaml"))).unwrap();
+    let mut saved = ContextStore::read(Some(&bed.folder.path().join(".config/ursa/config.yaml"))).unwrap();
     let mut context = saved.named("test").unwrap().clone();
     context.forward = Some(ClusterPort {
         context: "east".to_owned(),

@@ -40,7 +40,7 @@ enum Code {
 
 /// One call by the container runtime.
 #[derive(Debug)]
-pub struct Call {
+pub struct CniCall {
     /// The value of `CNI_COMMAND`, such as `ADD` or `DEL`.
     pub command: String,
     /// The value of `CNI_NETNS`: the path of the Pod's network namespace.
@@ -49,7 +49,7 @@ pub struct Call {
     pub arguments: String,
 }
 
-impl Call {
+impl CniCall {
     /// Handles the call and returns what the plugin prints, if anything. `input` is the network configuration.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ fn main() -> ExitCode {
         eprintln!("The CNI plugin of Ursa. The container runtime calls it; `helm install --set cni.enabled=true` installs it.");
         return ExitCode::SUCCESS;
     }
-    let call = ursa_cni::Call {
+    let call = ursa_cni::CniCall {
         command: command.to_string_lossy().into_owned(),
         netns: variable("CNI_NETNS").into(),
         arguments: variable("CNI_ARGS").to_string_lossy().into_owned(),

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::copy::{COPY, has_rules};
-use crate::host::Host;
-use crate::ruleset::{Settings, TABLE};
-use crate::tools::{Call, Error};
-use crate::values::Network;
+use crate::host::RedirectInstaller;
+use crate::ruleset::{RulesetSettings, TABLE};
+use crate::tools::{Error, ToolInvocation};
+use crate::values::IpNetwork;
 
-impl Host {
+impl RedirectInstaller {
     /// Whether somebody has removed the rules, and no copy took their place. `uninstall` and a reboot remove the routes too.
     pub(crate) fn is_bypassed(&self) -> bool {
         let is_missing = |table| has_rules(table).is_ok_and(|has| !has);
@@ -19,7 +19,7 @@ impl Host {
     }
 
     /// Closes the inbound connections that `settings` would have redirected, and prints a warning for each caller.
-    pub(crate) fn close_bypasses(&self, settings: &Settings) -> Result<(), Error> {
+    pub(crate) fn close_bypasses(&self, settings: &RulesetSettings) -> Result<(), Error> {
         let found = self.bypasses(settings)?;
         for (port, caller) in &found {
             let caller = if caller.is_ipv6() {
@@ -42,7 +42,7 @@ impl Host {
     }
 
     /// Returns the local port and the caller of the direct connections. The exceptions are those of the chain `incoming` in `ursa.nft`.
-    fn bypasses(&self, settings: &Settings) -> Result<BTreeSet<(u16, IpAddr)>, Error> {
+    fn bypasses(&self, settings: &RulesetSettings) -> Result<BTreeSet<(u16, IpAddr)>, Error> {
         let is_redirected = |port: &u16| {
             settings.inbound.iter().any(|(ports, _)| ports.contains(*port))
                 && !settings.inbound.iter().any(|(_, sidecar)| sidecar == port)
@@ -56,12 +56,12 @@ impl Host {
         Ok(found)
     }
 
-    fn may_call_directly(&self, settings: &Settings, caller: IpAddr) -> bool {
-        let covers = |free: &Network| free.is_ipv4() == caller.is_ipv4() && free.span().contains(Network::from(caller).span().first);
+    fn may_call_directly(&self, settings: &RulesetSettings, caller: IpAddr) -> bool {
+        let covers = |free: &IpNetwork| free.is_ipv4() == caller.is_ipv4() && free.span().contains(IpNetwork::from(caller).span().first);
         if caller.is_loopback() || (caller.is_ipv6() && !settings.ipv6) || settings.free_sources.iter().any(covers) {
             return true;
         }
-        let route = Call::new(&self.tools.ip, &["route", "get", &caller.to_string()])
+        let route = ToolInvocation::new(&self.tools.ip, &["route", "get", &caller.to_string()])
             .run()
             .unwrap_or_default();
         let interface = route.split_whitespace().skip_while(|word| *word != "dev").nth(1);
@@ -80,5 +80,5 @@ fn sockets(filter: &str) -> Result<Vec<(u16, Option<IpAddr>)>, Error> {
             addresses.next()?.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical()),
         ))
     };
-    Ok(Call::new("ss", &arguments).run()?.lines().filter_map(parse).collect())
+    Ok(ToolInvocation::new("ss", &arguments).run()?.lines().filter_map(parse).collect())
 }

@@ -6,27 +6,27 @@ use std::process::ExitCode;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
-use crate::config::{Config, IpFamilyMode};
+use crate::config::{CapturedIpFamilies, Config};
 use crate::firewall;
-use crate::host::{Error, Host, UninstallResult};
-use crate::persist::Files;
+use crate::host::{Error, RedirectInstaller, UninstallResult};
+use crate::persist::SystemdFiles;
 use crate::plan;
-use crate::ruleset::Settings;
-use crate::show::Report;
-use crate::values::{Exclusion, Interface, Network, Ports, User};
+use crate::ruleset::RulesetSettings;
+use crate::show::RedirectReport;
+use crate::values::{InterfaceName, IpNetwork, PortExclusion, PortRange, UnixUser};
 
 /// `dataplane transparent-proxy ...`
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum TransparentProxyCommand {
     /// Redirect this machine's traffic to its sidecar; run it again to replace the settings
     #[command(after_help = AFTER_INSTALL, after_long_help = AFTER_INSTALL)]
-    Install(Box<InstallArgs>),
+    Install(Box<RedirectInstallArgs>),
     /// Stop redirecting: new connections reach the application directly, and open ones through the sidecar can finish
-    Uninstall(UninstallArgs),
+    Uninstall(RedirectUninstallArgs),
     /// Show what is redirected, what is excluded, and any problems
-    Show(ShowArgs),
+    Show(RedirectShowArgs),
     /// Print as JSON which of these ports a firewall of this machine closes
     #[command(hide = true)]
     Closed {
@@ -51,13 +51,13 @@ pub enum Command {
     Dns {
         /// Whether DNS queries are redirected to the resolver
         #[arg(value_name = "on|off")]
-        state: Dns,
+        state: DnsRedirectFlag,
     },
 }
 
 /// Whether DNS queries are redirected.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Dns {
+pub enum DnsRedirectFlag {
     /// Redirect DNS queries.
     On,
     /// Do not redirect DNS queries.
@@ -78,7 +78,7 @@ const SIDECAR: &str = "The sidecar";
 
 /// Flags of `install`.
 #[derive(Debug, Args)]
-pub struct InstallArgs {
+pub struct RedirectInstallArgs {
     /// Settings file (YAML or JSON) whose keys are these flags with underscores; flags override it; - reads standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -97,7 +97,7 @@ pub struct InstallArgs {
 
     /// Ports that the application listens on, such as 8080,9090
     #[arg(long, value_name = "PORTS", value_delimiter = ',', help_heading = CAPTURED)]
-    inbound_ports: Vec<Ports>,
+    inbound_ports: Vec<PortRange>,
 
     /// Redirect inbound connections; false for an application that only makes calls [default: true]
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
@@ -109,7 +109,7 @@ pub struct InstallArgs {
 
     /// The ranges of the zone's setting virtual_ips [default: 241.0.0.0/8,242.0.0.0/8,243.0.0.0/8]
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = CAPTURED)]
-    virtual_ips: Vec<Network>,
+    virtual_ips: Vec<IpNetwork>,
 
     /// The ports of the SSH server too. Do not use this if you reach the machine by SSH: only mesh clients could then connect
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
@@ -125,35 +125,35 @@ pub struct InstallArgs {
 
     /// IP families to redirect [default: dualstack]
     #[arg(long, value_name = "MODE", help_heading = CAPTURED)]
-    ip_family_mode: Option<IpFamilyMode>,
+    ip_family_mode: Option<CapturedIpFamilies>,
 
     /// Inbound ports, such as 443,3000-3010
     #[arg(long, value_name = "PORTS", value_delimiter = ',', help_heading = FREE)]
-    exclude_inbound_ports: Vec<Ports>,
+    exclude_inbound_ports: Vec<PortRange>,
 
     /// Destination ports of outbound connections
     #[arg(long, value_name = "PORTS", value_delimiter = ',', help_heading = FREE)]
-    exclude_outbound_ports: Vec<Ports>,
+    exclude_outbound_ports: Vec<PortRange>,
 
     /// Callers, such as 10.0.0.1,fd00::/8: they reach the application directly
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = FREE)]
-    exclude_inbound_ips: Vec<Network>,
+    exclude_inbound_ips: Vec<IpNetwork>,
 
     /// Destination networks, such as 10.0.0.0/8
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = FREE)]
-    exclude_outbound_ips: Vec<Network>,
+    exclude_outbound_ips: Vec<IpNetwork>,
 
     /// Outbound ports of some users, as PROTOCOL:PORTS:USER, such as tcp:3000-5000:106-108, 53:106 or 106; repeat it for several
     #[arg(long, value_name = "RULE", help_heading = FREE)]
-    exclude_outbound_ports_for_uids: Vec<Exclusion>,
+    exclude_outbound_ports_for_uids: Vec<PortExclusion>,
 
     /// Network interfaces, in both directions, such as wg0
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = FREE)]
-    exclude_interfaces: Vec<Interface>,
+    exclude_interfaces: Vec<InterfaceName>,
 
     /// User that the sidecar runs as, by name or id [default: id 5678, or kuma-dp]
     #[arg(long, value_name = "USER", help_heading = SIDECAR)]
-    kuma_dp_user: Option<User>,
+    kuma_dp_user: Option<UnixUser>,
 
     /// The sidecar's port for inbound connections [default: 15006]
     #[arg(long, value_name = "PORT", help_heading = SIDECAR)]
@@ -248,7 +248,7 @@ impl KumaArgs {
 
 /// Flags of `uninstall`.
 #[derive(Debug, Args)]
-pub struct UninstallArgs {
+pub struct RedirectUninstallArgs {
     /// Remove everything at once: connections through the sidecar break
     #[arg(long)]
     now: bool,
@@ -264,10 +264,10 @@ pub struct UninstallArgs {
 
 /// Flags of `show`.
 #[derive(Debug, Args)]
-pub struct ShowArgs {
+pub struct RedirectShowArgs {
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Text)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = ShowFormat::Text)]
+    output: ShowFormat,
 
     /// Where the files of `install --persist` are
     #[arg(long, value_name = "DIR", default_value = "/", hide_short_help = true)]
@@ -276,7 +276,7 @@ pub struct ShowArgs {
 
 /// Format of `show`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Output {
+pub enum ShowFormat {
     /// Human-readable text.
     Text,
     /// JSON.
@@ -294,7 +294,7 @@ enum Failure {
     Program(#[source] std::io::Error),
 }
 
-impl Command {
+impl TransparentProxyCommand {
     /// Runs the command, and prints any error.
     pub fn run(&self) -> ExitCode {
         let done = match self {
@@ -303,18 +303,22 @@ impl Command {
             Self::Show(args) => args.run(),
             Self::Keep { config, copy } => keep(config, copy.unwrap_or(true)),
             Self::Closed { direct, redirected } => {
-                let host = Host::default();
+                let host = RedirectInstaller::default();
                 let [direct, redirected] = [direct, redirected].map(|ports| ports.iter().copied().collect());
                 println!("{}", json!(firewall::closed(&host.tools, &host.machine, &direct, &redirected)));
                 Ok(())
             }
-            Self::Dns { state: Dns::On } => dns_on(),
-            Self::Dns { state: Dns::Off } => Host::default().dns_off().map_err(Failure::from),
+            Self::Dns {
+                state: DnsRedirectFlag::On,
+            } => dns_on(),
+            Self::Dns {
+                state: DnsRedirectFlag::Off,
+            } => RedirectInstaller::default().dns_off().map_err(Failure::from),
         };
         match done {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                eprintln!("error: {}", Chain(&error));
+                eprintln!("error: {}", ErrorChain(&error));
                 ExitCode::FAILURE
             }
         }
@@ -322,7 +326,7 @@ impl Command {
 }
 
 fn keep(settings: &Path, with_copy: bool) -> Result<(), Failure> {
-    let host = Host::default();
+    let host = RedirectInstaller::default();
     let install = || {
         // Read the file each time, because another `install --persist` may have changed it.
         let config: Config = ursa_runtime::config::load_with_env(Some(settings), [], json!({}))?;
@@ -337,20 +341,20 @@ fn keep(settings: &Path, with_copy: bool) -> Result<(), Failure> {
 }
 
 fn dns_on() -> Result<(), Failure> {
-    if !Host::default().dns_on()? {
+    if !RedirectInstaller::default().dns_on()? {
         eprintln!("warning: nobody listens on the resolver's port: names are not resolved until it runs, or until `dns off`");
     }
     Ok(())
 }
 
-fn host(root: &Path) -> Host {
-    Host {
-        files: Files::below(root),
-        ..Host::default()
+fn host(root: &Path) -> RedirectInstaller {
+    RedirectInstaller {
+        files: SystemdFiles::below(root),
+        ..RedirectInstaller::default()
     }
 }
 
-impl InstallArgs {
+impl RedirectInstallArgs {
     fn run(&self) -> Result<(), Failure> {
         for warning in self.kuma.warnings() {
             eprintln!("warning: {warning}");
@@ -372,7 +376,7 @@ impl InstallArgs {
         }
         let settings = host.install(&config, program.as_deref())?;
         // Show any remaining problems. The installation has succeeded even if this check fails.
-        if let Ok(report) = Report::of(&host) {
+        if let Ok(report) = RedirectReport::of(&host) {
             print!("{report}");
         }
         if dns_waits(&settings) {
@@ -409,11 +413,11 @@ impl InstallArgs {
     }
 }
 
-fn dns_waits(settings: &Settings) -> bool {
+fn dns_waits(settings: &RulesetSettings) -> bool {
     settings.dns.capture.is_some() && !settings.dns.at_once
 }
 
-impl UninstallArgs {
+impl RedirectUninstallArgs {
     fn run(&self) -> Result<(), Failure> {
         let host = host(&self.root);
         if self.dry_run {
@@ -431,13 +435,13 @@ impl UninstallArgs {
     }
 }
 
-impl ShowArgs {
+impl RedirectShowArgs {
     fn run(&self) -> Result<(), Failure> {
-        let report = Report::of(&host(&self.root))?;
+        let report = RedirectReport::of(&host(&self.root))?;
         match self.output {
-            Output::Text => print!("{report}"),
+            ShowFormat::Text => print!("{report}"),
             // Cannot fail: the report has only text and numbers.
-            Output::Json => println!("{}", serde_json::to_string_pretty(&report).unwrap_or_default()),
+            ShowFormat::Json => println!("{}", serde_json::to_string_pretty(&report).unwrap_or_default()),
         }
         Ok(())
     }

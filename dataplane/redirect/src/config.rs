@@ -9,9 +9,9 @@ use std::net::Ipv4Addr;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Machine, Protocol};
-use crate::ruleset::{Dns, Queries, Settings, VIRTUAL_IPS};
-use crate::values::{Exclusion, Interface, Network, Ports, Span, User, exclusions, subtract, union};
+use crate::machine::{MachineInspector, SocketProtocol};
+use crate::ruleset::{DnsQueryFilter, DnsRedirectSettings, RulesetSettings, VIRTUAL_IPS};
+use crate::values::{InterfaceName, IpNetwork, NumberRange, PortExclusion, PortRange, UnixUser, exclusions, subtract, union};
 
 /// The default user of Kuma's sidecar: its id and its name.
 const PROXY_ID: u32 = 5678;
@@ -26,7 +26,7 @@ const SSH: u16 = 22;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// The user, by name or id, that the sidecar runs as. Default: id 5678, or the user kuma-dp.
-    pub kuma_dp_user: Option<User>,
+    pub kuma_dp_user: Option<UnixUser>,
     /// The sidecar's port for outbound connections. Default 15001.
     pub redirect_outbound_port: u16,
     /// Whether inbound connections are redirected. Default true.
@@ -34,24 +34,24 @@ pub struct Config {
     /// The sidecar's port for inbound connections. Default 15006.
     pub redirect_inbound_port: u16,
     /// The ports that the application listens on. Only these inbound ports are redirected.
-    pub inbound_ports: Vec<Ports>,
+    pub inbound_ports: Vec<PortRange>,
     /// Redirect all outbound connections, as in a Pod. If `inbound_ports` is empty, also redirect all inbound connections. Default false.
     pub capture_all: bool,
     /// Redirect the ports of the SSH server too. This is safe in a Pod, where it locks nobody out. Default false.
     pub redirect_ssh: bool,
     /// Inbound ports that are not redirected.
-    pub exclude_inbound_ports: Vec<Ports>,
+    pub exclude_inbound_ports: Vec<PortRange>,
     /// Destination ports of outbound connections that are not redirected.
-    pub exclude_outbound_ports: Vec<Ports>,
+    pub exclude_outbound_ports: Vec<PortRange>,
     /// Source networks whose connections are not redirected.
-    pub exclude_inbound_ips: Vec<Network>,
+    pub exclude_inbound_ips: Vec<IpNetwork>,
     /// Destination networks whose connections are not redirected.
-    pub exclude_outbound_ips: Vec<Network>,
+    pub exclude_outbound_ips: Vec<IpNetwork>,
     /// Outbound ports that are not redirected for specific users. Each entry has the form `PROTOCOL:PORTS:USER`.
     #[serde(deserialize_with = "exclusions")]
-    pub exclude_outbound_ports_for_uids: Vec<Exclusion>,
+    pub exclude_outbound_ports_for_uids: Vec<PortExclusion>,
     /// Network interfaces whose traffic is not redirected.
-    pub exclude_interfaces: Vec<Interface>,
+    pub exclude_interfaces: Vec<InterfaceName>,
     /// Redirect the DNS queries that are addressed to the nameservers in resolv.conf. They are redirected only while the sidecar's resolver
     /// runs. Default false.
     pub redirect_dns: bool,
@@ -60,24 +60,24 @@ pub struct Config {
     /// The port of the sidecar's DNS resolver. Default 15053.
     pub redirect_dns_port: u16,
     /// The IP families to redirect. Default `dualstack`.
-    pub ip_family_mode: IpFamilyMode,
+    pub ip_family_mode: CapturedIpFamilies,
     /// Ports of the SSH server that cannot be detected automatically.
     pub ssh_ports: BTreeSet<u16>,
     /// The ranges of the zone's setting `virtual_ips`. Default: 241.0.0.0/8, 242.0.0.0/8 and 243.0.0.0/8.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub virtual_ips: Vec<Network>,
+    pub virtual_ips: Vec<IpNetwork>,
     /// Source address of calls to virtual IPs. Default: the machine's own address.
     pub virtual_ip_source: Option<Ipv4Addr>,
     /// Additional sidecars on this machine.
-    pub other_sidecars: Vec<Sidecar>,
+    pub other_sidecars: Vec<ExtraSidecar>,
 }
 
 /// An additional sidecar on the same machine. It runs as the same user as the main sidecar.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Sidecar {
+pub struct ExtraSidecar {
     /// The ports that this sidecar's application listens on.
-    pub inbound_ports: Vec<Ports>,
+    pub inbound_ports: Vec<PortRange>,
     /// This sidecar's port for inbound connections.
     pub redirect_inbound_port: u16,
     /// The user ids that this sidecar's application runs as. Their outbound connections go to this sidecar.
@@ -90,7 +90,7 @@ pub struct Sidecar {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 #[value(rename_all = "lower")]
-pub enum IpFamilyMode {
+pub enum CapturedIpFamilies {
     /// IPv4 and IPv6.
     #[default]
     DualStack,
@@ -117,7 +117,7 @@ impl Default for Config {
             redirect_dns: false,
             redirect_all_dns_traffic: false,
             redirect_dns_port: 15053,
-            ip_family_mode: IpFamilyMode::DualStack,
+            ip_family_mode: CapturedIpFamilies::DualStack,
             ssh_ports: BTreeSet::new(),
             virtual_ips: Vec::new(),
             virtual_ip_source: None,
@@ -158,7 +158,7 @@ pub enum Error {
     #[error(
         "--virtual-ips has {range}: give the ranges of the zone's setting virtual_ips, which are IPv4 with a prefix length from 8 to 16"
     )]
-    VirtualIps { range: Network },
+    VirtualIps { range: IpNetwork },
 }
 
 impl Config {
@@ -166,11 +166,11 @@ impl Config {
     ///
     /// # Errors
     /// The settings contradict each other, or name a user that does not exist.
-    pub fn resolve(&self, machine: &Machine) -> Result<Settings, Error> {
+    pub fn resolve(&self, machine: &MachineInspector) -> Result<RulesetSettings, Error> {
         if self.redirect_dns && self.redirect_all_dns_traffic {
             return Err(Error::TwoKindsOfDns);
         }
-        let is_valid = |range: &Network| range.is_ipv4() && (0xffff..=0x00ff_ffff).contains(&(range.span().last - range.span().first));
+        let is_valid = |range: &IpNetwork| range.is_ipv4() && (0xffff..=0x00ff_ffff).contains(&(range.span().last - range.span().first));
         if let Some(&range) = self.virtual_ips.iter().find(|range| !is_valid(range)) {
             return Err(Error::VirtualIps { range });
         }
@@ -183,7 +183,7 @@ impl Config {
             }
         };
         let inbound = self.inbound(&ssh_ports)?;
-        Ok(Settings {
+        Ok(RulesetSettings {
             proxies: [self.proxy_user(machine)?].into(),
             outbound_port: self.redirect_outbound_port,
             outbound_ports_of_users: self.users(),
@@ -191,9 +191,9 @@ impl Config {
             capture_all: self.capture_all,
             virtual_ips: match self.virtual_ips.is_empty() {
                 true => VIRTUAL_IPS.map(String::from).into(),
-                false => self.virtual_ips.iter().map(Network::to_string).collect(),
+                false => self.virtual_ips.iter().map(IpNetwork::to_string).collect(),
             },
-            ipv6: self.ip_family_mode == IpFamilyMode::DualStack,
+            ipv6: self.ip_family_mode == CapturedIpFamilies::DualStack,
             dns: self.dns(machine),
             ssh_ports,
             free_users: self.free_users(machine),
@@ -206,7 +206,7 @@ impl Config {
     }
 
     /// Resolves the sidecar's user id, as Kuma does. A numeric id needs no account, as in a container.
-    fn proxy_user(&self, machine: &Machine) -> Result<u32, Error> {
+    fn proxy_user(&self, machine: &MachineInspector) -> Result<u32, Error> {
         let Some(user) = &self.kuma_dp_user else {
             let by_id = machine.has_user(PROXY_ID).then_some(PROXY_ID);
             return by_id.or_else(|| machine.local_user(PROXY_NAME)).ok_or(Error::NoDefaultUser);
@@ -218,7 +218,7 @@ impl Config {
     }
 
     /// Returns the inbound port ranges to redirect, without overlaps. Each range comes with the sidecar port that receives its connections.
-    fn inbound(&self, ssh: &BTreeSet<u16>) -> Result<Vec<(Ports, u16)>, Error> {
+    fn inbound(&self, ssh: &BTreeSet<u16>) -> Result<Vec<(PortRange, u16)>, Error> {
         let others = self.other_sidecars.iter();
         let mut listeners = vec![self.redirect_inbound_port, self.redirect_outbound_port, self.redirect_dns_port];
         // An additional sidecar uses its inbound port only if it has inbound ports to redirect, and its outbound port only if it has users.
@@ -234,7 +234,7 @@ impl Config {
             return Err(Error::NoPort);
         }
 
-        let mut captured: Vec<(Ports, u16)> = Vec::new();
+        let mut captured: Vec<(PortRange, u16)> = Vec::new();
         if self.redirect_inbound && !self.inbound_ports.is_empty() {
             captured.extend(self.inbound_ports.iter().map(|ports| (*ports, self.redirect_inbound_port)));
         }
@@ -248,9 +248,9 @@ impl Config {
         }
 
         let mut left = Vec::new();
-        let mut taken: Vec<Span<u128>> = self.exclude_inbound_ports.iter().map(Ports::widened).collect();
+        let mut taken: Vec<NumberRange<u128>> = self.exclude_inbound_ports.iter().map(PortRange::widened).collect();
         let sidecars: BTreeSet<u16> = captured.iter().map(|(_, sidecar)| *sidecar).collect();
-        let mut by_others: Vec<Span<u128>> = Vec::new();
+        let mut by_others: Vec<NumberRange<u128>> = Vec::new();
         for sidecar in sidecars {
             let own = captured
                 .iter()
@@ -274,15 +274,15 @@ impl Config {
                 return Err(Error::NoInbound);
             }
             taken.extend(by_others);
-            taken.extend(ssh.iter().map(|port| Span::of(*port).widened()));
-            let all = Span {
+            taken.extend(ssh.iter().map(|port| NumberRange::of(*port).widened()));
+            let all = NumberRange {
                 first: 1,
                 last: u128::from(u16::MAX),
             };
             left.extend(subtract(all, taken).into_iter().map(|ports| (ports, self.redirect_inbound_port)));
         }
         let narrowed = left.into_iter().map(|(ports, sidecar)| {
-            let ports = Span {
+            let ports = NumberRange {
                 first: narrow(ports.first),
                 last: narrow(ports.last),
             };
@@ -304,25 +304,25 @@ impl Config {
         users.collect()
     }
 
-    fn dns(&self, machine: &Machine) -> Dns {
+    fn dns(&self, machine: &MachineInspector) -> DnsRedirectSettings {
         let capture = if self.redirect_all_dns_traffic {
             let free = self.exclude_outbound_ips.iter().copied();
-            Some(Queries::AllBut(free.map(Into::into).collect()))
+            Some(DnsQueryFilter::AllBut(free.map(Into::into).collect()))
         } else {
-            self.redirect_dns.then(|| Queries::To(machine.nameservers()))
+            self.redirect_dns.then(|| DnsQueryFilter::To(machine.nameservers()))
         };
-        Dns {
+        DnsRedirectSettings {
             port: self.redirect_dns_port,
             capture,
             // In a Pod, redirect DNS from the start. The Pod's containers lack the Linux capability that is needed to turn on DNS
             // redirection later.
-            at_once: machine.listens(Protocol::Udp, self.redirect_dns_port) || self.capture_all && !machine.has_systemd(),
+            at_once: machine.listens(SocketProtocol::Udp, self.redirect_dns_port) || self.capture_all && !machine.has_systemd(),
         }
     }
 
     /// Returns the users whose traffic is not redirected. The only such user is that of systemd-resolved, which queries the nameservers for
     /// applications. Without systemd, as in a container, the set is empty, because the same user id may belong to an application.
-    fn free_users(&self, machine: &Machine) -> BTreeSet<u32> {
+    fn free_users(&self, machine: &MachineInspector) -> BTreeSet<u32> {
         let resolver = machine.has_systemd().then(|| machine.local_user(SYSTEM_RESOLVER));
         resolver.flatten().into_iter().collect()
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::firewall::named_ports;
-use crate::machine::Machine;
+use crate::machine::MachineInspector;
 use crate::ruleset::TABLE;
-use crate::tools::{Call, Tools};
-use crate::values::Ports;
+use crate::tools::{NetworkTools, ToolInvocation};
+use crate::values::PortRange;
 
 /// Prefixes of other meshes' chain names, in iptables and nftables.
 const MESHES: [(&str, &str); 4] = [
@@ -28,24 +28,24 @@ struct Others {
     chains: BTreeSet<String>,
     /// One entry for each rule that redirects connections. An entry has the rule's table, the priority of that table's earliest chain, and
     /// the ports that the rule matches.
-    redirected: Vec<(String, i64, Vec<Ports>)>,
+    redirected: Vec<(String, i64, Vec<PortRange>)>,
 }
 
 /// Returns one message for each conflict. `captured` are the inbound ports that we redirect. Unreadable rules are skipped.
-pub(crate) fn find(tools: &Tools, machine: &Machine, captured: &[Ports]) -> Vec<String> {
+pub(crate) fn find(tools: &NetworkTools, machine: &MachineInspector, captured: &[PortRange]) -> Vec<String> {
     let mut others = Others::default();
     others.read_nftables(&tools.ruleset());
     // List a legacy table only if it exists, because listing it would create it.
     for (family, program) in [("ip", "iptables-legacy-save"), ("ip6", "ip6tables-legacy-save")] {
         if machine.has_legacy("nat", family) {
-            others.read_iptables(&Call::new(program, &["-t", "nat"]).run().unwrap_or_default());
+            others.read_iptables(&ToolInvocation::new(program, &["-t", "nat"]).run().unwrap_or_default());
         }
     }
     others.sentences(captured)
 }
 
 impl Others {
-    fn sentences(&self, captured: &[Ports]) -> Vec<String> {
+    fn sentences(&self, captured: &[PortRange]) -> Vec<String> {
         let has = |prefix: &str| self.chains.iter().any(|chain| chain.starts_with(prefix));
         let meshes = MESHES.iter().filter(|(prefix, _)| has(prefix));
         let mut sentences: Vec<String> = meshes
@@ -107,7 +107,7 @@ impl Others {
                 self.chains.extend(chain.split_whitespace().next().map(str::to_owned));
             } else if matches!(after(&["-j"]), Some("DNAT" | "REDIRECT")) && after(&["-p"]) == Some("tcp") {
                 let ports = after(&["--dport", "--dports"]).unwrap_or_default().split(',');
-                let ports: Vec<Ports> = ports.filter_map(|ports| ports.replace(':', "-").parse().ok()).collect();
+                let ports: Vec<PortRange> = ports.filter_map(|ports| ports.replace(':', "-").parse().ok()).collect();
                 self.redirected.push(("a rule of iptables-legacy".to_owned(), IPTABLES, ports));
             }
         }

@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::machine::Machine;
+use crate::machine::MachineInspector;
 use crate::ruleset::TABLE;
-use crate::tools::{Call, Tools};
-use crate::values::Ports;
+use crate::tools::{NetworkTools, ToolInvocation};
+use crate::values::PortRange;
 
 /// The table of firewalld.
 const FIREWALLD: &str = "table inet firewalld";
 
 /// A port that the firewall blocks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Closed {
+pub struct BlockedPort {
     /// The port.
     pub port: u16,
     /// The table whose rules block the port.
@@ -31,7 +31,7 @@ pub struct Closed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Effect {
     /// Accepts the connection at these ports.
-    Ports(Vec<Ports>),
+    Ports(Vec<PortRange>),
     /// Accepts the connection if it was redirected.
     Redirected,
     /// Accepts every connection, or has a condition that this parser does not understand.
@@ -40,7 +40,7 @@ enum Effect {
     Jump {
         chain: String,
         is_for_all: bool,
-        ports: Vec<Ports>,
+        ports: Vec<PortRange>,
     },
     /// Drops or rejects every packet that reaches the rule.
     Block,
@@ -60,13 +60,18 @@ struct Firewall {
 
 /// Returns the ports that the firewall blocks. It checks the ports in `direct`, where programs listen, and those in `redirected`, where
 /// sidecars listen. If the rules cannot be read, the ports count as open.
-pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, redirected: &BTreeSet<u16>) -> Vec<Closed> {
+pub(crate) fn closed(
+    tools: &NetworkTools,
+    machine: &MachineInspector,
+    direct: &BTreeSet<u16>,
+    redirected: &BTreeSet<u16>,
+) -> Vec<BlockedPort> {
     let ruleset = tools.ruleset();
     let mut all = read_nftables(&ruleset);
     for (family, program) in [("ip", "iptables"), ("ip6", "ip6tables")] {
         // iptables-nft stores its rules in nftables, but nft cannot decode all of them. So read them with iptables' own tool.
         let place = format!("table {family} filter");
-        let save = |variant: &str| Call::new(format!("{program}-{variant}-save"), &["-t", "filter"]).run();
+        let save = |variant: &str| ToolInvocation::new(format!("{program}-{variant}-save"), &["-t", "filter"]).run();
         if all.contains_key(&place)
             && let Ok(text) = save("nft")
         {
@@ -78,7 +83,7 @@ pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, r
             all.insert(format!("{program}-legacy"), read_iptables(&text, program));
         }
     }
-    let mut closed: Vec<Closed> = all
+    let mut closed: Vec<BlockedPort> = all
         .iter()
         .flat_map(|(place, firewall)| firewall.closed(place, direct, redirected))
         .collect();
@@ -87,7 +92,7 @@ pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, r
 }
 
 impl Firewall {
-    fn closed(&self, place: &str, direct: &BTreeSet<u16>, redirected: &BTreeSet<u16>) -> Vec<Closed> {
+    fn closed(&self, place: &str, direct: &BTreeSet<u16>, redirected: &BTreeSet<u16>) -> Vec<BlockedPort> {
         let mut found = Vec::new();
         for (begin, drops) in &self.begins {
             let is_closed = |port: u16, is_redirected: bool| {
@@ -103,7 +108,7 @@ impl Firewall {
             let direct = direct.iter().map(|port| (*port, false));
             let ports = direct.chain(redirected.iter().map(|port| (*port, true)));
             let closed = ports.filter(|(port, is_redirected)| is_closed(*port, *is_redirected));
-            found.extend(closed.map(|(port, is_redirected)| Closed {
+            found.extend(closed.map(|(port, is_redirected)| BlockedPort {
                 port,
                 place: place.to_owned(),
                 remedy: self.remedy(begin, port, is_redirected),
@@ -159,7 +164,7 @@ impl Firewall {
     }
 }
 
-fn has(ports: &[Ports], port: u16) -> bool {
+fn has(ports: &[PortRange], port: u16) -> bool {
     ports.iter().any(|range| range.contains(port))
 }
 
@@ -234,7 +239,7 @@ fn effect(rule: &[Value]) -> Option<Effect> {
 }
 
 /// Returns the TCP ports that an nftables rule matches. Empty if it names none.
-pub(crate) fn named_ports(rule: &[Value]) -> Vec<Ports> {
+pub(crate) fn named_ports(rule: &[Value]) -> Vec<PortRange> {
     let right = rule.iter().find_map(|expression| {
         let found = expression.get("match")?;
         let part = |name: &str| found.pointer(&format!("/left/payload/{name}")).and_then(Value::as_str);
@@ -245,7 +250,7 @@ pub(crate) fn named_ports(rule: &[Value]) -> Vec<Ports> {
 }
 
 /// Parses the right side of an nftables match: a port, a range, or a set of ports and ranges.
-fn ports(right: &Value) -> Vec<Ports> {
+fn ports(right: &Value) -> Vec<PortRange> {
     let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
     if let Some(items) = right.as_array().or_else(|| right.get("set")?.as_array()) {
         return items.iter().flat_map(ports).collect();
@@ -254,7 +259,7 @@ fn ports(right: &Value) -> Vec<Ports> {
         Some([first, last]) => number(first).zip(number(last)),
         _ => number(right).map(|port| (port, port)),
     };
-    range.map(|(first, last)| Ports { first, last }).into_iter().collect()
+    range.map(|(first, last)| PortRange { first, last }).into_iter().collect()
 }
 
 /// Reads the firewall from the output of `iptables-save -t filter`.
@@ -282,7 +287,7 @@ fn iptables_effect(rule: &[&str]) -> Option<Effect> {
     };
     let target = after(&["-j", "-g"])?;
     let ports = after(&["--dport", "--dports"]).unwrap_or_default();
-    let ports: Vec<Ports> = ports.split(',').filter_map(|ports| ports.replace(':', "-").parse().ok()).collect();
+    let ports: Vec<PortRange> = ports.split(',').filter_map(|ports| ports.replace(':', "-").parse().ok()).collect();
     match target {
         "ACCEPT" => {}
         // A rule with a condition drops only some packets.
@@ -316,12 +321,12 @@ mod tests {
 
     use super::*;
 
-    fn ports(closed: &[Closed]) -> Vec<u16> {
+    fn ports(closed: &[BlockedPort]) -> Vec<u16> {
         closed.iter().map(|closed| closed.port).collect()
     }
 
     /// Returns the closed ports for these nftables rules. A program listens on port 5678, and a sidecar on 15006.
-    fn of_nftables(policy: &str, rules: &[Value]) -> Vec<Closed> {
+    fn of_nftables(policy: &str, rules: &[Value]) -> Vec<BlockedPort> {
         let mut ruleset = vec![
             json!({"chain": {"family": "inet", "table": "filter", "name": "input", "type": "filter", "hook": "input", "policy": policy}}),
         ];

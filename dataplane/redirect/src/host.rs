@@ -6,13 +6,13 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::config::{self, Config};
-use crate::machine::{Machine, PASSTHROUGH6, Protocol};
-use crate::persist::Files;
-use crate::plan::{self, Step};
-use crate::ruleset::{self, CAPTURE_MARK, PROBE_ROUTE, ROUTE_METRIC, Settings, VIRTUAL_IPS};
+use crate::machine::{MachineInspector, PASSTHROUGH6, SocketProtocol};
+use crate::persist::SystemdFiles;
+use crate::plan::{self, InstallStep};
+use crate::ruleset::{self, CAPTURE_MARK, PROBE_ROUTE, ROUTE_METRIC, RulesetSettings, VIRTUAL_IPS};
 use crate::table::Table;
-use crate::tools::{self, Call, Tools};
-use crate::values::User;
+use crate::tools::{self, NetworkTools, ToolInvocation};
+use crate::values::UnixUser;
 
 /// The address that a machine with only IPv6 gets on its loopback interface. Virtual IPs are IPv4, and with `AI_ADDRCONFIG` glibc asks for
 /// such addresses only if the machine has one besides 127.0.0.1. Source: glibc, `sysdeps/unix/sysv/linux/check_pf.c`.
@@ -52,31 +52,31 @@ pub enum UninstallResult {
 
 /// This machine, and the programs that change its network.
 #[derive(Clone, Debug)]
-pub struct Host {
+pub struct RedirectInstaller {
     /// The `nft` and `ip` programs.
-    pub tools: Tools,
+    pub tools: NetworkTools,
     /// Read access to the machine's state.
-    pub machine: Machine,
+    pub machine: MachineInspector,
     /// The files that restore the redirection after a reboot.
-    pub files: Files,
+    pub files: SystemdFiles,
 }
 
-impl Default for Host {
+impl Default for RedirectInstaller {
     fn default() -> Self {
         Self {
-            tools: Tools::default(),
-            machine: Machine::default(),
-            files: Files::below("/"),
+            tools: NetworkTools::default(),
+            machine: MachineInspector::default(),
+            files: SystemdFiles::below("/"),
         }
     }
 }
 
-impl Host {
+impl RedirectInstaller {
     /// Returns the steps that [`Self::install`] would run. If `program` is set, the steps add a systemd unit that runs it at each boot.
     ///
     /// # Errors
     /// The settings do not fit this machine.
-    pub fn plan(&self, config: &Config, program: Option<&Path>) -> Result<(Settings, Vec<Step>), Error> {
+    pub fn plan(&self, config: &Config, program: Option<&Path>) -> Result<(RulesetSettings, Vec<InstallStep>), Error> {
         let settings = config.resolve(&self.machine)?;
         let source = config
             .virtual_ip_source
@@ -87,9 +87,9 @@ impl Host {
             // Detect the SSH ports now, and look up the sidecar's user id if it comes from a directory service such as LDAP. Save both in
             // the settings file, because at boot the systemd unit runs before the SSH server and the network are up.
             config.ssh_ports.clone_from(&settings.ssh_ports);
-            let is_remote = |user: &User| user.id().is_none() && self.machine.local_user(user.name()).is_none();
+            let is_remote = |user: &UnixUser| user.id().is_none() && self.machine.local_user(user.name()).is_none();
             if config.kuma_dp_user.as_ref().is_some_and(is_remote) {
-                config.kuma_dp_user = settings.proxies.first().copied().map(User::from);
+                config.kuma_dp_user = settings.proxies.first().copied().map(UnixUser::from);
             }
             config.virtual_ip_source = source;
             steps.extend(self.files.write(program, &config));
@@ -101,25 +101,25 @@ impl Host {
             // This may replace Kuma's rules, which skip what is routed over loopback. A connection that began between the routes
             // and the table would hang.
             let undo = Some(self.tools.load(&ruleset::delete()));
-            steps.push(Step::Run { call, undo });
+            steps.push(InstallStep::Run { call, undo });
             steps.extend(self.add_routes(&settings, source));
         } else {
             steps.extend(self.add_routes(&settings, source));
-            steps.push(Step::Run { call, undo: None });
+            steps.push(InstallStep::Run { call, undo: None });
         }
         let earlier = self
             .machine
             .routed()
             .into_iter()
             .filter(|range| routes(&settings).all(|wanted| wanted != range));
-        steps.extend(earlier.map(|range| Step::Try(self.remove_route(&range))));
+        steps.extend(earlier.map(|range| InstallStep::Try(self.remove_route(&range))));
         match settings.capture_all {
-            true => steps.push(Step::Try(self.add_route(CAPTURE_MARK, source))),
+            true => steps.push(InstallStep::Try(self.add_route(CAPTURE_MARK, source))),
             false => steps.extend(self.remove_mark()),
         }
         // A Pod, which redirects SSH too, publishes no ports. The step may fail, because it needs further kernel modules.
         if !settings.inbound.is_empty() && !config.redirect_ssh {
-            steps.push(Step::Try(self.tools.load(ruleset::PUBLISHED)));
+            steps.push(InstallStep::Try(self.tools.load(ruleset::PUBLISHED)));
         }
         if program.is_some() {
             steps.extend(self.files.start(self.machine.has_systemd()));
@@ -133,7 +133,7 @@ impl Host {
     /// # Errors
     /// The process lacks permission, the settings are invalid, or a step fails and the earlier steps are rolled back. If only storing the checksum
     /// fails, the redirection stays installed.
-    pub fn install(&self, config: &Config, program: Option<&Path>) -> Result<Settings, Error> {
+    pub fn install(&self, config: &Config, program: Option<&Path>) -> Result<RulesetSettings, Error> {
         self.check_rights()?;
         let (settings, steps) = self.plan(config, program)?;
         let was_bypassed = self.is_bypassed();
@@ -153,7 +153,7 @@ impl Host {
         }
     }
 
-    fn run(&self, steps: &[Step]) -> Result<(), Error> {
+    fn run(&self, steps: &[InstallStep]) -> Result<(), Error> {
         plan::run(steps).map_err(|error| match error {
             plan::Error::Tool(error) => Error::Tool(self.tools.explain(error)),
             file => file.into(),
@@ -177,23 +177,23 @@ impl Host {
     /// Returns the steps that add routes for the virtual IPs. Without a route, `connect()` fails before any nftables rule applies. The
     /// routes use loopback, so no packet for a virtual IP leaves the machine, even when the nftables table is missing. `source` is the
     /// source address of the routes; `None` means the machine's current address.
-    fn add_routes(&self, settings: &Settings, source: Option<Ipv4Addr>) -> Vec<Step> {
+    fn add_routes(&self, settings: &RulesetSettings, source: Option<Ipv4Addr>) -> Vec<InstallStep> {
         let routed = self.machine.routed();
         let mut steps = Vec::new();
         if source == Some(Ipv4Addr::LOCALHOST) {
-            steps.push(Step::Run {
+            steps.push(InstallStep::Run {
                 call: self.second_loopback("replace"),
                 undo: (!self.has_second_loopback()).then(|| self.second_loopback("del")),
             });
         }
         for range in routes(settings) {
-            steps.push(Step::Run {
+            steps.push(InstallStep::Run {
                 call: self.add_route(range, source),
                 undo: (!routed.contains(range)).then(|| self.remove_route(range)),
             });
         }
         if settings.ipv6 && self.machine.has_ipv6() && !self.machine.has_passthrough6() {
-            steps.push(Step::Run {
+            steps.push(InstallStep::Run {
                 call: self.passthrough6("add"),
                 undo: Some(self.passthrough6("del")),
             });
@@ -201,42 +201,44 @@ impl Host {
         steps
     }
 
-    fn add_route(&self, range: &str, source: Option<Ipv4Addr>) -> Call {
+    fn add_route(&self, range: &str, source: Option<Ipv4Addr>) -> ToolInvocation {
         let source = source.map(|source| source.to_string());
         let mut arguments = vec!["route", "replace", range, "dev", "lo"];
         if range != CAPTURE_MARK && !VIRTUAL_IPS.contains(&range) {
             arguments.extend(["metric", ROUTE_METRIC]);
         }
         arguments.extend(source.iter().flat_map(|source| ["src", source]));
-        Call::new(&self.tools.ip, &arguments)
+        ToolInvocation::new(&self.tools.ip, &arguments)
     }
 
     /// Returns the step that removes the route [`CAPTURE_MARK`], if the machine has it.
-    fn remove_mark(&self) -> Option<Step> {
-        self.machine.captures_all().then(|| Step::Try(self.remove_route(CAPTURE_MARK)))
+    fn remove_mark(&self) -> Option<InstallStep> {
+        self.machine
+            .captures_all()
+            .then(|| InstallStep::Try(self.remove_route(CAPTURE_MARK)))
     }
 
-    fn remove_route(&self, range: &str) -> Call {
-        Call::new(&self.tools.ip, &["route", "del", range, "dev", "lo"])
+    fn remove_route(&self, range: &str) -> ToolInvocation {
+        ToolInvocation::new(&self.tools.ip, &["route", "del", range, "dev", "lo"])
     }
 
-    fn second_loopback(&self, verb: &str) -> Call {
-        Call::new(&self.tools.ip, &["addr", verb, SECOND_LOOPBACK, "dev", "lo"])
+    fn second_loopback(&self, verb: &str) -> ToolInvocation {
+        ToolInvocation::new(&self.tools.ip, &["addr", verb, SECOND_LOOPBACK, "dev", "lo"])
     }
 
     fn has_second_loopback(&self) -> bool {
-        let addresses = Call::new(&self.tools.ip, &["-4", "addr", "show", "dev", "lo"]).run();
+        let addresses = ToolInvocation::new(&self.tools.ip, &["-4", "addr", "show", "dev", "lo"]).run();
         addresses.is_ok_and(|addresses| addresses.contains(SECOND_LOOPBACK))
     }
 
-    fn passthrough6(&self, verb: &str) -> Call {
+    fn passthrough6(&self, verb: &str) -> ToolInvocation {
         let address = format!("{PASSTHROUGH6}/128");
-        Call::new(&self.tools.ip, &["-6", "addr", verb, &address, "dev", "lo"])
+        ToolInvocation::new(&self.tools.ip, &["-6", "addr", verb, &address, "dev", "lo"])
     }
 
     /// Returns the steps that remove the redirection, except for the systemd unit and the settings file.
-    fn removal(&self) -> Vec<Step> {
-        let without_undo = |call| Step::Run { call, undo: None };
+    fn removal(&self) -> Vec<InstallStep> {
+        let without_undo = |call| InstallStep::Run { call, undo: None };
         let mut steps = vec![without_undo(self.tools.load(&ruleset::delete()))];
         let routed = self.machine.routed();
         steps.extend(routed.iter().map(|range| without_undo(self.remove_route(range))));
@@ -249,14 +251,14 @@ impl Host {
         steps
     }
 
-    fn without_files(&self) -> Vec<Step> {
+    fn without_files(&self) -> Vec<InstallStep> {
         let mut steps = self.files.remove();
         steps.extend(self.files.reload(self.machine.has_systemd()));
         steps
     }
 
     /// Returns the steps that [`Self::uninstall`] would run. Without permission to read the table, assumes that it exists and is in use.
-    pub fn plan_end(&self, now: bool) -> Vec<Step> {
+    pub fn plan_end(&self, now: bool) -> Vec<InstallStep> {
         let mut steps = self.files.stop(self.machine.has_systemd());
         steps.extend(self.without_files());
         steps.extend(self.remove_mark());
@@ -273,7 +275,7 @@ impl Host {
         let is_idle = table.is_some() && self.machine.connections(&sidecars) == 0;
         if is_there && !now {
             let call = self.tools.load(&ruleset::off(&sidecars, &self.machine.routed()));
-            steps.push(Step::Run { call, undo: None });
+            steps.push(InstallStep::Run { call, undo: None });
         }
         if now || is_idle {
             steps.extend(self.removal());
@@ -319,7 +321,7 @@ impl Host {
         let queries = table.queries(|| self.machine.nameservers());
         self.tools.apply(&ruleset::dns_on(&queries))?;
         let mut ports = table.map("resolver").map(|(_, port)| port);
-        Ok(ports.all(|port| self.machine.listens(Protocol::Udp, port)))
+        Ok(ports.all(|port| self.machine.listens(SocketProtocol::Udp, port)))
     }
 
     /// Stops redirecting DNS queries. Does nothing if Ursa's nftables table is not installed.
@@ -336,7 +338,7 @@ impl Host {
 }
 
 /// Returns the ranges that need a route over the loopback interface.
-fn routes(settings: &Settings) -> impl Iterator<Item = &str> {
+fn routes(settings: &RulesetSettings) -> impl Iterator<Item = &str> {
     let ranges = settings.virtual_ips.iter().map(String::as_str);
     let lacks_probe = ranges.clone().all(|range| range != VIRTUAL_IPS[2]);
     ranges.chain(lacks_probe.then_some(PROBE_ROUTE))

@@ -5,19 +5,19 @@
 //! application without an identity check, and [`crate::bypass`] closes their connections afterwards.
 use std::time::Duration;
 
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
 use crate::copy::{TableCopy, has_rules};
-use crate::host::{Error, Host};
+use crate::host::{Error, RedirectInstaller};
 use crate::netlink::Socket;
 use crate::ruleset::TABLE;
-use crate::tools::Call;
+use crate::tools::ToolInvocation;
 
 /// Maximum pause after a failed installation.
 const RETRY: Duration = Duration::from_secs(5);
 const NO_COPY: &str = "warning: a reload of the firewall will interrupt the redirection";
 
-impl Host {
+impl RedirectInstaller {
     /// Calls `install` whenever the nftables table is missing or empty. `is_wanted` says whether to retry after a failure.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl Host {
                     Ok(()) => eprintln!("somebody removed the redirection of traffic to the sidecar: it is installed again"),
                     // An exit would remove the copy too.
                     Err(why) if copy.exists() && is_wanted() => {
-                        eprintln!("error: only the copy of the rules redirects traffic: {}", Chain(&why));
+                        eprintln!("error: only the copy of the rules redirects traffic: {}", ErrorChain(&why));
                         timeout = Some(RETRY);
                     }
                     Err(why) => return Err(why),
@@ -58,7 +58,7 @@ impl Host {
 
     /// Whether the kernel has tables with an owner, and nft can list them. Warns if not.
     fn supports_copy(&self) -> bool {
-        let check = Call::new(&self.tools.nft, &["--check", "add table inet ursa_check { flags owner; }"]).run();
+        let check = ToolInvocation::new(&self.tools.nft, &["--check", "add table inet ursa_check { flags owner; }"]).run();
         check
             .inspect_err(|_| eprintln!("{NO_COPY}: preventing that needs Linux 5.12 and nftables 0.9.9"))
             .is_ok()

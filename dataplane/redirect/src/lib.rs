@@ -1,7 +1,7 @@
 //! Redirects a machine's traffic to its sidecar, with one nftables table and routes for virtual IPs.
 //!
-//! [`ruleset::ruleset`] builds the table from settings and changes nothing; [`Host`] installs and uninstalls it on this machine;
-//! [`Command`] is `dataplane transparent-proxy`.
+//! [`ruleset::ruleset`] builds the table from settings and changes nothing; [`RedirectInstaller`] installs and uninstalls it on this machine;
+//! [`TransparentProxyCommand`] is `dataplane transparent-proxy`.
 //!
 //! Invariants, each with a test in `tests/it`:
 //! - A change is applied completely or not at all, and can be repeated.
@@ -28,11 +28,11 @@ mod table;
 pub mod tools;
 pub mod values;
 
-pub use command::Command;
+pub use command::TransparentProxyCommand;
 pub use config::Config;
-pub use host::{Error, Host, UninstallResult};
-pub use machine::Machine;
-pub use persist::Files;
-pub use ruleset::Settings;
-pub use show::{Report, State};
-pub use tools::Tools;
+pub use host::{Error, RedirectInstaller, UninstallResult};
+pub use machine::MachineInspector;
+pub use persist::SystemdFiles;
+pub use ruleset::RulesetSettings;
+pub use show::{RedirectReport, RedirectState};
+pub use tools::NetworkTools;

@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use crate::ruleset::{CAPTURE_MARK, PROBE_ROUTE, ROUTE_METRIC, VIRTUAL_IPS};
-use crate::tools::Call;
+use crate::tools::ToolInvocation;
 
 mod sockets;
 mod ssh;
 
-pub use sockets::Protocol;
+pub use sockets::SocketProtocol;
 
 /// Maximum size of a file that is read.
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
@@ -23,19 +23,19 @@ pub const PASSTHROUGH6: &str = "::6";
 
 /// Read access to a machine's state, through its files.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub struct MachineInspector {
     root: PathBuf,
     /// If not empty, overrides the nameservers of resolv.conf.
     nameservers: Vec<IpAddr>,
 }
 
-impl Default for Machine {
+impl Default for MachineInspector {
     fn default() -> Self {
         Self::at("/")
     }
 }
 
-impl Machine {
+impl MachineInspector {
     /// The machine whose files are below `root`.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self {
@@ -83,7 +83,7 @@ impl Machine {
 
     /// Looks up a user of a directory service, with the program `id`.
     pub fn remote_user(&self, name: &str) -> Option<u32> {
-        let found = Call::new("id", &["-u", "--", name]).run().ok()?;
+        let found = ToolInvocation::new("id", &["-u", "--", name]).run().ok()?;
         found.trim().parse().ok()
     }
 
@@ -194,14 +194,14 @@ impl Machine {
     }
 
     /// Whether a socket listens on this port.
-    pub fn listens(&self, protocol: Protocol, port: u16) -> bool {
+    pub fn listens(&self, protocol: SocketProtocol, port: u16) -> bool {
         let sockets = sockets::all(self, protocol);
         sockets.iter().any(|socket| socket.port == port && socket.is_listening(protocol))
     }
 
     /// Counts the open TCP connections whose local port is in `ports`.
     pub fn connections(&self, ports: &BTreeSet<u16>) -> usize {
-        let sockets = sockets::all(self, Protocol::Tcp);
+        let sockets = sockets::all(self, SocketProtocol::Tcp);
         let open = sockets
             .iter()
             .filter(|socket| socket.is_connected() && ports.contains(&socket.port));

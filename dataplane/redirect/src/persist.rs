@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::plan::Step;
-use crate::tools::Call;
+use crate::plan::InstallStep;
+use crate::tools::ToolInvocation;
 
 const UNIT: &str = "ursa-redirect.service";
 const UNITS: &str = "etc/systemd/system";
@@ -17,11 +17,11 @@ const SETTINGS: &str = "etc/ursa/redirect.yaml";
 
 /// The systemd unit file and the settings file. Their paths are below `/`, or below another root folder such as a machine image.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct SystemdFiles {
     root: PathBuf,
 }
 
-impl Files {
+impl SystemdFiles {
     /// Locates the systemd unit file and the settings file below the folder `root`.
     pub fn below(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
@@ -47,17 +47,17 @@ impl Files {
     }
 
     /// Returns the steps that write the settings and the unit, and enable it. `program` is the binary that the unit starts.
-    pub fn write(&self, program: &Path, config: &Config) -> Vec<Step> {
+    pub fn write(&self, program: &Path, config: &Config) -> Vec<InstallStep> {
         vec![
-            Step::Write {
+            InstallStep::Write {
                 path: self.settings(),
                 text: settings(config),
             },
-            Step::Write {
+            InstallStep::Write {
                 path: self.unit(),
                 text: unit(program),
             },
-            Step::Link {
+            InstallStep::Link {
                 path: self.wanted(),
                 target: format!("../{UNIT}"),
             },
@@ -65,17 +65,17 @@ impl Files {
     }
 
     /// Returns the steps that remove the unit and the settings.
-    pub fn remove(&self) -> Vec<Step> {
-        [self.wanted(), self.unit(), self.settings()].map(Step::Remove).into()
+    pub fn remove(&self) -> Vec<InstallStep> {
+        [self.wanted(), self.unit(), self.settings()].map(InstallStep::Remove).into()
     }
 
     /// Returns the steps that start or restart the unit, if systemd runs.
-    pub fn start(&self, has_systemd: bool) -> Vec<Step> {
+    pub fn start(&self, has_systemd: bool) -> Vec<InstallStep> {
         self.systemctl_steps(has_systemd, &[&["daemon-reload"], &["restart", UNIT]])
     }
 
     /// Returns the steps that stop the unit, which would otherwise reinstall the rules.
-    pub fn stop(&self, has_systemd: bool) -> Vec<Step> {
+    pub fn stop(&self, has_systemd: bool) -> Vec<InstallStep> {
         match self.unit().exists() {
             true => self.systemctl_steps(has_systemd, &[&["stop", UNIT]]),
             false => Vec::new(),
@@ -83,14 +83,16 @@ impl Files {
     }
 
     /// Returns the steps that make systemd reload its units.
-    pub fn reload(&self, has_systemd: bool) -> Vec<Step> {
+    pub fn reload(&self, has_systemd: bool) -> Vec<InstallStep> {
         self.systemctl_steps(has_systemd, &[&["daemon-reload"]])
     }
 
-    fn systemctl_steps(&self, has_systemd: bool, commands: &[&[&str]]) -> Vec<Step> {
+    fn systemctl_steps(&self, has_systemd: bool, commands: &[&[&str]]) -> Vec<InstallStep> {
         let is_this_machine = self.root == Path::new("/") && has_systemd;
         let commands = commands.iter().filter(|_| is_this_machine);
-        commands.map(|command| Step::Try(Call::new("systemctl", command))).collect()
+        commands
+            .map(|command| InstallStep::Try(ToolInvocation::new("systemctl", command)))
+            .collect()
     }
 }
 

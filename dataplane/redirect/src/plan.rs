@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ursa_runtime::fs::{PUBLIC, create_dir, write_atomic};
 
-use crate::tools::{self, Call};
+use crate::tools::{self, ToolInvocation};
 
 /// The delimiter of here-documents in generated shell scripts. No text that is put into a here-document contains this line.
 const END: &str = "END_OF_INPUT";
@@ -22,11 +22,14 @@ pub enum Error {
 
 /// One step of a plan that changes the machine.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum InstallStep {
     /// Run a program. `undo` rolls its effect back.
-    Run { call: Call, undo: Option<Call> },
+    Run {
+        call: ToolInvocation,
+        undo: Option<ToolInvocation>,
+    },
     /// Run a program, and only warn if it fails: no later step depends on it.
-    Try(Call),
+    Try(ToolInvocation),
     /// Write a file.
     Write { path: PathBuf, text: String },
     /// Make a symbolic link.
@@ -37,7 +40,7 @@ pub enum Step {
 
 /// How to roll a step back.
 enum Undo {
-    Run(Call),
+    Run(ToolInvocation),
     Restore(PathBuf, Vec<u8>),
     Remove(PathBuf),
 }
@@ -57,7 +60,7 @@ impl Undo {
 ///
 /// # Errors
 /// A step failed. The earlier ones were rolled back.
-pub fn run(steps: &[Step]) -> Result<(), Error> {
+pub fn run(steps: &[InstallStep]) -> Result<(), Error> {
     let mut done = Vec::new();
     for step in steps {
         match step.run() {
@@ -71,7 +74,7 @@ pub fn run(steps: &[Step]) -> Result<(), Error> {
     Ok(())
 }
 
-impl Step {
+impl InstallStep {
     fn run(&self) -> Result<Option<Undo>, Error> {
         let failed = |path: &Path| {
             let path = path.to_owned();
@@ -113,31 +116,31 @@ impl Step {
 }
 
 /// Renders the steps as a script for `sh`.
-pub fn script(steps: &[Step]) -> String {
+pub fn script(steps: &[InstallStep]) -> String {
     let mut text = "set -e\n".to_owned();
     for step in steps {
         // Writing to a String cannot fail.
         let _ = match step {
-            Step::Run { call, .. } => writeln!(text, "{}", typed(call, "")),
-            Step::Try(call) => writeln!(text, "{}", typed(call, " || true")),
-            Step::Write { path, text: content } => {
+            InstallStep::Run { call, .. } => writeln!(text, "{}", typed(call, "")),
+            InstallStep::Try(call) => writeln!(text, "{}", typed(call, " || true")),
+            InstallStep::Write { path, text: content } => {
                 let (dir, path) = (path.parent().unwrap_or(Path::new("/")), quoted(&path.to_string_lossy()));
                 let dir = quoted(&dir.to_string_lossy());
                 writeln!(text, "mkdir -p {dir}\ncat >{path} <<'{END}'\n{content}{END}")
             }
-            Step::Link { path, target } => {
+            InstallStep::Link { path, target } => {
                 let (dir, path) = (path.parent().unwrap_or(Path::new("/")), quoted(&path.to_string_lossy()));
                 let dir = quoted(&dir.to_string_lossy());
                 writeln!(text, "mkdir -p {dir}\nln -sfn {} {path}", quoted(target))
             }
-            Step::Remove(path) => writeln!(text, "rm -f {}", quoted(&path.to_string_lossy())),
+            InstallStep::Remove(path) => writeln!(text, "rm -f {}", quoted(&path.to_string_lossy())),
         };
     }
     text
 }
 
 /// Renders a call. `suffix` ends its first line, before any input.
-fn typed(call: &Call, suffix: &str) -> String {
+fn typed(call: &ToolInvocation, suffix: &str) -> String {
     let words = std::iter::once(call.program.to_string_lossy().into_owned()).chain(call.arguments.iter().cloned());
     let line = words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" ");
     if call.input.is_empty() {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write};
 use std::net::IpAddr;
 
-use crate::values::{Addresses, Exclusion, Interface, Network, PROTOCOLS, Ports, Span, subtract, union};
+use crate::values::{AddressRange, InterfaceName, IpNetwork, NumberRange, PROTOCOLS, PortExclusion, PortRange, subtract, union};
 
 /// The name of Ursa's nftables table, in the family `inet`.
 pub const TABLE: &str = "ursa";
@@ -47,7 +47,7 @@ pub(crate) mod note {
 
 /// The settings for the nftables table: which traffic is redirected, to which ports, and the exceptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct RulesetSettings {
     /// The user ids that the sidecar and its DNS resolver run as. Traffic from these users is never redirected.
     pub proxies: BTreeSet<u32>,
     /// The sidecar's port for outbound connections.
@@ -55,7 +55,7 @@ pub struct Settings {
     /// Outbound ports of additional sidecars on this machine, by the user id of their application.
     pub outbound_ports_of_users: BTreeMap<u32, u16>,
     /// The inbound port ranges to redirect, without overlaps. Each range comes with the sidecar port that receives its connections.
-    pub inbound: Vec<(Ports, u16)>,
+    pub inbound: Vec<(PortRange, u16)>,
     /// Whether all outbound connections are redirected, and not only those to virtual IPs.
     pub capture_all: bool,
     /// The ranges of virtual IPs, such as `241.0.0.0/8`.
@@ -63,44 +63,44 @@ pub struct Settings {
     /// Whether IPv6 traffic is redirected.
     pub ipv6: bool,
     /// The redirection of DNS queries.
-    pub dns: Dns,
+    pub dns: DnsRedirectSettings,
     /// Ports of the SSH server, besides 22.
     pub ssh_ports: BTreeSet<u16>,
     /// Users whose connections and DNS queries are not redirected.
     pub free_users: BTreeSet<u32>,
     /// Outbound ports that are not redirected for some users.
-    pub free_user_ports: Vec<Exclusion>,
+    pub free_user_ports: Vec<PortExclusion>,
     /// Interfaces whose traffic is not redirected.
-    pub free_interfaces: Vec<Interface>,
+    pub free_interfaces: Vec<InterfaceName>,
     /// Destinations of outbound connections that are not redirected.
-    pub free_destinations: Vec<Network>,
+    pub free_destinations: Vec<IpNetwork>,
     /// Ports of outbound connections that are not redirected.
-    pub free_outbound_ports: Vec<Ports>,
+    pub free_outbound_ports: Vec<PortRange>,
     /// Callers whose connections reach the application directly.
-    pub free_sources: Vec<Network>,
+    pub free_sources: Vec<IpNetwork>,
 }
 
 /// The settings for DNS queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dns {
+pub struct DnsRedirectSettings {
     /// The port of the sidecar's DNS resolver.
     pub port: u16,
     /// The queries that the resolver receives once it runs. `None` if DNS is not redirected.
-    pub capture: Option<Queries>,
+    pub capture: Option<DnsQueryFilter>,
     /// Whether DNS is redirected from the start. Otherwise [`dns_on`] turns it on when the resolver runs.
     pub at_once: bool,
 }
 
 /// Selects DNS queries by their destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Queries {
+pub enum DnsQueryFilter {
     /// Queries to these nameservers.
     To(Vec<IpAddr>),
     /// All queries except to these addresses.
-    AllBut(Vec<Addresses>),
+    AllBut(Vec<AddressRange>),
 }
 
-impl Queries {
+impl DnsQueryFilter {
     fn destinations(&self, of_ipv4: bool) -> Vec<String> {
         match self {
             Self::To(nameservers) => {
@@ -108,11 +108,11 @@ impl Queries {
                 of_family.map(ToString::to_string).collect()
             }
             Self::AllBut(free) => {
-                let all = if of_ipv4 { Network::ALL4 } else { Network::ALL6 };
+                let all = if of_ipv4 { IpNetwork::ALL4 } else { IpNetwork::ALL6 };
                 let free = free.iter().filter(|free| free.is_ipv4 == of_ipv4);
                 let left = subtract(all.span(), free.map(|free| free.span));
                 left.into_iter()
-                    .map(|span| Addresses { is_ipv4: of_ipv4, span }.to_string())
+                    .map(|span| AddressRange { is_ipv4: of_ipv4, span }.to_string())
                     .collect()
             }
         }
@@ -121,7 +121,7 @@ impl Queries {
 
 /// Returns the nft script that installs the whole table. With the machine's `own` addresses, the rules need only [`MODULES`]. Without them,
 /// they also need `nft_fib_inet`.
-pub fn ruleset(settings: &Settings, own: Option<&[IpAddr]>) -> String {
+pub fn ruleset(settings: &RulesetSettings, own: Option<&[IpAddr]>) -> String {
     let mut text = [RULES, if own.is_some() { ADDRESSES } else { FIB }].concat();
     text.push('\n');
     let mut add = |set: &str, elements: Vec<String>| fill(&mut text, set, elements);
@@ -138,8 +138,8 @@ pub fn ruleset(settings: &Settings, own: Option<&[IpAddr]>) -> String {
     let families: &[&str] = if settings.ipv6 { &["ipv4", "ipv6"] } else { &["ipv4"] };
     add("families", texts(families));
     if settings.capture_all {
-        add("to4", texts([Network::ALL4]));
-        add("to6", texts([Network::ALL6]));
+        add("to4", texts([IpNetwork::ALL4]));
+        add("to6", texts([IpNetwork::ALL6]));
     } else {
         add("to4", texts(&settings.virtual_ips));
     }
@@ -161,7 +161,7 @@ pub fn ruleset(settings: &Settings, own: Option<&[IpAddr]>) -> String {
     }
     add("free_to_ports", texts(&settings.free_outbound_ports));
     if let Some(queries) = &settings.dns.capture {
-        let all = matches!(queries, Queries::AllBut(_)).then_some(note::ALL_DNS);
+        let all = matches!(queries, DnsQueryFilter::AllBut(_)).then_some(note::ALL_DNS);
         add(
             "notes",
             [note::DNS].into_iter().chain(all).map(|note| format!("\"{note}\"")).collect(),
@@ -175,7 +175,7 @@ pub fn ruleset(settings: &Settings, own: Option<&[IpAddr]>) -> String {
 
 /// Converts the port exclusions of users to elements of an nftables set. The elements do not overlap, because the kernel rejects
 /// overlapping elements.
-fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
+fn concatenations(exclusions: &[PortExclusion]) -> Vec<String> {
     let users = exclusions.iter().map(|rule| rule.users);
     // Split the user ids into ranges at the exclusions' bounds. Within one such range, the same exclusions apply to every user.
     let bounds: BTreeSet<u64> = users
@@ -183,9 +183,9 @@ fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
         .collect();
     let mut elements = Vec::new();
     for (&first, &next) in bounds.iter().zip(bounds.iter().skip(1)) {
-        let users = Span { first, last: next - 1 };
+        let users = NumberRange { first, last: next - 1 };
         let mine = || {
-            let holds = |rule: &&Exclusion| u64::from(rule.users.first) <= first && first <= u64::from(rule.users.last);
+            let holds = |rule: &&PortExclusion| u64::from(rule.users.first) <= first && first <= u64::from(rule.users.last);
             exclusions.iter().filter(holds)
         };
         for protocol in PROTOCOLS {
@@ -200,7 +200,7 @@ fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
 }
 
 /// Returns the nft script that redirects exactly these DNS queries. The table must exist.
-pub fn dns_on(queries: &Queries) -> String {
+pub fn dns_on(queries: &DnsQueryFilter) -> String {
     let mut text = dns_off();
     fill_dns(&mut text, queries);
     text
@@ -211,7 +211,7 @@ pub fn dns_off() -> String {
     format!("flush set inet {TABLE} dns4\nflush set inet {TABLE} dns6\n")
 }
 
-fn fill_dns(text: &mut String, queries: &Queries) {
+fn fill_dns(text: &mut String, queries: &DnsQueryFilter) {
     fill(text, "dns4", queries.destinations(true));
     fill(text, "dns6", queries.destinations(false));
 }
@@ -255,8 +255,8 @@ fn fill(text: &mut String, set: &str, elements: Vec<String>) {
 mod tests {
     use super::*;
 
-    fn settings() -> Settings {
-        Settings {
+    fn settings() -> RulesetSettings {
+        RulesetSettings {
             proxies: [5678].into(),
             outbound_port: 15001,
             outbound_ports_of_users: BTreeMap::new(),
@@ -264,7 +264,7 @@ mod tests {
             capture_all: false,
             virtual_ips: texts(VIRTUAL_IPS),
             ipv6: true,
-            dns: Dns {
+            dns: DnsRedirectSettings {
                 port: 15053,
                 capture: None,
                 at_once: false,
@@ -303,13 +303,13 @@ mod tests {
     #[test]
     fn dns_is_redirected_only_once_the_resolver_runs() {
         let mut settings = settings();
-        settings.dns.capture = Some(Queries::To(vec!["10.0.0.2".parse().unwrap(), "fd00::2".parse().unwrap()]));
+        settings.dns.capture = Some(DnsQueryFilter::To(vec!["10.0.0.2".parse().unwrap(), "fd00::2".parse().unwrap()]));
         let text = ruleset(&settings, None);
         assert!(text.contains("notes { \"dns\" }") && !elements(&text).iter().any(|line| line.starts_with("dns")));
         settings.dns.at_once = true;
         assert!(elements(&ruleset(&settings, None)).ends_with(&["dns4 { 10.0.0.2 }", "dns6 { fd00::2 }"]));
 
-        let all = dns_on(&Queries::AllBut(vec!["10.0.0.0/8".parse().unwrap()]));
+        let all = dns_on(&DnsQueryFilter::AllBut(vec!["10.0.0.0/8".parse().unwrap()]));
         assert!(all.starts_with("flush set inet ursa dns4\nflush set inet ursa dns6\n"));
         assert_eq!(
             elements(&all),

@@ -5,16 +5,16 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::conflicts;
-use crate::firewall::{self, Closed};
-use crate::host::{Error, Host};
+use crate::firewall::{self, BlockedPort};
+use crate::host::{Error, RedirectInstaller};
 use crate::ruleset::note;
 use crate::table::Table;
-use crate::values::{Addresses, Network, Ports, subtract};
+use crate::values::{AddressRange, IpNetwork, PortRange, subtract};
 
 /// Whether connections are redirected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum RedirectState {
     /// Nothing is redirected.
     Absent,
     /// New connections are not redirected, but some are still open through the sidecar.
@@ -27,9 +27,9 @@ pub enum State {
 
 /// The state of the redirection on this machine.
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub struct RedirectReport {
     /// Whether the redirection is installed.
-    pub state: State,
+    pub state: RedirectState,
     /// The redirected inbound ports, each with the sidecar port that receives its connections.
     pub inbound: BTreeMap<String, u16>,
     /// The destination networks whose outbound connections are redirected.
@@ -71,17 +71,17 @@ const LEFT_ALONE: [(&str, &str, &str); 10] = [
     ("proxies", "sidecar_users", "outbound of the sidecar, user"),
 ];
 
-impl Report {
+impl RedirectReport {
     /// Inspects this machine.
     ///
     /// # Errors
     /// The table cannot be read. Reading it requires root.
-    pub fn of(host: &Host) -> Result<Self, Error> {
+    pub fn of(host: &RedirectInstaller) -> Result<Self, Error> {
         let table = host.table()?;
         let persistent = host.files.exist();
         let mut report = match &table {
-            None => Self::new(State::Absent),
-            Some(table) if table.is_off() => Self::new(State::Draining),
+            None => Self::new(RedirectState::Absent),
+            Some(table) if table.is_off() => Self::new(RedirectState::Draining),
             Some(table) => Self::of_table(table),
         };
         report.persistent = persistent;
@@ -89,7 +89,7 @@ impl Report {
         Ok(report)
     }
 
-    fn new(state: State) -> Self {
+    fn new(state: RedirectState) -> Self {
         Self {
             state,
             inbound: BTreeMap::new(),
@@ -123,31 +123,35 @@ impl Report {
             dns_port: entries("resolver").remove("udp"),
             dns_wanted: table.has_note(note::DNS),
             left_alone,
-            ..Self::new(if table.is_altered() { State::Altered } else { State::Installed })
+            ..Self::new(if table.is_altered() {
+                RedirectState::Altered
+            } else {
+                RedirectState::Installed
+            })
         }
     }
 
-    fn find_problems(&self, host: &Host, table: Option<&Table>) -> Vec<String> {
+    fn find_problems(&self, host: &RedirectInstaller, table: Option<&Table>) -> Vec<String> {
         let mut problems = Vec::new();
-        let is_in_force = matches!(self.state, State::Installed | State::Altered);
+        let is_in_force = matches!(self.state, RedirectState::Installed | RedirectState::Altered);
         let spans = |ranges: &[String]| {
             Vec::from_iter(
                 ranges
                     .iter()
-                    .filter_map(|range| range.parse::<Addresses>().ok())
+                    .filter_map(|range| range.parse::<AddressRange>().ok())
                     .map(|range| range.span),
             )
         };
         let routed = spans(&Vec::from_iter(host.machine.routed()));
         let mut wanted = table.into_iter().flat_map(|table| spans(table.set("virtual_ips")));
         let lacks_route = routed.is_empty() || wanted.any(|range| !subtract(range, routed.iter().copied()).is_empty());
-        if self.state == State::Absent && self.persistent {
+        if self.state == RedirectState::Absent && self.persistent {
             problems.push(format!(
                 "it should be redirected, as {} says, but the table is missing, which `nft flush ruleset` does: run `systemctl restart ursa-redirect`",
                 host.files.unit().display()
             ));
         }
-        if self.state == State::Altered {
+        if self.state == RedirectState::Altered {
             problems.push("somebody changed the table `inet ursa`: `install` writes it anew".to_owned());
         }
         if is_in_force && lacks_route {
@@ -157,12 +161,12 @@ impl Report {
         if is_in_force && !has_passthrough6 && table.is_some_and(|table| table.set("families").len() > 1) {
             problems.push("lo lacks the address ::6, so inbound calls over IPv6 fail: `install` adds it".to_owned());
         }
-        let captured: Vec<Ports> = self.inbound.keys().filter_map(|ports| ports.parse().ok()).collect();
+        let captured: Vec<PortRange> = self.inbound.keys().filter_map(|ports| ports.parse().ok()).collect();
         if is_in_force {
             let sidecars = self.inbound.values().copied().collect();
             problems.extend(conflicts::find(&host.tools, &host.machine, &captured));
             let closed = firewall::closed(&host.tools, &host.machine, &BTreeSet::new(), &sidecars);
-            problems.extend(closed.into_iter().map(|Closed { port, place, remedy }| {
+            problems.extend(closed.into_iter().map(|BlockedPort { port, place, remedy }| {
                 format!(
                     "the firewall in {place} drops redirected inbound connections, which it sees at port {port}. Let them in: `{remedy}`, and keep \
                      that rule where the firewall has its others"
@@ -173,17 +177,17 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for RedirectReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
-            State::Absent => writeln!(f, "Nothing is redirected on this machine.")?,
-            State::Draining => writeln!(
+            RedirectState::Absent => writeln!(f, "Nothing is redirected on this machine.")?,
+            RedirectState::Draining => writeln!(
                 f,
                 "No new connection is redirected. The table is kept for old ones: `uninstall` removes it when they have ended."
             )?,
-            State::Installed | State::Altered => self.write_rules(f)?,
+            RedirectState::Installed | RedirectState::Altered => self.write_rules(f)?,
         }
-        if self.state != State::Absent || self.persistent {
+        if self.state != RedirectState::Absent || self.persistent {
             let after = if self.persistent {
                 "it is installed again"
             } else {
@@ -198,7 +202,7 @@ impl fmt::Display for Report {
     }
 }
 
-impl Report {
+impl RedirectReport {
     fn write_rules(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let port = |port: Option<u16>| port.map_or("?".to_owned(), |port| port.to_string());
         writeln!(f, "Redirected to the sidecar:")?;
@@ -208,7 +212,7 @@ impl Report {
         for (ports, sidecar) in &self.inbound {
             writeln!(f, "  inbound    TCP to port {ports} -> {sidecar}")?;
         }
-        let everywhere = Network::ALL4.to_string();
+        let everywhere = IpNetwork::ALL4.to_string();
         let outbound = if self.outbound.contains(&everywhere) {
             "everywhere".to_owned()
         } else {

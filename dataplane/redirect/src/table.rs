@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::ruleset::{Queries, note};
+use crate::ruleset::{DnsQueryFilter, note};
 
 /// The nftables sets that the table's checksum ignores: the two sets that the commands `dns on` and `dns off` change, `notes`, which
 /// stores the checksum itself, and the sets that rules fill.
@@ -97,12 +97,12 @@ impl Table {
     }
 
     /// Which DNS queries the resolver should get, according to the settings that the table was made from.
-    pub(crate) fn queries(&self, nameservers: impl FnOnce() -> Vec<std::net::IpAddr>) -> Queries {
+    pub(crate) fn queries(&self, nameservers: impl FnOnce() -> Vec<std::net::IpAddr>) -> DnsQueryFilter {
         if self.has_note(note::ALL_DNS) {
             let free = self.both("free_to4", "free_to6");
-            Queries::AllBut(free.iter().filter_map(|addresses| addresses.parse().ok()).collect())
+            DnsQueryFilter::AllBut(free.iter().filter_map(|addresses| addresses.parse().ok()).collect())
         } else {
-            Queries::To(nameservers())
+            DnsQueryFilter::To(nameservers())
         }
     }
 }

@@ -42,14 +42,14 @@ pub enum Error {
 
 /// The programs that change the network.
 #[derive(Clone, Debug)]
-pub struct Tools {
+pub struct NetworkTools {
     /// The `nft` program of nftables.
     pub nft: PathBuf,
     /// The `ip` program of iproute2.
     pub ip: PathBuf,
 }
 
-impl Default for Tools {
+impl Default for NetworkTools {
     fn default() -> Self {
         Self {
             nft: "nft".into(),
@@ -60,7 +60,7 @@ impl Default for Tools {
 
 /// One call of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct ToolInvocation {
     /// The program.
     pub program: PathBuf,
     /// Its arguments.
@@ -69,7 +69,7 @@ pub struct Call {
     pub input: String,
 }
 
-impl Call {
+impl ToolInvocation {
     /// A call without input.
     pub fn new(program: impl Into<PathBuf>, arguments: &[&str]) -> Self {
         Self {
@@ -154,12 +154,12 @@ impl Call {
     }
 }
 
-impl Tools {
+impl NetworkTools {
     /// Returns the `nft` call that loads `ruleset` in one transaction.
-    pub fn load(&self, ruleset: &str) -> Call {
-        Call {
+    pub fn load(&self, ruleset: &str) -> ToolInvocation {
+        ToolInvocation {
             input: ruleset.to_owned(),
-            ..Call::new(&self.nft, &["-f", "-"])
+            ..ToolInvocation::new(&self.nft, &["-f", "-"])
         }
     }
 
@@ -173,13 +173,13 @@ impl Tools {
 
     /// Returns this machine's addresses if the kernel refuses rules with `fib`, and else `None`.
     pub(crate) fn addresses_without_fib(&self) -> Option<Vec<std::net::IpAddr>> {
-        let check = Call {
+        let check = ToolInvocation {
             input: "table inet ursa_check {\nchain check {\nfib daddr type local\n}\n}\n".to_owned(),
-            ..Call::new(&self.nft, &["--check", "-f", "-"])
+            ..ToolInvocation::new(&self.nft, &["--check", "-f", "-"])
         };
         matches!(check.run(), Err(Error::Failed { .. })).then(|| {
             // The rules learn an address that is missing here.
-            let listed = Call::new(&self.ip, &["-o", "addr", "show"]).run().unwrap_or_default();
+            let listed = ToolInvocation::new(&self.ip, &["-o", "addr", "show"]).run().unwrap_or_default();
             listed
                 .lines()
                 .filter_map(|line| line.split_whitespace().nth(3)?.split('/').next()?.parse().ok())
@@ -194,7 +194,7 @@ impl Tools {
         let first = stderr.lines().next().unwrap_or_default().to_owned();
         let is = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
         if is(&["syntax error", "unexpected", "unknown datatype", "Could not parse"]) {
-            let version = Call::new(&self.nft, &["--version"]).run().unwrap_or_default();
+            let version = ToolInvocation::new(&self.nft, &["--version"]).run().unwrap_or_default();
             let version = version.split_whitespace().nth(1).unwrap_or("of unknown version").to_owned();
             return Error::TooOld { version, stderr: first };
         }
@@ -214,7 +214,7 @@ impl Tools {
     /// # Errors
     /// nft fails, or its output cannot be parsed.
     pub(crate) fn list(&self, what: &[&str]) -> Result<Option<Vec<Value>>, Error> {
-        let listed = Call::new(&self.nft, &[&["-j", "list"], what].concat()).run();
+        let listed = ToolInvocation::new(&self.nft, &[&["-j", "list"], what].concat()).run();
         let text = match listed {
             Err(Error::Failed { stderr, .. }) if stderr.contains("No such file or directory") => return Ok(None),
             listed => listed?,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Why a value is invalid. Each message is worded so that it can be printed directly after the invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidValue {
     #[error("is not a port or range of ports, such as 8080 or 3000-3010")]
     Ports,
     #[error("is not a user id or range of ids, such as 1000 or 1000-1010")]
@@ -27,7 +27,7 @@ pub enum Invalid {
 
 /// An inclusive range of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Span<T> {
+pub struct NumberRange<T> {
     /// The lowest number in the range.
     pub first: T,
     /// The highest number in the range. It is not below `first`.
@@ -35,11 +35,11 @@ pub struct Span<T> {
 }
 
 /// Ports from 1 to 65535.
-pub type Ports = Span<u16>;
+pub type PortRange = NumberRange<u16>;
 /// User ids.
-pub type Users = Span<u32>;
+pub type UidRange = NumberRange<u32>;
 
-impl<T: Copy + PartialOrd> Span<T> {
+impl<T: Copy + PartialOrd> NumberRange<T> {
     /// Returns the range that has only `number`.
     pub fn of(number: T) -> Self {
         Self {
@@ -54,17 +54,17 @@ impl<T: Copy + PartialOrd> Span<T> {
     }
 }
 
-impl<T: Copy + Into<u128>> Span<T> {
+impl<T: Copy + Into<u128>> NumberRange<T> {
     /// Converts the range to the type that [`subtract`] and [`union`] take.
-    pub fn widened(&self) -> Span<u128> {
-        Span {
+    pub fn widened(&self) -> NumberRange<u128> {
+        NumberRange {
             first: self.first.into(),
             last: self.last.into(),
         }
     }
 }
 
-impl<T: FromStr + PartialOrd + Copy> Span<T> {
+impl<T: FromStr + PartialOrd + Copy> NumberRange<T> {
     fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         // Reject a plus sign, which `parse` would accept.
@@ -74,23 +74,23 @@ impl<T: FromStr + PartialOrd + Copy> Span<T> {
     }
 }
 
-impl FromStr for Ports {
-    type Err = Invalid;
+impl FromStr for PortRange {
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
-        Self::parse(text).filter(|ports| ports.first > 0).ok_or(Invalid::Ports)
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        Self::parse(text).filter(|ports| ports.first > 0).ok_or(InvalidValue::Ports)
     }
 }
 
-impl FromStr for Users {
-    type Err = Invalid;
+impl FromStr for UidRange {
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
-        Self::parse(text).ok_or(Invalid::Users)
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        Self::parse(text).ok_or(InvalidValue::Users)
     }
 }
 
-impl<T: fmt::Display + PartialEq> fmt::Display for Span<T> {
+impl<T: fmt::Display + PartialEq> fmt::Display for NumberRange<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.first == self.last {
             write!(f, "{}", self.first)
@@ -101,7 +101,7 @@ impl<T: fmt::Display + PartialEq> fmt::Display for Span<T> {
 }
 
 /// Returns the parts of `whole` that `without` does not cover, in order.
-pub fn subtract(whole: Span<u128>, without: impl IntoIterator<Item = Span<u128>>) -> Vec<Span<u128>> {
+pub fn subtract(whole: NumberRange<u128>, without: impl IntoIterator<Item = NumberRange<u128>>) -> Vec<NumberRange<u128>> {
     let mut without: Vec<_> = without.into_iter().collect();
     without.sort_unstable();
     let mut left = Vec::new();
@@ -115,31 +115,31 @@ pub fn subtract(whole: Span<u128>, without: impl IntoIterator<Item = Span<u128>>
             break;
         }
         if gap.first > from {
-            left.push(Span {
+            left.push(NumberRange {
                 first: from,
                 last: gap.first - 1,
             });
         }
         next = gap.last.checked_add(1).filter(|next| *next <= whole.last);
     }
-    left.extend(next.map(|first| Span { first, last: whole.last }));
+    left.extend(next.map(|first| NumberRange { first, last: whole.last }));
     left
 }
 
 /// Merges overlapping and adjacent ranges, and sorts them.
-pub fn union(spans: impl IntoIterator<Item = Span<u128>>) -> Vec<Span<u128>> {
-    let everything = Span { first: 0, last: u128::MAX };
+pub fn union(spans: impl IntoIterator<Item = NumberRange<u128>>) -> Vec<NumberRange<u128>> {
+    let everything = NumberRange { first: 0, last: u128::MAX };
     subtract(everything, subtract(everything, spans))
 }
 
 /// A network, or one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Network {
+pub struct IpNetwork {
     first: IpAddr,
     prefix: u8,
 }
 
-impl Network {
+impl IpNetwork {
     /// Every address of IPv4.
     pub const ALL4: Self = Self {
         first: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -157,53 +157,53 @@ impl Network {
     }
 
     /// The network's addresses, as numbers.
-    pub fn span(&self) -> Span<u128> {
+    pub fn span(&self) -> NumberRange<u128> {
         let (first, bits) = match self.first {
             IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
             IpAddr::V6(address) => (address.to_bits(), 128),
         };
         let hosts = u128::MAX.checked_shr(128 - (bits - u32::from(self.prefix))).unwrap_or_default();
-        Span {
+        NumberRange {
             first: first & !hosts,
             last: first | hosts,
         }
     }
 }
 
-impl From<IpAddr> for Network {
+impl From<IpAddr> for IpNetwork {
     fn from(address: IpAddr) -> Self {
         let prefix = if address.is_ipv4() { 32 } else { 128 };
         Self { first: address, prefix }
     }
 }
 
-impl FromStr for Network {
-    type Err = Invalid;
+impl FromStr for IpNetwork {
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let (address, prefix) = match text.trim().split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text.trim(), None),
         };
-        let whole = Self::from(address.parse::<IpAddr>().map_err(|_| Invalid::Network)?);
+        let whole = Self::from(address.parse::<IpAddr>().map_err(|_| InvalidValue::Network)?);
         let Some(prefix) = prefix else { return Ok(whole) };
         let digits = prefix.bytes().all(|byte| byte.is_ascii_digit());
         let prefix = prefix.parse().ok().filter(|prefix| digits && *prefix <= whole.prefix);
         let network = Self {
-            prefix: prefix.ok_or(Invalid::Network)?,
+            prefix: prefix.ok_or(InvalidValue::Network)?,
             ..whole
         };
         // 10.0.0.1/8 means 10.0.0.0/8.
         let first = network.span().first;
         let first = match whole.first {
-            IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::from_bits(u32::try_from(first).map_err(|_| Invalid::Network)?)),
+            IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::from_bits(u32::try_from(first).map_err(|_| InvalidValue::Network)?)),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::from_bits(first)),
         };
         Ok(Self { first, ..network })
     }
 }
 
-impl fmt::Display for Network {
+impl fmt::Display for IpNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whole = if self.is_ipv4() { 32 } else { 128 };
         if self.prefix == whole {
@@ -216,15 +216,15 @@ impl fmt::Display for Network {
 
 /// A range of addresses, as nft lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Addresses {
+pub struct AddressRange {
     /// Whether the addresses are IPv4.
     pub is_ipv4: bool,
     /// The addresses as numbers.
-    pub span: Span<u128>,
+    pub span: NumberRange<u128>,
 }
 
-impl From<Network> for Addresses {
-    fn from(network: Network) -> Self {
+impl From<IpNetwork> for AddressRange {
+    fn from(network: IpNetwork) -> Self {
         Self {
             is_ipv4: network.is_ipv4(),
             span: network.span(),
@@ -232,25 +232,25 @@ impl From<Network> for Addresses {
     }
 }
 
-impl FromStr for Addresses {
-    type Err = Invalid;
+impl FromStr for AddressRange {
+    type Err = InvalidValue;
 
     /// Parses a network, or a range written as `first-last`.
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let Some((first, last)) = text.split_once('-') else {
-            return Ok(text.parse::<Network>()?.into());
+            return Ok(text.parse::<IpNetwork>()?.into());
         };
-        let (first, last): (Self, Self) = (first.parse::<Network>()?.into(), last.parse::<Network>()?.into());
-        let span = Span {
+        let (first, last): (Self, Self) = (first.parse::<IpNetwork>()?.into(), last.parse::<IpNetwork>()?.into());
+        let span = NumberRange {
             first: first.span.first,
             last: last.span.last,
         };
         let is_range = first.is_ipv4 == last.is_ipv4 && span.first <= span.last;
-        is_range.then_some(Self { span, ..first }).ok_or(Invalid::Network)
+        is_range.then_some(Self { span, ..first }).ok_or(InvalidValue::Network)
     }
 }
 
-impl fmt::Display for Addresses {
+impl fmt::Display for AddressRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let address = |number: u128| match u32::try_from(number) {
             Ok(bits) if self.is_ipv4 => IpAddr::V4(Ipv4Addr::from_bits(bits)),
@@ -262,22 +262,22 @@ impl fmt::Display for Addresses {
 
 /// Name of a network interface.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Interface(String);
+pub struct InterfaceName(String);
 
-impl FromStr for Interface {
-    type Err = Invalid;
+impl FromStr for InterfaceName {
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:@".contains(&byte);
         if (1..16).contains(&text.len()) && text.bytes().all(is_name) {
             Ok(Self(text.to_owned()))
         } else {
-            Err(Invalid::Interface)
+            Err(InvalidValue::Interface)
         }
     }
 }
 
-impl fmt::Display for Interface {
+impl fmt::Display for InterfaceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -285,9 +285,9 @@ impl fmt::Display for Interface {
 
 /// A user, by name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct User(String);
+pub struct UnixUser(String);
 
-impl User {
+impl UnixUser {
     /// The id, if the user is given as a number.
     pub fn id(&self) -> Option<u32> {
         self.0.parse().ok()
@@ -299,22 +299,22 @@ impl User {
     }
 }
 
-impl From<u32> for User {
+impl From<u32> for UnixUser {
     fn from(id: u32) -> Self {
         Self(id.to_string())
     }
 }
 
-impl FromStr for User {
-    type Err = Invalid;
+impl FromStr for UnixUser {
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let is_name = !text.is_empty() && !text.starts_with('-') && !text.contains([':', '/', ' ', '\n']);
-        is_name.then(|| Self(text.to_owned())).ok_or(Invalid::User)
+        is_name.then(|| Self(text.to_owned())).ok_or(InvalidValue::User)
     }
 }
 
-impl fmt::Display for User {
+impl fmt::Display for UnixUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -323,36 +323,36 @@ impl fmt::Display for User {
 /// Outbound ports that are not redirected for specific users. Source: Kuma, `parseExcludePortsForUIDs` in
 /// `pkg/transparentproxy/config/utils.go`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exclusion {
+pub struct PortExclusion {
     /// `tcp`, `udp`, or both.
     pub protocols: Vec<&'static str>,
     /// The ports.
-    pub ports: Vec<Ports>,
+    pub ports: Vec<PortRange>,
     /// The users.
-    pub users: Users,
+    pub users: UidRange,
 }
 
 /// The transport protocols whose ports can be redirected.
 pub const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
-const EVERY_PORT: Ports = Span { first: 1, last: u16::MAX };
+const EVERY_PORT: PortRange = NumberRange { first: 1, last: u16::MAX };
 
-impl FromStr for Exclusion {
-    type Err = Invalid;
+impl FromStr for PortExclusion {
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let parts: Vec<&str> = text.split(':').map(str::trim).collect();
         let (protocols, ports, users) = match parts[..] {
             [users] => ("", "", users),
             [ports, users] => ("", ports, users),
             [protocols, ports, users] => (protocols, ports, users),
-            _ => return Err(Invalid::Exclusion),
+            _ => return Err(InvalidValue::Exclusion),
         };
         let items = |text: &str| -> Vec<String> {
             let items = text.split(',').map(|item| item.trim().to_ascii_lowercase());
             // Keep a `*` that stands beside other items, so that it is refused.
             items.filter(|item| !item.is_empty() && text != "*").collect()
         };
-        let known = |name: &String| PROTOCOLS.into_iter().find(|known| known == name).ok_or(Invalid::Exclusion);
+        let known = |name: &String| PROTOCOLS.into_iter().find(|known| known == name).ok_or(InvalidValue::Exclusion);
         let mut rule = Self {
             protocols: items(protocols).iter().map(known).collect::<Result<_, _>>()?,
             ports: items(ports).iter().map(|ports| ports.parse()).collect::<Result<_, _>>()?,
@@ -368,7 +368,7 @@ impl FromStr for Exclusion {
     }
 }
 
-impl fmt::Display for Exclusion {
+impl fmt::Display for PortExclusion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ports: Vec<String> = self.ports.iter().map(ToString::to_string).collect();
         write!(f, "{}:{}:{}", self.protocols.join(","), ports.join(","), self.users)
@@ -411,15 +411,15 @@ macro_rules! as_text {
     )*};
 }
 
-as_text!(Ports, Network, Interface, User, Exclusion);
+as_text!(PortRange, IpNetwork, InterfaceName, UnixUser, PortExclusion);
 
 /// Deserializes a list of exclusions, or a single exclusion. Unlike other list settings, a single string is not split at commas, because
 /// one exclusion may contain commas.
-pub(crate) fn exclusions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Exclusion>, D::Error> {
+pub(crate) fn exclusions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<PortExclusion>, D::Error> {
     struct OneOrMore;
 
     impl<'de> Visitor<'de> for OneOrMore {
-        type Value = Vec<Exclusion>;
+        type Value = Vec<PortExclusion>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("a list of exclusions")
@@ -449,7 +449,7 @@ mod tests {
     #[test]
     fn ports_and_networks_are_read_and_shown() {
         for text in ["8080", "1-65535", "3000-3010"] {
-            assert_eq!(text.parse::<Ports>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<PortRange>().unwrap().to_string(), text);
         }
         for (text, shown) in [
             ("10.0.0.1", "10.0.0.1"),
@@ -460,10 +460,10 @@ mod tests {
             ("::/0", "::/0"),
             (" ::1 ", "::1"),
         ] {
-            assert_eq!(text.parse::<Network>().unwrap().to_string(), shown, "{text}");
+            assert_eq!(text.parse::<IpNetwork>().unwrap().to_string(), shown, "{text}");
         }
         for text in ["0", "65536", "a", "", "9-8", "-1", "+1", "80;flush", "1-2-3", "80:90"] {
-            assert_eq!(text.parse::<Ports>(), Err(Invalid::Ports), "{text}");
+            assert_eq!(text.parse::<PortRange>(), Err(InvalidValue::Ports), "{text}");
         }
         for text in [
             "",
@@ -475,7 +475,7 @@ mod tests {
             "10.0.0.0/",
             "fe80::1%eth0",
         ] {
-            assert_eq!(text.parse::<Network>(), Err(Invalid::Network), "{text}");
+            assert_eq!(text.parse::<IpNetwork>(), Err(InvalidValue::Network), "{text}");
         }
     }
 
@@ -486,16 +486,16 @@ mod tests {
             ("10.0.0.0/24", "10.0.0.0-10.0.0.255"),
             ("::/0", "::-ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"),
         ] {
-            assert_eq!(text.parse::<Addresses>().unwrap().to_string(), shown);
+            assert_eq!(text.parse::<AddressRange>().unwrap().to_string(), shown);
         }
         for text in ["10.0.0.2-10.0.0.1", "10.0.0.1-::1", "10.0.0.1-", "x"] {
-            assert_eq!(text.parse::<Addresses>(), Err(Invalid::Network), "{text}");
+            assert_eq!(text.parse::<AddressRange>(), Err(InvalidValue::Network), "{text}");
         }
     }
 
     #[test]
     fn span_subtraction_leaves_the_uncovered_ranges() {
-        let span = |first, last| Span { first, last };
+        let span = |first, last| NumberRange { first, last };
         let whole = span(1, 65535);
         assert_eq!(subtract(whole, []), [whole]);
         assert_eq!(
@@ -505,10 +505,10 @@ mod tests {
         assert_eq!(subtract(whole, [span(1, 5), span(3, 4), span(65535, 70000)]), [span(6, 65534)]);
         assert_eq!(subtract(whole, [span(0, u128::MAX)]), []);
         assert_eq!(subtract(span(5, 6), [span(7, 9), span(1, 2)]), [span(5, 6)]);
-        let all = Network::ALL6.span();
+        let all = IpNetwork::ALL6.span();
         assert_eq!(all, span(0, u128::MAX));
-        assert_eq!(subtract(all, ["::1".parse::<Network>().unwrap().span()]).len(), 2);
-        assert_eq!("10.0.0.1".parse::<Network>().unwrap().span(), span(0x0a00_0001, 0x0a00_0001));
+        assert_eq!(subtract(all, ["::1".parse::<IpNetwork>().unwrap().span()]).len(), 2);
+        assert_eq!("10.0.0.1".parse::<IpNetwork>().unwrap().span(), span(0x0a00_0001, 0x0a00_0001));
     }
 
     #[test]
@@ -520,18 +520,18 @@ mod tests {
             ("UDP:*:1000", "udp:1-65535:1000"),
             ("*:53:1", "tcp,udp:53:1"),
         ] {
-            assert_eq!(text.parse::<Exclusion>().unwrap().to_string(), shown, "{text}");
+            assert_eq!(text.parse::<PortExclusion>().unwrap().to_string(), shown, "{text}");
         }
         for text in ["", "*", "80:", "80,*:1", "sctp:80:1", "80:1,2", "a:b:c:d", "x:1", "80:-1"] {
-            assert!(text.parse::<Exclusion>().is_err(), "{text}");
+            assert!(text.parse::<PortExclusion>().is_err(), "{text}");
         }
     }
 
     #[test]
     fn interface_name_cannot_inject_quotes() {
-        assert!("eth0".parse::<Interface>().is_ok());
+        assert!("eth0".parse::<InterfaceName>().is_ok());
         for text in ["", "eth*", "a\"b", "a b", "a-name-that-is-too-long"] {
-            assert_eq!(text.parse::<Interface>(), Err(Invalid::Interface), "{text}");
+            assert_eq!(text.parse::<InterfaceName>(), Err(InvalidValue::Interface), "{text}");
         }
     }
 }

@@ -21,8 +21,8 @@ use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
-use ursa_runtime::throttle::Throttle;
-use ursa_runtime::{Backoff, CancellationToken, ExitStatus, OnExit, Tasks, heartbeat, telemetry, version};
+use ursa_runtime::throttle::LogThrottle;
+use ursa_runtime::{Backoff, CancellationToken, ExitStatus, OnExit, TaskGroup, heartbeat, telemetry, version};
 
 use super::Request;
 use super::chain::{NetworkConfigs, PLUGIN};
@@ -40,7 +40,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// Flags of `dataplane cni-agent`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct AgentArgs {
+pub struct CniAgentArgs {
     /// The node's folder of CNI plugins; without it and --net-dir, the agent installs no plugin and only answers sidecars
     #[arg(long, value_name = "DIR", requires = "net_dir")]
     bin_dir: Option<PathBuf>,
@@ -80,7 +80,7 @@ pub enum Error {
     Install { from: PathBuf, to: PathBuf, source: io::Error },
 }
 
-impl AgentArgs {
+impl CniAgentArgs {
     /// Runs the agent until SIGTERM or SIGINT.
     ///
     /// # Errors
@@ -98,10 +98,10 @@ impl AgentArgs {
 
     async fn serve(&self) -> Result<ExitStatus, Error> {
         let agent = Arc::new(Agent {
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
             turns: Semaphore::new(AT_ONCE),
             asked: Mutex::default(),
-            warnings: Throttle::default(),
+            warnings: LogThrottle::default(),
         });
         if let (Some(bin_dir), Some(net_dir)) = (&self.bin_dir, &self.net_dir) {
             // Listen and install the plugin first. The plugin must work before it is added to the network configuration.
@@ -177,12 +177,12 @@ async fn keep_chained(configs: NetworkConfigs, cancel: CancellationToken) {
 }
 
 struct Agent {
-    tasks: Tasks,
+    tasks: TaskGroup,
     /// Limits how many Pods are redirected at once.
     turns: Semaphore,
     /// Network namespaces whose sidecar is currently being queried. The queries run concurrently, so a slow Pod does not delay the others.
     asked: Mutex<BTreeSet<OsString>>,
-    warnings: Throttle,
+    warnings: LogThrottle,
 }
 
 impl Agent {

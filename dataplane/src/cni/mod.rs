@@ -22,7 +22,7 @@ mod chain;
 mod pod;
 mod waiting;
 
-pub use agent::{AgentArgs, Error as AgentError};
+pub use agent::{CniAgentArgs, Error as AgentError};
 pub(crate) use waiting::wait_for_redirection;
 
 /// Name of the abstract Unix socket of a sidecar that waits for redirection. Each network namespace has its own abstract sockets (`network_namespaces(7)`).

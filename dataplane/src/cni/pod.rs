@@ -9,8 +9,8 @@ use std::time::Duration;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use ursa_redirect::ruleset::TABLE;
-use ursa_redirect::tools::{Call, Error};
-use ursa_runtime::error::Chain;
+use ursa_redirect::tools::{Error, ToolInvocation};
+use ursa_runtime::error::ErrorChain;
 
 use super::{Request, SIDECAR_SOCKET};
 
@@ -69,16 +69,16 @@ impl Inside {
         let flags = request.install_flags()?;
         let text = |error: Error| match error {
             Error::Failed { stderr, .. } => stderr.trim_start_matches("error: ").to_owned(),
-            other => Chain(&other).to_string(),
+            other => ErrorChain(&other).to_string(),
         };
-        let tables = Call::new("nft", &["list", "tables", "inet"]).run().map_err(text)?;
+        let tables = ToolInvocation::new("nft", &["list", "tables", "inet"]).run().map_err(text)?;
         if tables.lines().any(|line| line == format!("table inet {TABLE}")) {
             return Ok(false);
         }
         // Bring loopback up now, because the runtime may do so only after the plugins have run.
-        Call::new("ip", &["link", "set", "lo", "up"]).run().map_err(text)?;
+        ToolInvocation::new("ip", &["link", "set", "lo", "up"]).run().map_err(text)?;
         // Use a separate process, because /proc/net shows the namespace of a process, not that of a thread.
-        let mut install = Call::new("/proc/self/exe", &["transparent-proxy", "install"]);
+        let mut install = ToolInvocation::new("/proc/self/exe", &["transparent-proxy", "install"]);
         install.arguments.extend(flags);
         install.run().map(|_| true).map_err(text)
     }

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixListener};
 use tracing::{info, warn};
 use ursa_proxy::program::CompanionContext;
-use ursa_redirect::Machine;
+use ursa_redirect::MachineInspector;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{CancellationToken, OnExit, heartbeat};
 
@@ -30,7 +30,7 @@ pub(crate) fn wait_for_redirection(context: &CompanionContext, pod: String, flag
     let request = Request {
         pod,
         flags,
-        nameservers: Machine::default().nameservers(),
+        nameservers: MachineInspector::default().nameservers(),
     };
     context.tasks.spawn("redirection", OnExit::Ignore, |cancel| async move {
         if is_redirected().await || wait(&request, &cancel).await {
@@ -90,7 +90,7 @@ async fn answer_agent(request: &Request) -> io::Result<()> {
 
 async fn is_redirected() -> bool {
     // Do not probe before the loopback route for the probe's address exists. Without that route, the probe would leave the Pod.
-    if !Machine::default().routes_probe() {
+    if !MachineInspector::default().routes_probe() {
         return false;
     }
     match within(PROBE_EVERY, TcpStream::connect(PROBE)).await {

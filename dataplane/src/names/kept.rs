@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_proxy::control_plane::Names;
+use ursa_proxy::control_plane::DnsTable;
 use ursa_runtime::{Backoff, CancellationToken, fs};
 
 /// Name of the file.
@@ -46,9 +46,9 @@ impl NamesCache {
     }
 
     /// Reads the DNS names that the previous run of the proxy cached, if any. Does blocking disk I/O.
-    pub(crate) fn read(&self) -> Option<Names> {
+    pub(crate) fn read(&self) -> Option<DnsTable> {
         let bytes = fs::read_bounded(&self.path, MAX_BYTES).ok()?;
-        let content: Content<Names> = match serde_json::from_slice(&bytes) {
+        let content: Content<DnsTable> = match serde_json::from_slice(&bytes) {
             Ok(content) => content,
             Err(error) => {
                 warn!(file = %self.path.display(), %error, "cannot read the cached DNS names; the control plane sends them again");
@@ -65,7 +65,7 @@ impl NamesCache {
         Some(content.names)
     }
 
-    fn write(&self, names: &Names) {
+    fn write(&self, names: &DnsTable) {
         let content = Content {
             mesh: self.mesh.clone(),
             proxy: self.name.clone(),
@@ -80,7 +80,7 @@ impl NamesCache {
     }
 
     /// Writes the names whenever they change. Writes a last time when `cancel` fires or the sender is dropped.
-    pub(crate) async fn follow(self, mut newest: watch::Receiver<Option<Arc<Names>>>, cancel: CancellationToken) {
+    pub(crate) async fn follow(self, mut newest: watch::Receiver<Option<Arc<DnsTable>>>, cancel: CancellationToken) {
         let this = Arc::new(self);
         let mut written = None;
         loop {
@@ -109,13 +109,13 @@ impl NamesCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ursa_proxy::control_plane::NameRecord;
+    use ursa_proxy::control_plane::DnsRecord;
 
-    fn names(ip: &str) -> Names {
-        Names {
+    fn names(ip: &str) -> DnsTable {
+        DnsTable {
             partial: false,
             ttl: 30,
-            records: vec![NameRecord {
+            records: vec![DnsRecord {
                 name: "backend.svc.mesh.local".into(),
                 ips: vec![ip.parse().unwrap()],
             }],

@@ -18,12 +18,12 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_proxy::control_plane::Names;
+use ursa_proxy::control_plane::DnsTable;
 use ursa_proxy::hot_restart;
 use ursa_proxy::program::{CompanionContext, Error};
-use ursa_proxy::readiness::Phase;
+use ursa_proxy::readiness::SupervisorPhase;
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::throttle::Throttle;
+use ursa_runtime::throttle::LogThrottle;
 use ursa_runtime::{CancellationToken, OnExit, ReadinessGuard, heartbeat, serve};
 
 mod forward;
@@ -78,7 +78,7 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
             zone: Some(context.names.clone()),
             metrics,
             outside: context.outside.clone(),
-            log_limit: Throttle::default(),
+            log_limit: LogThrottle::default(),
         });
         for socket in sockets.udp {
             let resolver = resolver.clone();
@@ -112,7 +112,7 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
     let started = tokio::select! {
         biased;
         () = cancel.cancelled() => return,
-        started = context.phases.wait_for(|phase| !matches!(phase, Phase::Starting)) => started.is_ok(),
+        started = context.phases.wait_for(|phase| !matches!(phase, SupervisorPhase::Starting)) => started.is_ok(),
     };
     if !started {
         return; // the supervisor ended before Envoy started
@@ -142,13 +142,13 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
 
 /// Waits until Envoy has its configuration, or until `cancel` fires. A control plane may not know the proxy until Envoy has its
 /// configuration.
-async fn envoy_is_ready(phases: &watch::Receiver<Phase>, cancel: &CancellationToken) {
+async fn envoy_is_ready(phases: &watch::Receiver<SupervisorPhase>, cancel: &CancellationToken) {
     let mut ticker = heartbeat::every(ASK_ENVOY_EVERY, cancel);
     loop {
         let phase = phases.borrow().clone();
         let is_ready = match phase {
-            Phase::Running(admin) => admin.ready().await.is_ok_and(|state| state.live),
-            Phase::Starting | Phase::Terminating => false,
+            SupervisorPhase::Running(admin) => admin.ready().await.is_ok_and(|state| state.live),
+            SupervisorPhase::Starting | SupervisorPhase::Terminating => false,
         };
         if is_ready || !ticker.tick().await {
             return;
@@ -160,7 +160,7 @@ async fn envoy_is_ready(phases: &watch::Receiver<Phase>, cancel: &CancellationTo
 struct Publisher {
     table: watch::Sender<Option<Arc<Table>>>,
     /// The latest names from the control plane, for the cache. `None` until the first ones arrive.
-    newest: watch::Sender<Option<Arc<Names>>>,
+    newest: watch::Sender<Option<Arc<DnsTable>>>,
     metrics: Metrics,
 }
 
@@ -173,13 +173,13 @@ impl Publisher {
         }
     }
 
-    fn publish_kept(&self, names: &Names) {
+    fn publish_kept(&self, names: &DnsTable) {
         let table = Table::new(names);
         self.metrics.names.set(i64::try_from(table.len()).unwrap_or(i64::MAX));
         self.table.send_replace(Some(Arc::new(table)));
     }
 
-    fn publish(&self, names: Names) {
+    fn publish(&self, names: DnsTable) {
         self.publish_kept(&names);
         self.newest.send_replace(Some(Arc::new(names)));
     }
@@ -194,7 +194,7 @@ struct Sockets {
 }
 
 impl Sockets {
-    fn bind(port: u16, ipv6: bool, open: &hot_restart::Sockets) -> Result<Self, Error> {
+    fn bind(port: u16, ipv6: bool, open: &hot_restart::InheritableSockets) -> Result<Self, Error> {
         let mut sockets = Self {
             addresses: Vec::new(),
             udp: Vec::new(),

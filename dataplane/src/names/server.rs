@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tracing::{debug, error, warn};
 use ursa_proxy::call_log::OutsideHosts;
-use ursa_proxy::control_plane::NamesFeed;
+use ursa_proxy::control_plane::DnsTableWatcher;
 use ursa_runtime::lease::within;
-use ursa_runtime::throttle::Throttle;
+use ursa_runtime::throttle::LogThrottle;
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::forward::{Forward, PendingSocket};
@@ -81,13 +81,13 @@ pub(crate) struct Resolver {
     /// Forwards queries for names that are not in the table.
     pub forward: Forward,
     /// Client that asks the zone control plane for names that are missing from a partial table.
-    pub zone: Option<NamesFeed>,
+    pub zone: Option<DnsTableWatcher>,
     /// The resolver's metrics.
     pub metrics: Metrics,
     /// Learns the names of addresses outside of the mesh from the nameservers' answers.
     pub outside: OutsideHosts,
     /// Rate limit for log messages that a client can trigger.
-    pub log_limit: Throttle,
+    pub log_limit: LogThrottle,
 }
 
 impl Resolver {

@@ -16,7 +16,7 @@ use hickory_proto::rr::rdata::{A, AAAA, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
 use tracing::warn;
-use ursa_proxy::control_plane::Names;
+use ursa_proxy::control_plane::DnsTable;
 
 /// TTL of negative answers, in seconds. It is short, because a missing name may appear soon.
 const NEGATIVE_TTL: u32 = 5;
@@ -66,7 +66,7 @@ pub(crate) enum Transport {
 
 impl Table {
     /// Builds the table from the control plane's names. Skips invalid names.
-    pub(crate) fn new(names: &Names) -> Self {
+    pub(crate) fn new(names: &DnsTable) -> Self {
         let mut table = Self {
             ttl: names.ttl,
             is_partial: names.partial,

@@ -4,8 +4,8 @@ use hickory_proto::rr::{Name, RecordType};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use ursa_proxy::control_plane::NameRecord;
-use ursa_runtime::Tasks;
+use ursa_proxy::control_plane::DnsRecord;
+use ursa_runtime::TaskGroup;
 use ursa_test_kit::{network, wait};
 
 use super::server::Answered;
@@ -21,7 +21,7 @@ struct Nameserver {
 
 impl Nameserver {
     /// Starts a nameserver on a port that is free for both UDP and TCP. With `port` 0 it picks one.
-    async fn start(tasks: &Tasks, ip: &str, port: u16, answer: &'static [u8]) -> Self {
+    async fn start(tasks: &TaskGroup, ip: &str, port: u16, answer: &'static [u8]) -> Self {
         let port = if port == 0 { network::next_port() } else { port };
         let (udp, tcp) = (
             UdpSocket::bind((ip, port)).await.unwrap(),
@@ -69,7 +69,7 @@ impl Site {
     /// Starts a resolver for a test. `nameservers` are the IP addresses to list in `resolv.conf`. `port` is the port of these nameservers;
     /// 0 means the resolver's own port.
     async fn start(nameservers: &[&str], port: u16) -> Self {
-        let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
+        let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
         let path = dir.path().join("resolv.conf");
         let text: String = nameservers.iter().map(|ip| format!("nameserver {ip}\n")).collect();
         std::fs::write(&path, text).unwrap();
@@ -83,7 +83,7 @@ impl Site {
             forward: Forward::new(Nameservers::new(path, port, Vec::new())),
             zone: None,
             metrics: publisher.metrics.clone(),
-            log_limit: Throttle::default(),
+            log_limit: LogThrottle::default(),
         });
         let (udp, tcp) = (sockets.udp.remove(0), sockets.tcp.remove(0));
         let again = resolver.clone();
@@ -100,10 +100,10 @@ impl Site {
     }
 
     fn publish(&self, ips: &[&str]) {
-        self.publisher.publish(Names {
+        self.publisher.publish(DnsTable {
             partial: false,
             ttl: 30,
-            records: vec![NameRecord {
+            records: vec![DnsRecord {
                 name: BACKEND.to_owned(),
                 ips: ips.iter().map(|ip| ip.parse().unwrap()).collect(),
             }],
@@ -158,7 +158,7 @@ async fn updated_table_applies_to_the_next_query() {
 
 #[tokio::test]
 async fn other_queries_and_their_answers_are_passed_on_byte_for_byte() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let nameserver = Nameserver::start(&tasks, "127.0.0.1", 0, OPAQUE).await;
     let site = Site::start(&["127.0.0.1"], nameserver.address.port()).await;
     // The question is followed by bytes that are not a record. The nameserver may still understand them.
@@ -170,7 +170,7 @@ async fn other_queries_and_their_answers_are_passed_on_byte_for_byte() {
 
 #[tokio::test]
 async fn next_nameserver_is_asked_when_one_fails_or_is_gone() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let failing = Nameserver::start(&tasks, "127.0.0.1", 0, FAILURE).await;
     let port = failing.address.port();
     let good = Nameserver::start(&tasks, "127.0.0.3", port, OPAQUE).await;
@@ -183,7 +183,7 @@ async fn next_nameserver_is_asked_when_one_fails_or_is_gone() {
 
 #[tokio::test]
 async fn client_gets_servfail_if_all_nameservers_fail() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let failing = Nameserver::start(&tasks, "127.0.0.1", 0, FAILURE).await;
     let port = failing.address.port();
     let site = Site::start(&["127.0.0.1"], port).await;
@@ -208,7 +208,7 @@ async fn looped_query_is_not_forwarded_again() {
 
 #[tokio::test]
 async fn one_tcp_connection_gets_whole_answers_from_the_table_and_from_a_nameserver() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let nameserver = Nameserver::start(&tasks, "127.0.0.1", 0, OPAQUE).await;
     let site = Site::start(&["127.0.0.1"], nameserver.address.port()).await;
     let many: Vec<String> = (1..=60).map(|n| format!("241.0.0.{n}")).collect();
@@ -229,7 +229,7 @@ async fn one_tcp_connection_gets_whole_answers_from_the_table_and_from_a_nameser
 
 #[tokio::test]
 async fn tcp_query_gets_servfail_without_a_nameserver() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let elsewhere = Nameserver::start(&tasks, "127.0.0.1", 0, OPAQUE).await;
     let site = Site::start(&["127.0.0.2"], elsewhere.address.port()).await;
     let mut client = TcpStream::connect(site.address).await.unwrap();
@@ -244,7 +244,7 @@ async fn taken_port_is_explained() {
     let error = Sockets::bind(taken.local_addr().unwrap().port(), false, &Default::default())
         .err()
         .unwrap();
-    let message = ursa_runtime::error::Chain(&error).to_string();
+    let message = ursa_runtime::error::ErrorChain(&error).to_string();
     assert!(
         message.contains("--dns-proxy-port") && message.contains("another process"),
         "{message}"

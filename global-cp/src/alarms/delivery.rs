@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use tracing::{debug, info, warn};
-use ursa_backend::Freshness;
+use ursa_backend::ReadFreshness;
 use ursa_model::{Kind, Timestamp};
 use ursa_runtime::{Backoff, CancellationToken, lease::Deadline};
 
@@ -90,7 +90,7 @@ impl Delivery {
     /// Reads the ledger with a quorum, so that a deposed leader sends nothing.
     async fn ledger_if_leader(&self) -> Option<Ledger> {
         self.alarms.plane.lead().await?;
-        let catalog = self.alarms.catalog(Freshness::Linearizable).await.ok()?;
+        let catalog = self.alarms.catalog(ReadFreshness::Linearizable).await.ok()?;
         self.alarms.plane.lead().await?;
         Ledger::read(&catalog.durable).ok()
     }

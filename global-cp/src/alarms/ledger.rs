@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_api::alarms::{Acknowledgement, Alarm, Description, Severity, Silence, State};
-use ursa_diagnosis::{Code, Subject as About, recovery::Baseline};
-use ursa_model::{Timestamp, labels::Site};
+use ursa_api::alarms::{AlarmAcknowledgement, AlarmDescription, AlarmSeverity, AlarmSilence, AlarmState, OnCallAlarm};
+use ursa_diagnosis::{FindingCode, FindingSubject, recovery::AlarmBaseline};
+use ursa_model::{Timestamp, labels::WritingControlPlane};
 use ursa_rest::Error;
 use ursa_state::{
-    Op, View,
+    StoreView, WriteOp,
     records::{self, RecordKind, StoredRecord},
 };
-use ursa_traffic::{alarms::Harm, verdict::Assessment};
+use ursa_traffic::{alarms::AlarmImpact, verdict::Assessment};
 
 use super::{
     problems::{MAX_SUBJECTS, NodeReport, Observation, Problem, Source, Subject, Trigger},
@@ -47,7 +47,7 @@ pub(super) struct Ledger {
     pub(super) records: Vec<Record>,
     /// For each receiver that fails, the reason.
     pub(super) failures: BTreeMap<String, String>,
-    pub(super) silences: Vec<Silence>,
+    pub(super) silences: Vec<AlarmSilence>,
     /// The report of each node. There is none while no node has a receiver.
     pub(super) nodes: BTreeMap<u64, NodeReport>,
     /// Counts how often resolved alarms were dropped, so that their ids are not used again.
@@ -63,11 +63,11 @@ pub(super) struct Ledger {
 pub(super) struct Record {
     pub(super) id: String,
     /// The problem as it was when the alarm opened or got worse. Its place never changes, because Alertmanager identifies an alert by its labels.
-    pub(super) description: Description,
+    pub(super) description: AlarmDescription,
     pub(super) since: Option<Timestamp>,
     pub(super) opened: Timestamp,
     pub(super) ended: Option<Timestamp>,
-    pub(super) acknowledged: Option<Acknowledgement>,
+    pub(super) acknowledged: Option<AlarmAcknowledgement>,
     /// Counts the changes that receivers must learn: acknowledgements, escalations, and the end.
     pub(super) version: u32,
     /// For each receiver, the version that it has accepted.
@@ -80,8 +80,8 @@ pub(super) struct Record {
     /// The findings that the receivers know.
     findings: BTreeSet<Subject>,
     /// The harm that the receivers know.
-    harm: Option<Harm>,
-    baselines: Vec<Baseline>,
+    harm: Option<AlarmImpact>,
+    baselines: Vec<AlarmBaseline>,
     /// The last times that the alarm got worse, oldest first.
     pub(super) escalations: Vec<Escalation>,
     /// Since when no call has shown whether the problem lasts.
@@ -119,8 +119,8 @@ pub(super) fn one_line(text: &str, limit: usize) -> String {
     }
 }
 
-fn bounded(description: &Description) -> Description {
-    Description {
+fn bounded(description: &AlarmDescription) -> AlarmDescription {
+    AlarmDescription {
         summary: one_line(&description.summary, 500),
         reason: one_line(&description.reason, 800),
         advice: one_line(&description.advice, 500),
@@ -172,24 +172,24 @@ impl Record {
     }
 
     /// Returns the state, and the evidence for it. An alarm about calls recovers only by good calls.
-    pub(super) fn state(&self, seen: &Observation) -> (State, Option<Assessment>) {
+    pub(super) fn state(&self, seen: &Observation) -> (AlarmState, Option<Assessment>) {
         if self.ended.is_some() {
-            return (State::Resolved, self.ending.clone());
+            return (AlarmState::Resolved, self.ending.clone());
         }
         let lasting = seen.problems.iter().filter(|problem| self.lasts_through(problem));
         let assessment = match lasting.map(|problem| &problem.doubt).min() {
-            Some(None) => return (State::Firing, None),
+            Some(None) => return (AlarmState::Firing, None),
             Some(Some(doubt)) => Some(Assessment::unknown(doubt)),
             None if self.lacks_source(seen) => Some(Assessment::unknown("the zone or node that reported it does not respond")),
             None if self.baselines.is_empty() && !self.roots.is_disjoint(&seen.given_up) => {
-                return (State::Recovering, Some(Assessment::unknown("its proxies have not come back")));
+                return (AlarmState::Recovering, Some(Assessment::unknown("its proxies have not come back")));
             }
             None => self.baselines.iter().map(|one| seen.recovery.assess(one)).reduce(Assessment::and),
         };
         match assessment {
-            Some(Assessment::Bad { .. }) => (State::Firing, assessment),
-            Some(Assessment::Unknown { .. }) => (State::Unknown, assessment),
-            Some(Assessment::Good { .. }) | None => (State::Recovering, assessment),
+            Some(Assessment::Bad { .. }) => (AlarmState::Firing, assessment),
+            Some(Assessment::Unknown { .. }) => (AlarmState::Unknown, assessment),
+            Some(Assessment::Good { .. }) | None => (AlarmState::Recovering, assessment),
         }
     }
 
@@ -207,7 +207,10 @@ impl Record {
                 .retain(|known| problems.iter().any(|problem| problem.findings.contains_key(known)));
         }
         for problem in problems {
-            let affected = problem.affected.iter().map(|(mesh, service)| About::service(mesh, service));
+            let affected = problem
+                .affected
+                .iter()
+                .map(|(mesh, service)| FindingSubject::service(mesh, service));
             let places = Vec::from_iter(affected.chain(problem.causes.iter().cloned()));
             let selecting = selectors
                 .iter()
@@ -232,7 +235,7 @@ impl Record {
     }
 
     /// Records the present harm if it is news, and returns whether the receivers must learn it.
-    fn takes_worse(&mut self, harm: Harm, now: Timestamp) -> bool {
+    fn takes_worse(&mut self, harm: AlarmImpact, now: Timestamp) -> bool {
         let known = self.harm.get_or_insert(harm);
         // The share covers up to a minute, so one step for the worse can look like several. A higher share waits for that minute.
         let is_fresh = now.0 < self.escalations.last().map_or(self.opened, |last| last.at).0 + DIAGNOSING;
@@ -247,7 +250,7 @@ impl Record {
         is_worse
     }
 
-    fn escalate(&mut self, worse: &Description, at: Timestamp) {
+    fn escalate(&mut self, worse: &AlarmDescription, at: Timestamp) {
         let (worse, own) = (bounded(worse), &mut self.description);
         (own.summary, own.reason, own.advice, self.acknowledged) = (worse.summary, worse.reason, worse.advice, None);
         self.version += 1;
@@ -296,8 +299,8 @@ impl Record {
     }
 
     /// Sets or removes the acknowledgement. A repeated request changes nothing, and so sends nothing.
-    pub(super) fn acknowledge(&mut self, new: Option<Acknowledgement>) {
-        let words = |one: &Option<Acknowledgement>| one.clone().map(|one| (one.by, one.comment));
+    pub(super) fn acknowledge(&mut self, new: Option<AlarmAcknowledgement>) {
+        let words = |one: &Option<AlarmAcknowledgement>| one.clone().map(|one| (one.by, one.comment));
         if words(&new) != words(&self.acknowledged) {
             self.acknowledged = new;
             self.version += 1;
@@ -314,11 +317,11 @@ impl Record {
     }
 
     /// Returns the alarm for the API, with the present figures and cause of its problem.
-    pub(super) fn shown(&self, seen: &Observation, now: Timestamp) -> Alarm {
+    pub(super) fn shown(&self, seen: &Observation, now: Timestamp) -> OnCallAlarm {
         let problems = self.own_problems(seen, now);
         let (state, assessment) = self.state(seen);
         let affected = problems.iter().flat_map(|problem| &problem.affected);
-        Alarm {
+        OnCallAlarm {
             id: self.id.clone(),
             state,
             assessment,
@@ -339,11 +342,11 @@ impl StoredRecord for Ledger {
 }
 
 impl Ledger {
-    pub(super) fn is_stored(view: &View) -> bool {
+    pub(super) fn is_stored(view: &StoreView) -> bool {
         records::get(view, Self::KIND.name()).is_some()
     }
 
-    pub(super) fn read(view: &View) -> Result<Self, Error> {
+    pub(super) fn read(view: &StoreView) -> Result<Self, Error> {
         let unreadable = |_| Error::internal("The stored alarms cannot be read: `ursactl check` says what to do");
         Ok(Self {
             history: view.history_id().to_string(),
@@ -367,14 +370,14 @@ impl Ledger {
     }
 
     /// Returns the operation that stores this ledger, or deletes it if it is empty. It fails if the ledger has changed since `view`.
-    pub(super) fn write(&self, view: &View) -> Result<Op, Error> {
-        let put = self.save(Site::Global, Self::KIND.name(), view);
+    pub(super) fn write(&self, view: &StoreView) -> Result<WriteOp, Error> {
+        let put = self.save(WritingControlPlane::Global, Self::KIND.name(), view);
         let put = put.ok_or_else(|| Error::internal("Could not store the alarms"))?;
         if self.is_empty() {
             let (key, expect) = (put.key, put.expect);
-            return Ok(Op::Delete { key, expect });
+            return Ok(WriteOp::Delete { key, expect });
         }
-        Ok(Op::Put(put))
+        Ok(WriteOp::Put(put))
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = &Record> {
@@ -386,19 +389,19 @@ impl Ledger {
         problem.trigger != Trigger::Never && !self.open().any(|record| record.covers(problem, now))
     }
 
-    pub(super) fn has_room_for(&self, description: &Description) -> bool {
+    pub(super) fn has_room_for(&self, description: &AlarmDescription) -> bool {
         let counts = |record: &&Record| record.description.severity == description.severity && record.description.topic != TOO_MANY;
         description.topic == TOO_MANY || self.open().filter(counts).count() < MAX_OPEN
     }
 
     /// Builds the alarm for a problem. Every node gives it the same id, so a user can acknowledge it before it is stored.
     pub(super) fn record_of(&self, problem: &Problem, now: Timestamp) -> Record {
-        let Description { topic, severity, .. } = &problem.description;
+        let AlarmDescription { topic, severity, .. } = &problem.description;
         let origin = format!("{} {} {}", self.history, self.generation, problem.root.0);
         let hash = |attempt: usize| Subject::of(&[&origin, topic, severity.name(), &attempt.to_string()]);
         let mut ids = (0..=self.records.len()).map(|attempt| hash(attempt).short());
         // The diagnosis can date an incident back into the one before it.
-        let place = |one: &Description| (one.mesh.clone(), one.called.clone());
+        let place = |one: &AlarmDescription| (one.mesh.clone(), one.called.clone());
         let earlier = self
             .records
             .iter()
@@ -423,7 +426,7 @@ impl Ledger {
         silences::mark(&mut seen.problems, &self.silences, now);
         let is_left_out =
             |problem: &&Problem| problem.silence.is_none() && !self.has_room_for(&problem.description) && self.lacks(problem, now);
-        let full: BTreeSet<Severity> = seen
+        let full: BTreeSet<AlarmSeverity> = seen
             .problems
             .iter()
             .filter(is_left_out)
@@ -435,7 +438,7 @@ impl Ledger {
                 severity.name()
             );
             let root = Subject::of(&[TOO_MANY, severity.name()]);
-            Problem::new(TOO_MANY, severity, root, summary, "`ursactl alarms` lists them").code(Code::TooMany)
+            Problem::new(TOO_MANY, severity, root, summary, "`ursactl alarms` lists them").code(FindingCode::TooMany)
         }));
         seen
     }

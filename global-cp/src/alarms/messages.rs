@@ -1,9 +1,9 @@
 //! Writes an alarm as an alert for Alertmanager, or as a message for Slack. Does no I/O.
 
 use serde_json::{Map, Value, json};
-use ursa_api::alarms::{Description, Severity};
+use ursa_api::alarms::{AlarmDescription, AlarmSeverity};
 use ursa_model::Timestamp;
-use ursa_traffic::verdict::{Assessment, Proof};
+use ursa_traffic::verdict::{Assessment, HealthProof};
 
 use super::{ledger::Record, problems::ROLLBACK};
 
@@ -108,14 +108,18 @@ fn ending(record: &Record, ended: Timestamp) -> String {
         .max(1);
     match &record.ending {
         None => format!("This is over. It lasted about {minutes} min."),
-        Some(accepted @ Assessment::Good { proof: Proof::Accepted }) => format!("Nothing has improved, but {accepted}."),
+        Some(
+            accepted @ Assessment::Good {
+                proof: HealthProof::Accepted,
+            },
+        ) => format!("Nothing has improved, but {accepted}."),
         Some(good @ Assessment::Good { .. }) => format!("This is over: {good}. It lasted about {minutes} min."),
         Some(doubt) => format!("The service may still be broken: {doubt}."),
     }
 }
 
 fn lines(record: &Record, sent: Option<u32>) -> Option<Vec<String>> {
-    let Description {
+    let AlarmDescription {
         summary,
         reason,
         advice,
@@ -127,7 +131,7 @@ fn lines(record: &Record, sent: Option<u32>) -> Option<Vec<String>> {
     let is_known = sent.is_some();
     let is_worse = record.ended.is_none() && sent < record.escalations.last().map(|last| last.version);
     let title = match (record.ended, is_known) {
-        _ if record.ending == Some(Assessment::of(Proof::Accepted)) => "Accepted",
+        _ if record.ending == Some(Assessment::of(HealthProof::Accepted)) => "Accepted",
         _ if record.ending.as_ref().is_some_and(|ending| !ending.is_good()) => "Closed without evidence",
         (None, true) if is_worse => "Worse",
         (Some(_), true) if is_event => return None,
@@ -135,7 +139,7 @@ fn lines(record: &Record, sent: Option<u32>) -> Option<Vec<String>> {
         (Some(_), false) if !is_event => "Resolved before it could be sent",
         (None, true) if record.acknowledged.is_some() => "Acknowledged",
         (None, true) => "No longer acknowledged",
-        _ if record.description.severity == Severity::Critical => "Critical",
+        _ if record.description.severity == AlarmSeverity::Critical => "Critical",
         _ => "Warning",
     };
     let mut lines = vec![match mesh.as_str() {

@@ -7,27 +7,27 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use ursa_api::alarms::{Description, Severity};
+use ursa_api::alarms::{AlarmDescription, AlarmSeverity};
 use ursa_diagnosis::{
-    Code, Evidence, Finding, LostProxy, Sent, Subject as About, Verdict,
+    AlarmTrigger, CheckFinding, CheckStatus, FindingCode, FindingSubject, IncidentEvidence, LostProxy,
     check::{
-        self, Check, ZoneChecks,
-        plane::{self, PlaneState},
-        proxies::{self, WorkloadKey, Workloads},
+        self, NamedCheckResult, ZoneChecks,
+        plane::{self, SelfCheckInput},
+        proxies::{self, WorkloadHealthIndex, WorkloadKey},
     },
-    health::{Named, State},
+    health::{HealthState, NamedHealth},
     incident,
-    recovery::{Baseline, Recovery},
+    recovery::{AlarmBaseline, AlarmRecoveryEvidence},
     service_calls,
 };
 use ursa_model::{
     Kind, Resource, Timestamp,
-    kind::rollout::{Phase, Rollout, RolloutStatus},
+    kind::rollout::{Rollout, RolloutPhase, RolloutStatus},
 };
-use ursa_questions::survey::Survey;
-use ursa_rollout::drain::{self, Drain};
-use ursa_state::View;
-use ursa_traffic::{Callee, Caller, alarms::Harm, picture::Missing};
+use ursa_questions::survey::ZoneReplies;
+use ursa_rollout::drain::{self, ZoneDrain};
+use ursa_state::StoreView;
+use ursa_traffic::{CalledServicePort, CallingWorkload, alarms::AlarmImpact, picture::MissingZone};
 
 mod calls;
 
@@ -59,7 +59,7 @@ impl Subject {
         format!("{:08x}", self.0 >> 32)
     }
 
-    fn service(mesh: &str, service: &Callee) -> Self {
+    fn service(mesh: &str, service: &CalledServicePort) -> Self {
         Self::of(&[&service.kind, mesh, &service.zone, &service.namespace, &service.name])
     }
 
@@ -98,7 +98,7 @@ pub(super) enum Trigger {
 /// Something that is wrong now.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
-    pub(super) description: Description,
+    pub(super) description: AlarmDescription,
     /// The root cause.
     pub(super) root: Subject,
     /// The root cause, and everything that it affects.
@@ -107,15 +107,15 @@ pub(super) struct Problem {
     pub(super) trigger: Trigger,
     pub(super) since: Option<Timestamp>,
     /// Where the problem has its causes. Silences and receivers select by them.
-    pub(super) causes: Vec<About>,
+    pub(super) causes: Vec<FindingSubject>,
     /// The services with bad calls, each with its mesh. Receivers select by them too.
-    pub(super) affected: BTreeSet<(String, Callee)>,
+    pub(super) affected: BTreeSet<(String, CalledServicePort)>,
     /// The description of each finding, by its subject. An alarm is sent again when one is added.
-    pub(super) findings: BTreeMap<Subject, Description>,
+    pub(super) findings: BTreeMap<Subject, AlarmDescription>,
     /// How bad the calls are.
-    pub(super) harm: Option<Harm>,
+    pub(super) harm: Option<AlarmImpact>,
     /// The failure rates and latencies before the alarm. It resolves only when the calls return to them.
-    pub(super) baselines: Vec<Baseline>,
+    pub(super) baselines: Vec<AlarmBaseline>,
     /// Why it is not known whether the problem lasts.
     pub(super) doubt: Option<String>,
     /// The id of the silence that covers the problem.
@@ -123,14 +123,14 @@ pub(super) struct Problem {
 }
 
 impl Problem {
-    pub(super) fn new(topic: &str, severity: Severity, root: Subject, summary: impl Into<String>, advice: &str) -> Self {
+    pub(super) fn new(topic: &str, severity: AlarmSeverity, root: Subject, summary: impl Into<String>, advice: &str) -> Self {
         Self {
-            description: Description {
+            description: AlarmDescription {
                 topic: topic.to_owned(),
                 severity,
                 summary: summary.into(),
                 advice: advice.to_owned(),
-                ..Description::default()
+                ..AlarmDescription::default()
             },
             root,
             subjects: [root].into(),
@@ -148,10 +148,15 @@ impl Problem {
     }
 
     /// Returns the problem for a finding, unless the table of codes says that it is not sent. A failure with an unknown code is sent.
-    fn of_finding(topic: &str, root: Subject, finding: &Finding, page: &[&str]) -> Option<Self> {
-        let severity = match (Code::find(&finding.code).map_or(Sent::Failures, Code::sent), finding.verdict) {
-            (Sent::Failures | Sent::Warnings, Verdict::Failed) => Severity::Critical,
-            (Sent::AsWarning, Verdict::Failed) | (Sent::AsWarning | Sent::Warnings, Verdict::Warning) => Severity::Warning,
+    fn of_finding(topic: &str, root: Subject, finding: &CheckFinding, page: &[&str]) -> Option<Self> {
+        let severity = match (
+            FindingCode::find(&finding.code).map_or(AlarmTrigger::Failures, FindingCode::sent),
+            finding.verdict,
+        ) {
+            (AlarmTrigger::Failures | AlarmTrigger::Warnings, CheckStatus::Failed) => AlarmSeverity::Critical,
+            (AlarmTrigger::AsWarning, CheckStatus::Failed) | (AlarmTrigger::AsWarning | AlarmTrigger::Warnings, CheckStatus::Warning) => {
+                AlarmSeverity::Warning
+            }
             _ => return None,
         };
         let about = &finding.subject;
@@ -162,7 +167,7 @@ impl Problem {
         Some(problem)
     }
 
-    pub(super) fn code(mut self, code: Code) -> Self {
+    pub(super) fn code(mut self, code: FindingCode) -> Self {
         code.name().clone_into(&mut self.description.code);
         self
     }
@@ -176,7 +181,7 @@ impl Problem {
     fn at(mut self, mesh: &str, zone: &str, page: &[&str]) -> Self {
         (self.description.mesh, self.description.zone) = (mesh.to_owned(), zone.to_owned());
         self.description.page = page.iter().map(|segment| (*segment).to_owned()).collect();
-        self.causes = vec![About::mesh(mesh).in_zone(zone)];
+        self.causes = vec![FindingSubject::mesh(mesh).in_zone(zone)];
         self
     }
 }
@@ -188,8 +193,8 @@ pub(super) struct Observation {
     pub(super) problems: Vec<Problem>,
     pub(super) unavailable: BTreeSet<Source>,
     /// The zones that did not answer a question.
-    pub(super) missing: Vec<Missing>,
-    pub(super) recovery: Arc<Recovery>,
+    pub(super) missing: Vec<MissingZone>,
+    pub(super) recovery: Arc<AlarmRecoveryEvidence>,
     /// The lost workloads that no longer count as a problem, although they have not come back.
     pub(super) given_up: BTreeSet<Subject>,
 }
@@ -201,16 +206,16 @@ pub(super) struct NodeReport {
     /// The names of the receivers in the node's settings.
     pub(super) receivers: BTreeSet<String>,
     /// The findings about the node's disk and certificate that do not pass.
-    pub(super) checks: Vec<Check>,
+    pub(super) checks: Vec<NamedCheckResult>,
     pub(super) made: Timestamp,
 }
 
 impl NodeReport {
     const CHECKS: [&str; 2] = ["disk", "certificate"];
 
-    pub(super) fn new(receivers: BTreeSet<String>, own: &PlaneState, made: Timestamp) -> Self {
+    pub(super) fn new(receivers: BTreeSet<String>, own: &SelfCheckInput, made: Timestamp) -> Self {
         let mut checks = plane::of(own, made);
-        checks.retain(|one| Self::CHECKS.contains(&one.check.as_str()) && one.finding.verdict >= Verdict::Warning);
+        checks.retain(|one| Self::CHECKS.contains(&one.check.as_str()) && one.finding.verdict >= CheckStatus::Warning);
         Self { receivers, checks, made }
     }
 
@@ -223,10 +228,15 @@ impl NodeReport {
 }
 
 impl Observation {
-    pub(super) fn of(evidence: &Evidence, own: &PlaneState, zones: &Survey<ZoneChecks>, nodes: BTreeMap<u64, NodeReport>) -> Self {
+    pub(super) fn of(
+        evidence: &IncidentEvidence,
+        own: &SelfCheckInput,
+        zones: &ZoneReplies<ZoneChecks>,
+        nodes: BTreeMap<u64, NodeReport>,
+    ) -> Self {
         let (report, incidents) = (check::of(evidence), incident::of(evidence).alarms);
         let mut seen = Self {
-            recovery: Recovery::of(evidence).into(),
+            recovery: AlarmRecoveryEvidence::of(evidence).into(),
             ..Self::default()
         };
         if !incidents.is_empty() {
@@ -236,7 +246,7 @@ impl Observation {
         seen.add_own(own, nodes, evidence.now);
         seen.problems.extend(of_checks(&report.checks, &zones.zones));
         seen.problems.extend(of_rollbacks(&evidence.catalog.durable, evidence.now));
-        seen.add_proxies(evidence, &Workloads::of(evidence));
+        seen.add_proxies(evidence, &WorkloadHealthIndex::of(evidence));
         seen.problems.sort_by_key(|problem| std::cmp::Reverse(problem.description.severity));
         let of_calls = evidence.missing.iter().map(|missing| Source::Calls(missing.zone.clone()));
         let of_checks = zones.missing.iter().map(|missing| Source::Checks(missing.zone.clone()));
@@ -253,9 +263,9 @@ impl Observation {
             let summary = format!("Node {node} of the global control plane cannot use its store, so other alarms may not reach you");
             let root = Subject::of(&["store", &node.to_string()]);
             let advice = "`ursactl check` shows the nodes and their disks. Proxies keep their configuration meanwhile";
-            let mut problem = Problem::new("Store", Severity::Critical, root, summary, advice).at("", "", &["nodes"]);
+            let mut problem = Problem::new("Store", AlarmSeverity::Critical, root, summary, advice).at("", "", &["nodes"]);
             problem.description.reason = failure.to_string();
-            problem.code(Code::Store)
+            problem.code(FindingCode::Store)
         });
         Self {
             problems: Vec::from_iter(problem),
@@ -263,11 +273,11 @@ impl Observation {
         }
     }
 
-    fn add_zone(&mut self, zone: &Named) {
+    fn add_zone(&mut self, zone: &NamedHealth) {
         let name = zone.name.as_str();
         let (topic, root, source) = match zone.health.state {
-            State::Online | State::Degraded => return,
-            State::Failing => (CALLS, Subject::ingress(name), Some(Source::Proxies(name.to_owned()))),
+            HealthState::Online | HealthState::Degraded => return,
+            HealthState::Failing => (CALLS, Subject::ingress(name), Some(Source::Proxies(name.to_owned()))),
             _ => {
                 self.unavailable.insert(Source::Proxies(name.to_owned()));
                 ("Zone", Subject::of(&["zone", name]), None)
@@ -284,7 +294,7 @@ impl Observation {
     }
 
     /// Adds one problem for each zone whose proxies are cut off, and one for each other workload that is offline or behind.
-    fn add_proxies(&mut self, evidence: &Evidence, workloads: &Workloads) {
+    fn add_proxies(&mut self, evidence: &IncidentEvidence, workloads: &WorkloadHealthIndex) {
         for finding in workloads.cut_off_zones() {
             let (zone, source) = (finding.subject.zone.as_str(), Source::Proxies(finding.subject.zone.clone()));
             let is_down = self.problems.iter().any(|other| other.root == Subject::ingress(zone));
@@ -302,9 +312,9 @@ impl Observation {
                 continue;
             };
             let state = if proxies::has_instance(instances) {
-                State::Behind
+                HealthState::Behind
             } else {
-                State::Offline
+                HealthState::Offline
             };
             if let Some(first) = instances.iter().find(|proxy| proxy.health.state == state) {
                 problem.description.reason = format!("{}: {}", first.name, first.health.reason);
@@ -323,7 +333,7 @@ impl Observation {
     }
 
     /// Adds the findings about the global control plane, and the other nodes that are not well.
-    fn add_own(&mut self, own: &PlaneState, mut nodes: BTreeMap<u64, NodeReport>, now: Timestamp) {
+    fn add_own(&mut self, own: &SelfCheckInput, mut nodes: BTreeMap<u64, NodeReport>, now: Timestamp) {
         let this = own.cluster.as_ref().map(|cluster| cluster.node_id);
         let mut checks = plane::of(own, now);
         checks.retain(|one| one.check != "members" && !NodeReport::CHECKS.contains(&one.check.as_str()));
@@ -331,7 +341,7 @@ impl Observation {
         nodes.extend(this.map(|id| (id, NodeReport::new(BTreeSet::new(), own, now))));
         for (id, report) in nodes {
             all.extend(report.checks.into_iter().map(|mut check| {
-                check.finding.subject = About::named("Node", &id.to_string());
+                check.finding.subject = FindingSubject::named("Node", &id.to_string());
                 check.finding.message.insert_str(0, &format!("At global node {id}: "));
                 of_check(&check, &["global"], Some(Source::Node(id)))
             }));
@@ -342,9 +352,10 @@ impl Observation {
                 let fault = if member.healthy { "has a problem" } else { "does not respond" };
                 let summary = format!("Node {} of the global control plane {fault}", member.id);
                 let root = Subject::of(&["node", &member.id.to_string()]);
-                let mut problem = Problem::new("Node", Severity::Warning, root, summary, "Start it, or see its log").at("", "", &["nodes"]);
+                let mut problem =
+                    Problem::new("Node", AlarmSeverity::Warning, root, summary, "Start it, or see its log").at("", "", &["nodes"]);
                 problem.description.reason = format!("At {}: {}", member.address, member.fault().unwrap_or_default());
-                self.problems.push(problem.code(Code::Members));
+                self.problems.push(problem.code(FindingCode::Members));
                 self.unavailable.insert(Source::Node(member.id));
             }
         }
@@ -352,11 +363,11 @@ impl Observation {
 }
 
 /// Returns one problem for each code, mesh, zone and namespace of the findings that are sent.
-pub(super) fn of_checks(of_mesh: &[Check], zones: &[ZoneChecks]) -> Vec<Problem> {
-    let is_whole = |check: &&Check| check.finding.verdict >= Verdict::Warning && !ITEMIZED.contains(&check.check.as_str());
+pub(super) fn of_checks(of_mesh: &[NamedCheckResult], zones: &[ZoneChecks]) -> Vec<Problem> {
+    let is_whole = |check: &&NamedCheckResult| check.finding.verdict >= CheckStatus::Warning && !ITEMIZED.contains(&check.check.as_str());
     // A zone before 0.6 names no subjects, so its finding would repeat that of the global control plane in an alarm of its own.
-    let is_news = |check: &&Check| {
-        let is_alike = |own: &Check| own.check == check.check && own.finding.verdict >= check.finding.verdict;
+    let is_news = |check: &&NamedCheckResult| {
+        let is_alike = |own: &NamedCheckResult| own.check == check.check && own.finding.verdict >= check.finding.verdict;
         !check.finding.code.is_empty() || !of_mesh.iter().any(is_alike)
     };
     let mut all = Vec::from_iter(of_mesh.iter().filter(is_whole).map(|check| of_check(check, &["check", ""], None)));
@@ -374,13 +385,13 @@ pub(super) fn of_checks(of_mesh: &[Check], zones: &[ZoneChecks]) -> Vec<Problem>
 }
 
 /// Returns the problem for one finding. `earlier` and the check's name are the root that 0.5 gave it, so an upgrade resolves no alarm.
-fn of_check(check: &Check, earlier: &[&str], source: Option<Source>) -> Option<Problem> {
+fn of_check(check: &NamedCheckResult, earlier: &[&str], source: Option<Source>) -> Option<Problem> {
     let (code, about) = (check.code().to_owned(), &check.finding.subject);
     let root = Subject::of(&["finding", &code, &about.mesh, &about.zone, &about.namespace]);
     let mut problem = Problem::of_finding(
         "Check",
         root,
-        &Finding {
+        &CheckFinding {
             code,
             ..check.finding.clone()
         },
@@ -394,7 +405,7 @@ fn of_check(check: &Check, earlier: &[&str], source: Option<Source>) -> Option<P
 
 /// Makes one problem of those with the same root and severity.
 fn joined(all: Vec<Option<Problem>>) -> Vec<Problem> {
-    let mut problems = BTreeMap::<(Subject, Severity), Problem>::new();
+    let mut problems = BTreeMap::<(Subject, AlarmSeverity), Problem>::new();
     for one in all.into_iter().flatten() {
         let problem = problems.entry((one.root, one.description.severity)).or_insert_with(|| one.clone());
         problem.sources.extend(one.sources);
@@ -409,13 +420,15 @@ fn joined(all: Vec<Option<Problem>>) -> Vec<Problem> {
     problems.into_values().collect()
 }
 
-fn of_workload((mesh, of, is_ingress): &WorkloadKey, mut finding: Finding) -> Option<Problem> {
+fn of_workload((mesh, of, is_ingress): &WorkloadKey, mut finding: CheckFinding) -> Option<Problem> {
     let root = match is_ingress {
         true => Subject::ingress(&of.zone),
         false => Subject::workload(mesh, &of.zone, &of.namespace, &of.workload),
     };
     finding.message.insert_str(0, &format!("{of} in {}: ", of.zone));
-    finding.subject = About::named(Kind::Workload.name(), &of.workload).in_mesh(mesh).in_zone(&of.zone);
+    finding.subject = FindingSubject::named(Kind::Workload.name(), &of.workload)
+        .in_mesh(mesh)
+        .in_zone(&of.zone);
     finding.subject.namespace.clone_from(&of.namespace);
     let mut problem = Problem::of_finding("Proxies", root, &finding, &["dataplanes"])?;
     (problem.description.service, problem.causes) = (of.workload.clone(), vec![finding.subject]);
@@ -424,8 +437,8 @@ fn of_workload((mesh, of, is_ingress): &WorkloadKey, mut finding: Finding) -> Op
 }
 
 /// Returns the problem that keeps an alarm about an offline workload open after its Dataplanes were removed, which is no recovery.
-fn of_lost_proxy(lost: &LostProxy, workloads: &Workloads) -> Option<Problem> {
-    let workload = Caller {
+fn of_lost_proxy(lost: &LostProxy, workloads: &WorkloadHealthIndex) -> Option<Problem> {
+    let workload = CallingWorkload {
         zone: lost.zone.clone(),
         namespace: String::new(),
         workload: lost.workload.clone(),
@@ -438,30 +451,31 @@ fn of_lost_proxy(lost: &LostProxy, workloads: &Workloads) -> Option<Problem> {
         .proxies
         .get(&key)
         .is_some_and(|instances| proxies::has_instance(instances));
-    let finding = Finding::new(Verdict::Failed, "a proxy disconnected, and has not come back", advice).code(Code::ProxiesOffline);
+    let finding =
+        CheckFinding::new(CheckStatus::Failed, "a proxy disconnected, and has not come back", advice).code(FindingCode::ProxiesOffline);
     Some(Problem {
         trigger: Trigger::Never,
         ..of_workload(&key, finding).filter(|_| !is_replaced)?
     })
 }
 
-fn rolled_back(view: &View) -> impl Iterator<Item = (&Resource, RolloutStatus)> {
+fn rolled_back(view: &StoreView) -> impl Iterator<Item = (&Resource, RolloutStatus)> {
     let all = view
         .list(Kind::Rollout)
         .filter_map(|stored| Some((&**stored, stored.status::<RolloutStatus>().ok()?)));
-    all.filter(|(_, status)| status.phase == Phase::TakenBack)
+    all.filter(|(_, status)| status.phase == RolloutPhase::TakenBack)
 }
 
 /// Returns the time of the newest rollback of a rollout.
-pub(super) fn last_rollback(view: &View) -> Option<Timestamp> {
+pub(super) fn last_rollback(view: &StoreView) -> Option<Timestamp> {
     rolled_back(view).map(|(stored, _)| stored.modified).max()
 }
 
 /// Returns one problem for each rollout and drain that a gate has rolled back recently.
-fn of_rollbacks(view: &View, now: Timestamp) -> Vec<Problem> {
+fn of_rollbacks(view: &StoreView, now: Timestamp) -> Vec<Problem> {
     let problem = |stored: &Resource, attempt: &str, summary: String, reason: String, advice: String| {
         let root = Subject::of(&[stored.kind().name(), stored.mesh(), stored.name(), attempt]);
-        let mut problem = Problem::new(ROLLBACK, Severity::Warning, root, summary, &advice).code(Code::RolledBack);
+        let mut problem = Problem::new(ROLLBACK, AlarmSeverity::Warning, root, summary, &advice).code(FindingCode::RolledBack);
         (problem.description.reason, problem.trigger, problem.since) = (reason, Trigger::AtOnce, Some(stored.modified));
         problem
     };
@@ -480,12 +494,16 @@ fn of_rollbacks(view: &View, now: Timestamp) -> Vec<Problem> {
         let advice = format!("`ursactl rollout status {name} --mesh {mesh}` {more}");
         problem(stored, &status.wave_started, summary, status.message, advice).at(mesh, "", &["meshes", mesh, "rollouts", name])
     });
-    let drains = Drain::all(view).filter(|drain| drain.record.phase == drain::Phase::RolledBack);
+    let drains = ZoneDrain::all(view).filter(|drain| drain.record.phase == drain::DrainPhase::RolledBack);
     let drains = drains.map(
-        |Drain {
+        |ZoneDrain {
              zone, resource, record, ..
          }| {
-            let goal = if record.goal == drain::Goal::Drain { "drain" } else { "undrain" };
+            let goal = if record.goal == drain::DrainDirection::Drain {
+                "drain"
+            } else {
+                "undrain"
+            };
             let summary = format!("The {goal} of zone {zone} was rolled back");
             let advice = format!("`ursactl zone drain-status {zone}` shows its calls");
             problem(&resource, &record.started, summary, record.message, advice).at("", &zone, &["zones", &zone])

@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Method, Request, Response, Uri, body::Incoming, header};
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use ursa_model::Timestamp;
-use ursa_runtime::{error::Chain, lease::within, outbound, tls};
+use ursa_runtime::{error::ErrorChain, lease::within, outbound, tls};
 
 use super::{
     ledger::{Record, one_line},
@@ -55,7 +55,7 @@ pub(super) struct Receiver {
     pub(super) name: String,
     pub(super) format: Format,
     pub(super) selector: Selector,
-    client: outbound::Client<Full<Bytes>>,
+    client: outbound::OutboundHttpClient<Full<Bytes>>,
     url: Uri,
     headers: HeaderMap,
     /// The URL of the GUI, for links.
@@ -127,7 +127,7 @@ impl Receiver {
                 retry_after: retry_after(response.headers()).unwrap_or_default(),
                 is_refusal: !matches!(response.status().as_u16(), 429 | 502..=504),
             }),
-            Ok(Err(error)) => Err(one_line(&format!("it cannot be reached: {}", Chain(&error)), 300).into()),
+            Ok(Err(error)) => Err(one_line(&format!("it cannot be reached: {}", ErrorChain(&error)), 300).into()),
             Err(_) => Err(format!("it does not answer within {} s", TIMEOUT.as_secs()).into()),
         }
     }

@@ -4,11 +4,11 @@ use std::{cmp::Reverse, sync::Arc};
 
 use futures::future::join_all;
 use serde::Deserialize;
-use ursa_api::alarms::{Acknowledgement, Alarm, AlarmList, NotificationTest, ReceiverState, Severity, Silence};
-use ursa_backend::Freshness;
-use ursa_model::{Timestamp, kind::access_role::Action};
-use ursa_rest::{Answer, Call, Error, Input, Route, ok, routes};
-use ursa_state::Catalog;
+use ursa_api::alarms::{AlarmAcknowledgement, AlarmList, AlarmReceiverState, AlarmSeverity, AlarmSilence, NotificationTest, OnCallAlarm};
+use ursa_backend::ReadFreshness;
+use ursa_model::{Timestamp, kind::access_role::RequestedAction};
+use ursa_rest::{ApiRoute, Error, HandlerResult, RequestContext, TypedBody, ok, routes};
+use ursa_state::ResourceCatalog;
 
 use super::{
     Alarms,
@@ -28,7 +28,7 @@ const SILENCING: &str = "this silence, which needs the access UPDATE to all Mesh
 /// How long the alert of a test fires, in milliseconds. Alertmanager waits 30 s by default before it passes an alert on.
 const TEST_LASTS: u64 = 2 * 60 * 1000;
 
-pub(super) fn routes(alarms: &Arc<Alarms>) -> Vec<Route> {
+pub(super) fn routes(alarms: &Arc<Alarms>) -> Vec<ApiRoute> {
     routes! { [tag: "Inspect"]
         /// Bad calls, failed checks and rollbacks, with one alarm for each incident
         GET "/alarms" => (alarms.clone(), list), Reader;
@@ -57,17 +57,17 @@ struct AcknowledgeRequest {
 
 /// Returns the ledger and the present problems. The router has brought this node up to date, unless the client allows a stale read.
 async fn present(alarms: &Alarms) -> Result<(Ledger, Observation), Error> {
-    let catalog = alarms.catalog(Freshness::Stale).await?;
+    let catalog = alarms.catalog(ReadFreshness::Stale).await?;
     let ledger = Ledger::read(&catalog.durable)?;
     let seen = ledger.completed(&alarms.observe(&catalog).await?, Timestamp::now());
     Ok((ledger, seen))
 }
 
-async fn list(alarms: Arc<Alarms>, call: Call) -> Answer<AlarmList> {
+async fn list(alarms: Arc<Alarms>, call: RequestContext) -> HandlerResult<AlarmList> {
     let ((ledger, seen), now) = (present(&alarms).await?, Timestamp::now());
     let (mut records, unlisted) = ledger.list(&seen, now);
     records.sort_by_key(|record| (record.ended.map(Reverse), Reverse(record.description.severity)));
-    let mut items: Vec<Alarm> = records.iter().map(|record| record.shown(&seen, now)).collect();
+    let mut items: Vec<OnCallAlarm> = records.iter().map(|record| record.shown(&seen, now)).collect();
     let mut silences = Vec::from_iter(ledger.silences.iter().filter(|one| silences::is_active(one, now)).cloned());
     if call.caller.user.is_anonymous() {
         for silence in &mut silences {
@@ -77,8 +77,8 @@ async fn list(alarms: Arc<Alarms>, call: Call) -> Answer<AlarmList> {
             (acknowledged.by, acknowledged.comment) = Default::default();
         }
     }
-    let catalog = alarms.catalog(Freshness::Stale).await?;
-    let state = |(name, selector): (String, Selector)| ReceiverState {
+    let catalog = alarms.catalog(ReadFreshness::Stale).await?;
+    let state = |(name, selector): (String, Selector)| AlarmReceiverState {
         problem: ledger.failures.get(&name).cloned(),
         warning: selector.warning(&name, &catalog),
         name,
@@ -104,13 +104,16 @@ fn checked_comment(title: &'static str, comment: &str) -> Result<String, Error> 
 }
 
 /// Requires the right to change all services that the silence covers, because it hides their outages from everybody.
-fn require_services(call: &Call, silence: &Silence) -> Result<(), Error> {
-    call.require(&[Action::on_alarms(&silence.mesh, &silences::name_in_roles(silence))], SILENCING)
+fn require_services(call: &RequestContext, silence: &AlarmSilence) -> Result<(), Error> {
+    call.require(
+        &[RequestedAction::on_alarms(&silence.mesh, &silences::name_in_roles(silence))],
+        SILENCING,
+    )
 }
 
-async fn silence(alarms: Arc<Alarms>, call: Call, body: Input<SilenceRequest>) -> Answer<Silence> {
-    let (request, catalog) = (body.fields(&call).await?, alarms.catalog(Freshness::Stale).await?);
-    let silence = Silence {
+async fn silence(alarms: Arc<Alarms>, call: RequestContext, body: TypedBody<SilenceRequest>) -> HandlerResult<AlarmSilence> {
+    let (request, catalog) = (body.fields(&call).await?, alarms.catalog(ReadFreshness::Stale).await?);
+    let silence = AlarmSilence {
         by: one_line(&call.caller.user.name, MAX_COMMENT),
         comment: checked_comment(silences::TITLE, &request.comment)?,
         ..request.resolve(&catalog, Timestamp::now())?
@@ -133,7 +136,7 @@ async fn silence(alarms: Arc<Alarms>, call: Call, body: Input<SilenceRequest>) -
     ok(&silence)
 }
 
-async fn unsilence(alarms: Arc<Alarms>, call: Call) -> Answer<Silence> {
+async fn unsilence(alarms: Arc<Alarms>, call: RequestContext) -> HandlerResult<AlarmSilence> {
     let id = one_line(call.param("id"), 64).to_lowercase();
     let change = |ledger: &mut Ledger| {
         let found = ledger.silences.iter().position(|silence| silence.id == id);
@@ -147,9 +150,9 @@ async fn unsilence(alarms: Arc<Alarms>, call: Call) -> Answer<Silence> {
     ok(&done?.0)
 }
 
-async fn acknowledge(alarms: Arc<Alarms>, call: Call, body: Input<AcknowledgeRequest>) -> Answer<Alarm> {
+async fn acknowledge(alarms: Arc<Alarms>, call: RequestContext, body: TypedBody<AcknowledgeRequest>) -> HandlerResult<OnCallAlarm> {
     let AcknowledgeRequest { comment } = body.fields(&call).await?;
-    let acknowledgement = Acknowledgement {
+    let acknowledgement = AlarmAcknowledgement {
         by: one_line(&call.caller.user.name, MAX_COMMENT),
         at: Timestamp::now().rfc3339(),
         comment: checked_comment("Could not acknowledge the alarm", &comment)?,
@@ -157,11 +160,11 @@ async fn acknowledge(alarms: Arc<Alarms>, call: Call, body: Input<AcknowledgeReq
     set_acknowledgement(&alarms, &call, Some(acknowledgement)).await
 }
 
-async fn unacknowledge(alarms: Arc<Alarms>, call: Call) -> Answer<Alarm> {
+async fn unacknowledge(alarms: Arc<Alarms>, call: RequestContext) -> HandlerResult<OnCallAlarm> {
     set_acknowledgement(&alarms, &call, None).await
 }
 
-async fn set_acknowledgement(alarms: &Alarms, call: &Call, new: Option<Acknowledgement>) -> Answer<Alarm> {
+async fn set_acknowledgement(alarms: &Alarms, call: &RequestContext, new: Option<AlarmAcknowledgement>) -> HandlerResult<OnCallAlarm> {
     let (id, (_, seen)) = (one_line(call.param("id"), 64).to_lowercase(), present(alarms).await?);
     let change = |ledger: &mut Ledger| {
         let now = Timestamp::now();
@@ -193,11 +196,11 @@ async fn set_acknowledgement(alarms: &Alarms, call: &Call, new: Option<Acknowled
     ok(&done?.0)
 }
 
-async fn test(alarms: Arc<Alarms>, call: Call) -> Answer<NotificationTest> {
+async fn test(alarms: Arc<Alarms>, call: RequestContext) -> HandlerResult<NotificationTest> {
     let (now, summary) = (Timestamp::now(), format!("This is a test by {}", call.caller.user.name));
-    let problem = Problem::new("Test", Severity::Warning, Subject(now.0), summary, "Nothing");
+    let problem = Problem::new("Test", AlarmSeverity::Warning, Subject(now.0), summary, "Nothing");
     let record = Ledger::default().record_of(&problem, now);
-    let catalog = alarms.catalog(Freshness::Stale).await?;
+    let catalog = alarms.catalog(ReadFreshness::Stale).await?;
     let tests = Vec::from_iter(
         alarms
             .receivers
@@ -209,11 +212,11 @@ async fn test(alarms: Arc<Alarms>, call: Call) -> Answer<NotificationTest> {
     ok(&NotificationTest { receivers })
 }
 
-async fn send_test(receiver: &Receiver, mut record: Record, catalog: &Catalog) -> ReceiverState {
+async fn send_test(receiver: &Receiver, mut record: Record, catalog: &ResourceCatalog) -> AlarmReceiverState {
     if receiver.format == Format::Alertmanager {
         record.ended = Some(Timestamp(record.opened.0 + TEST_LASTS));
     }
-    ReceiverState {
+    AlarmReceiverState {
         name: receiver.name.clone(),
         problem: receiver.send(&[record], "").await.err().map(|failure| failure.reason),
         warning: receiver.selector.warning(&receiver.name, catalog),

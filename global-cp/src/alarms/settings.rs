@@ -10,10 +10,10 @@ use std::{
 use anyhow::Context;
 use hyper::Uri;
 use serde::{Deserialize, Serialize};
-use ursa_diagnosis::{Subject, listed};
+use ursa_diagnosis::{FindingSubject, listed};
 use ursa_model::Kind;
-use ursa_runtime::{Secret, config::Problems, outbound};
-use ursa_state::Catalog;
+use ursa_runtime::{RedactedValue, config::ConfigProblems, outbound};
+use ursa_state::ResourceCatalog;
 use ursa_traffic::outcome::PASSTHROUGH;
 
 use super::{receiver::Receiver, silences::services_and_workloads};
@@ -25,7 +25,7 @@ const ALERTS_PATH: &str = "/api/v2/alerts";
 /// Where alarms are sent, and when.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Notifications {
+pub struct NotificationsConfig {
     /// The URL at which users reach the REST API, for links to the GUI.
     pub(super) external_url: String,
     /// The time between two passes over all alarms and checks.
@@ -44,12 +44,12 @@ pub(super) struct ReceiverSettings {
     #[serde(rename = "type")]
     pub(super) format: Format,
     /// The receiver's URL. It is a secret, because the path of a webhook is its password.
-    url: Secret<String>,
+    url: RedactedValue<String>,
     /// The CA of the receiver's certificate, as PEM. Default: the authorities that this machine trusts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ca_file: Option<PathBuf>,
     #[serde(default)]
-    pub(super) headers: BTreeMap<String, Secret<String>>,
+    pub(super) headers: BTreeMap<String, RedactedValue<String>>,
     #[serde(default)]
     meshes: Vec<String>,
     #[serde(default)]
@@ -75,14 +75,14 @@ impl Selector {
         *self == Self::default()
     }
 
-    pub(super) fn selects(&self, Subject { mesh, namespace, name, .. }: &Subject) -> bool {
+    pub(super) fn selects(&self, FindingSubject { mesh, namespace, name, .. }: &FindingSubject) -> bool {
         let allows = |list: &[String], value: &String| list.is_empty() || list.contains(value);
         let has_name = allows(&self.services, name) || self.services.contains(&format!("{name}.{namespace}"));
         has_name && allows(&self.meshes, mesh) && allows(&self.namespaces, namespace)
     }
 
     /// Returns a sentence about the entries that, together with the other lists, select nothing that exists now.
-    pub(super) fn warning(&self, receiver: &str, catalog: &Catalog) -> Option<String> {
+    pub(super) fn warning(&self, receiver: &str, catalog: &ResourceCatalog) -> Option<String> {
         if self.selects_all() {
             return None;
         }
@@ -93,9 +93,14 @@ impl Selector {
             .map(String::as_str)
             .filter(|name| name.contains(':') || *name == PASSTHROUGH);
         let meshes = catalog.durable.list(Kind::Mesh);
-        let others = meshes.flat_map(|mesh| hosts.clone().chain([""]).map(|name| Subject::named("", name).in_mesh(mesh.name())));
+        let others = meshes.flat_map(|mesh| {
+            hosts
+                .clone()
+                .chain([""])
+                .map(|name| FindingSubject::named("", name).in_mesh(mesh.name()))
+        });
         let selected = BTreeSet::from_iter(services_and_workloads(catalog).chain(others).filter(|one| self.selects(one)));
-        let idle = |kind: &str, list: &[String], is_named: fn(&Subject, &str) -> bool| {
+        let idle = |kind: &str, list: &[String], is_named: fn(&FindingSubject, &str) -> bool| {
             let unused = list.iter().filter(|name| !selected.iter().any(|one| is_named(one, name)));
             Vec::from_iter(unused.map(|name| format!("{kind} {name}")))
         };
@@ -119,7 +124,7 @@ pub(super) enum Format {
     Slack,
 }
 
-impl Default for Notifications {
+impl Default for NotificationsConfig {
     fn default() -> Self {
         Self {
             external_url: String::new(),
@@ -130,8 +135,8 @@ impl Default for Notifications {
     }
 }
 
-impl Notifications {
-    pub(crate) fn validate(&self, problems: &mut Problems) {
+impl NotificationsConfig {
+    pub(crate) fn validate(&self, problems: &mut ConfigProblems) {
         for (name, time) in [("interval", self.interval), ("settle", self.settle)] {
             problems.check((1..=900).contains(&time.as_secs()), || {
                 format!("notifications.{name} must be from 1s to 15m")
@@ -231,7 +236,7 @@ mod tests {
 
     use super::*;
 
-    fn with(receiver: Value) -> Notifications {
+    fn with(receiver: Value) -> NotificationsConfig {
         serde_json::from_value(json!({"receivers": {"pager": receiver}})).unwrap()
     }
 
@@ -252,7 +257,7 @@ mod tests {
     fn invalid_receiver_type_is_not_also_reported_as_missing() {
         let variables =
             [("TYPE", "teams"), ("URL", "http://chat")].map(|(key, value)| (format!("URSA_RECEIVERS__A__{key}"), value.to_owned()));
-        let error = ursa_runtime::config::load_with_env::<Notifications>(None, variables, ())
+        let error = ursa_runtime::config::load_with_env::<NotificationsConfig>(None, variables, ())
             .unwrap_err()
             .to_string();
         assert!(error.contains("must be one of") && !error.contains("missing"), "{error}");
@@ -262,7 +267,7 @@ mod tests {
     fn wrong_receiver_is_named_without_its_secrets() {
         for (url, header) in [("chat/hush", "a"), ("https://me:hush@chat", "a"), ("https://chat/hush", "hush\nb")] {
             let settings = with(json!({"type": "slack", "url": url, "headers": {"authorization": header}}));
-            let mut problems = Problems::new();
+            let mut problems = ConfigProblems::new();
             settings.validate(&mut problems);
             let shown = format!("{} {}", problems.into_result().unwrap_err(), json!(settings));
             assert!(

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
-use ursa_api::alarms::{MAX_SILENCE_SECONDS, Severity, Silence};
-use ursa_diagnosis::{Subject as About, listed};
+use ursa_api::alarms::{AlarmSeverity, AlarmSilence, MAX_SILENCE_SECONDS};
+use ursa_diagnosis::{FindingSubject, listed};
 use ursa_model::{Kind, Timestamp};
 use ursa_rest::Error;
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use super::problems::{Problem, Subject};
 
@@ -36,7 +36,7 @@ pub(super) struct SilenceRequest {
 
 impl SilenceRequest {
     /// Returns the silence, without its user and its comment. Its id depends only on what it covers, so a repeated request replaces it.
-    pub(super) fn resolve(&self, catalog: &Catalog, now: Timestamp) -> Result<Silence, Error> {
+    pub(super) fn resolve(&self, catalog: &ResourceCatalog, now: Timestamp) -> Result<AlarmSilence, Error> {
         let Self {
             name, mesh, zone, seconds, ..
         } = self;
@@ -67,24 +67,24 @@ impl SilenceRequest {
         }
         let mut found = self.services(catalog);
         if name.is_empty() && !zone.is_empty() {
-            found.insert(About::zone(zone).in_mesh(mesh));
+            found.insert(FindingSubject::zone(zone).in_mesh(mesh));
         } else if zone.is_empty() && (mesh.is_empty() || found.is_empty()) && exists(Kind::Zone, name) {
-            found.insert(About::zone(name).in_mesh(mesh));
+            found.insert(FindingSubject::zone(name).in_mesh(mesh));
         }
-        let silence = |About {
+        let silence = |FindingSubject {
                            mesh,
                            zone,
                            namespace,
                            name,
                            ..
-                       }: About| Silence {
+                       }: FindingSubject| AlarmSilence {
             id: Subject::of(&[&mesh, &zone, &namespace, &name]).short(),
             mesh,
             zone,
             namespace,
             service: name,
             until: Timestamp(now.0 + seconds * 1000).rfc3339(),
-            ..Silence::default()
+            ..AlarmSilence::default()
         };
         let reason = match &Vec::from_iter(found.into_iter().map(silence))[..] {
             [one] => return Ok(one.clone()),
@@ -98,8 +98,8 @@ impl SilenceRequest {
     }
 
     /// Returns the services and workloads that the request can mean. Those of several zones count as one.
-    fn services(&self, catalog: &Catalog) -> BTreeSet<About> {
-        let is_meant = |one: &About| {
+    fn services(&self, catalog: &ResourceCatalog) -> BTreeSet<FindingSubject> {
+        let is_meant = |one: &FindingSubject| {
             let has_name = one.name == self.name || self.name.rsplit_once('.') == Some((&one.name, &one.namespace));
             has_name && allows(&self.mesh, &one.mesh) && allows(&self.zone, &one.zone)
         };
@@ -111,14 +111,14 @@ impl SilenceRequest {
 }
 
 /// Lists the services, and the workload of each proxy.
-pub(super) fn services_and_workloads(catalog: &Catalog) -> impl Iterator<Item = About> {
+pub(super) fn services_and_workloads(catalog: &ResourceCatalog) -> impl Iterator<Item = FindingSubject> {
     let kinds = [
         Kind::MeshService,
         Kind::MeshMultiZoneService,
         Kind::MeshExternalService,
         Kind::Dataplane,
     ];
-    kinds.into_iter().flat_map(|kind| catalog.list(kind)).map(|one| About {
+    kinds.into_iter().flat_map(|kind| catalog.list(kind)).map(|one| FindingSubject {
         kind: String::new(),
         name: if one.kind() == Kind::Dataplane {
             one.reported_workload()
@@ -126,12 +126,12 @@ pub(super) fn services_and_workloads(catalog: &Catalog) -> impl Iterator<Item = 
             one.display_name()
         }
         .to_owned(),
-        ..About::of(&one)
+        ..FindingSubject::of(&one)
     })
 }
 
 /// Returns the name of the services that a silence covers, as a role names them.
-pub(super) fn name_in_roles(silence: &Silence) -> String {
+pub(super) fn name_in_roles(silence: &AlarmSilence) -> String {
     match silence.namespace.as_str() {
         "" => silence.service.clone(),
         namespace => format!("{}.{namespace}", silence.service),
@@ -143,17 +143,17 @@ fn allows(wanted: &str, value: &str) -> bool {
 }
 
 /// Whether a silence has not ended yet.
-pub(super) fn is_active(silence: &Silence, now: Timestamp) -> bool {
+pub(super) fn is_active(silence: &AlarmSilence, now: Timestamp) -> bool {
     Timestamp::parse_rfc3339(&silence.until).is_some_and(|until| until > now)
 }
 
-fn covers(silence: &Silence, cause: &About) -> bool {
+fn covers(silence: &AlarmSilence, cause: &FindingSubject) -> bool {
     let is_named = silence.service.is_empty() || (&silence.service, &silence.namespace) == (&cause.name, &cause.namespace);
     is_named && allows(&silence.mesh, &cause.mesh) && allows(&silence.zone, &cause.zone)
 }
 
 /// Marks each problem whose causes are all silenced, and the warnings that such a problem explains.
-pub(super) fn mark(problems: &mut [Problem], silences: &[Silence], now: Timestamp) {
+pub(super) fn mark(problems: &mut [Problem], silences: &[AlarmSilence], now: Timestamp) {
     let (active, mut explained) = (Vec::from_iter(silences.iter().filter(|one| is_active(one, now))), Vec::new());
     for problem in problems.iter_mut() {
         let covering = problem
@@ -165,7 +165,7 @@ pub(super) fn mark(problems: &mut [Problem], silences: &[Silence], now: Timestam
     }
     for warning in problems
         .iter_mut()
-        .filter(|one| one.silence.is_none() && one.description.severity == Severity::Warning)
+        .filter(|one| one.silence.is_none() && one.description.severity == AlarmSeverity::Warning)
     {
         warning.silence = explained
             .iter()

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use serde_json::json;
-use ursa_api::alarms::{Acknowledgement, Severity, Silence, State};
+use ursa_api::alarms::{AlarmAcknowledgement, AlarmSeverity, AlarmSilence, AlarmState};
 use ursa_diagnosis::{
-    Code, Finding, Sent, Subject as About, Verdict,
-    check::{Check, ZoneChecks},
-    incident::{Blame, Incident},
+    AlarmTrigger, CheckFinding, CheckStatus, FindingCode, FindingSubject,
+    check::{NamedCheckResult, ZoneChecks},
+    incident::{IncidentCauseKind, TrafficIncident},
 };
 use ursa_model::Timestamp;
-use ursa_traffic::{Callee, Edge, detector::Kind};
+use ursa_traffic::{CalledServicePort, TrafficEdge, detector::AlarmKind};
 
 use super::{
     ledger::{Ledger, MAX_OPEN},
@@ -78,31 +78,31 @@ impl Chat {
     }
 }
 
-fn service(name: &str) -> Callee {
+fn service(name: &str) -> CalledServicePort {
     let (name, namespace) = name.split_once('.').unwrap_or((name, ""));
     serde_json::from_value(json!({"type": "MeshService", "zone": "west", "namespace": namespace, "name": name})).unwrap()
 }
 
-fn fails(name: &str) -> Incident {
+fn fails(name: &str) -> TrafficIncident {
     let incident = json!({
-        "mesh": "default", "service": service(name), "what": Kind::Failed, "certain": true, "callers": [], "callerCount": 1,
+        "mesh": "default", "service": service(name), "what": AlarmKind::Failed, "certain": true, "callers": [], "callerCount": 1,
         "callsPerSecond": 1.0, "share": 1.0, "usualShare": 0.0, "since": "", "summary": name, "blame": "application",
     });
-    let (mut incident, mut edge): (Incident, _) = (serde_json::from_value(incident).unwrap(), Edge::default());
+    let (mut incident, mut edge): (TrafficIncident, _) = (serde_json::from_value(incident).unwrap(), TrafficEdge::default());
     edge.from.zone = "east".to_owned();
     incident.alarm.edges.push(edge);
     incident
 }
 
-fn follows(name: &str, root: &str) -> Incident {
+fn follows(name: &str, root: &str) -> TrafficIncident {
     let mut incident = fails(name);
-    (incident.blame, incident.root) = (Blame::Dependency, Some(service(root)));
+    (incident.blame, incident.root) = (IncidentCauseKind::Dependency, Some(service(root)));
     incident
 }
 
-fn ingress(names: &[&str]) -> Incident {
+fn ingress(names: &[&str]) -> TrafficIncident {
     let mut incident = fails("ingress");
-    (incident.blame, incident.services) = (Blame::Ingress, names.iter().map(|name| service(name)).collect());
+    (incident.blame, incident.services) = (IncidentCauseKind::Ingress, names.iter().map(|name| service(name)).collect());
     incident
 }
 
@@ -114,14 +114,14 @@ fn observed(problems: Vec<Problem>) -> Observation {
 }
 
 /// Returns the problems of these incidents without baselines, so that their alarms end without good calls.
-fn calls(incidents: &[Incident]) -> Observation {
+fn calls(incidents: &[TrafficIncident]) -> Observation {
     let mut problems = problems::of_calls(incidents, &[]);
     problems.iter_mut().for_each(|problem| problem.baselines.clear());
     observed(problems)
 }
 
 fn warning(topic: &str, name: &str) -> Problem {
-    Problem::new(topic, Severity::Warning, Subject::of(&[name]), name, "")
+    Problem::new(topic, AlarmSeverity::Warning, Subject::of(&[name]), name, "")
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn open_alarm_hides_no_other_incident() {
 #[test]
 fn latency_alarm_escalates_to_failure_without_resolving() {
     let (mut chat, mut slow) = (Chat::new(), fails("pay"));
-    slow.alarm.what = Kind::Slow;
+    slow.alarm.what = AlarmKind::Slow;
     assert_eq!(chat.during(10, &calls(&[slow])), ["Warning: pay"]);
     assert_eq!(chat.during(300, &calls(&[fails("pay")])), ["Critical: pay"]);
     assert_eq!(chat.during(70, &calls(&[])), ["Resolved: pay"; 2]);
@@ -186,14 +186,14 @@ fn unavailable_zone_does_not_resolve_its_alarms() {
     chat.during(10, &calls(&[fails("pay")]));
     seen.unavailable = [Source::Calls("east".to_owned())].into();
     assert_eq!(chat.during(600, &seen), NOTHING);
-    assert_eq!(chat.ledger.records[0].state(&seen).0, State::Unknown);
+    assert_eq!(chat.ledger.records[0].state(&seen).0, AlarmState::Unknown);
     seen.unavailable = [Source::Calls("north".to_owned()), Source::Checks("east".to_owned())].into();
     assert_eq!(chat.during(70, &seen), ["Resolved: pay"]);
 }
 
 #[test]
 fn failed_check_alarms_after_settle_time_and_per_zone() {
-    let failed = |name: &str| Vec::from_iter(Check::all(name, vec![Finding::new(Verdict::Failed, name, "")]));
+    let failed = |name: &str| Vec::from_iter(NamedCheckResult::all(name, vec![CheckFinding::new(CheckStatus::Failed, name, "")]));
     let zone = |zone: &&str| ZoneChecks {
         zone: (*zone).to_owned(),
         of_mesh: [failed("identities"), failed("calls")].concat(),
@@ -247,7 +247,7 @@ fn acknowledgement_is_sent_once_and_ends_with_its_incident() {
     assert_eq!(chat.ledger.records[0].id, listed[0].id);
     for wanted in [&["Acknowledged: pay"][..], &[]] {
         let at = chat.now.rfc3339();
-        chat.ledger.records[0].acknowledge(Some(Acknowledgement { at, ..Default::default() }));
+        chat.ledger.records[0].acknowledge(Some(AlarmAcknowledgement { at, ..Default::default() }));
         assert_eq!(chat.during(10, &seen), wanted);
     }
     chat.during(70, &calls(&[]));
@@ -259,7 +259,7 @@ fn acknowledgement_is_sent_once_and_ends_with_its_incident() {
 #[test]
 fn notification_escapes_markup_and_truncates_long_text() {
     let text = "/<!channel> @here [bank](http://a) \u{1b}[2J\r\n\u{202e}&".repeat(1500);
-    let mut problem = Problem::new("Calls", Severity::Critical, Subject(1), &text, &text);
+    let mut problem = Problem::new("Calls", AlarmSeverity::Critical, Subject(1), &text, &text);
     problem.description.reason = text;
     let record = Ledger::default().record_of(&problem, Timestamp(1));
     let message = messages::slack(&record, None, "https://ursa/gui/").unwrap();
@@ -272,25 +272,30 @@ fn notification_escapes_markup_and_truncates_long_text() {
     }
 }
 
-fn checked(findings: Vec<Finding>) -> Observation {
-    observed(problems::of_checks(&Vec::from_iter(Check::all("guards", findings)), &[]))
+fn checked(findings: Vec<CheckFinding>) -> Observation {
+    observed(problems::of_checks(&Vec::from_iter(NamedCheckResult::all("guards", findings)), &[]))
 }
 
 #[test]
 fn finding_severity_follows_the_table_of_codes() {
-    for &code in Code::ALL {
+    for &code in FindingCode::ALL {
         let wanted = match code.sent() {
-            Sent::Failures => ["Critical: x", ""],
-            Sent::Warnings => ["Critical: x", "Warning: x"],
-            Sent::AsWarning => ["Warning: x"; 2],
-            Sent::Never(reason) => {
+            AlarmTrigger::Failures => ["Critical: x", ""],
+            AlarmTrigger::Warnings => ["Critical: x", "Warning: x"],
+            AlarmTrigger::AsWarning => ["Warning: x"; 2],
+            AlarmTrigger::Never(reason) => {
                 assert!(!reason.is_empty());
                 [""; 2]
             }
         };
-        assert_eq!(Code::find(code.name()), Some(code), "its name is taken");
-        for (verdict, wanted) in [Verdict::Failed, Verdict::Warning].into_iter().zip(wanted) {
-            let (mut chat, finding) = (Chat::new(), Finding::new(verdict, "x", "").code(code).about(About::mesh("default")));
+        assert_eq!(FindingCode::find(code.name()), Some(code), "its name is taken");
+        for (verdict, wanted) in [CheckStatus::Failed, CheckStatus::Warning].into_iter().zip(wanted) {
+            let (mut chat, finding) = (
+                Chat::new(),
+                CheckFinding::new(verdict, "x", "")
+                    .code(code)
+                    .about(FindingSubject::mesh("default")),
+            );
             assert_eq!(chat.during(70, &checked(vec![finding])).concat(), wanted, "{code:?}");
             for alert in chat
                 .ledger
@@ -307,8 +312,9 @@ fn finding_severity_follows_the_table_of_codes() {
 #[test]
 fn each_mesh_has_its_own_alarm_and_new_subjects_renotify() {
     let seen = |all: &[(&str, &str)]| {
-        let finding =
-            |(mesh, name): &(&str, &str)| Finding::new(Verdict::Failed, *name, "").about(About::named("MeshJWT", name).in_mesh(mesh));
+        let finding = |(mesh, name): &(&str, &str)| {
+            CheckFinding::new(CheckStatus::Failed, *name, "").about(FindingSubject::named("MeshJWT", name).in_mesh(mesh))
+        };
         checked(all.iter().map(finding).collect())
     };
     let (mut chat, all) = (Chat::new(), [("a", "x"), ("b", "x"), ("b", "y")]);
@@ -322,9 +328,9 @@ fn each_mesh_has_its_own_alarm_and_new_subjects_renotify() {
 #[test]
 fn upgrade_does_not_resolve_an_open_check_alarm() {
     let mut chat = Chat::new();
-    let earlier = Problem::new("Check", Severity::Critical, Subject::of(&["check", "", "guards"]), "old", "");
+    let earlier = Problem::new("Check", AlarmSeverity::Critical, Subject::of(&["check", "", "guards"]), "old", "");
     chat.during(70, &observed(vec![earlier]));
-    let finding = Finding::new(Verdict::Failed, "new", "").about(About::mesh("default"));
+    let finding = CheckFinding::new(CheckStatus::Failed, "new", "").about(FindingSubject::mesh("default"));
     assert!(chat.during(300, &checked(vec![finding])).iter().all(|line| line == "Critical: new"));
 }
 
@@ -335,14 +341,17 @@ fn alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
         (incident.alarm.what, incident.alarm.share, incident.summary) = (what, share, summary.to_owned());
         incident
     };
-    let (mut chat, denied) = (Chat::new(), bad(Kind::Refused, 0.6, "denied"));
+    let (mut chat, denied) = (Chat::new(), bad(AlarmKind::Refused, 0.6, "denied"));
     assert_eq!(chat.during(100, &calls(std::slice::from_ref(&denied))), ["Critical: denied"]);
-    chat.ledger.records[0].acknowledge(Some(Acknowledgement::default()));
-    assert_eq!(chat.during(100, &calls(&[denied, bad(Kind::Failed, 0.2, "some")])), ["Worse: some"]);
+    chat.ledger.records[0].acknowledge(Some(AlarmAcknowledgement::default()));
+    assert_eq!(
+        chat.during(100, &calls(&[denied, bad(AlarmKind::Failed, 0.2, "some")])),
+        ["Worse: some"]
+    );
     assert_eq!(chat.ledger.records[0].acknowledged, None);
     chat.change_leader();
     for (share, wanted) in [(0.3, ""), (1.0, "Worse: more"), (0.2, ""), (1.0, "")] {
-        assert_eq!(chat.during(100, &calls(&[bad(Kind::Failed, share, "more")])).concat(), wanted);
+        assert_eq!(chat.during(100, &calls(&[bad(AlarmKind::Failed, share, "more")])).concat(), wanted);
     }
     let alerts = messages::alerts(&chat.ledger.records[0], "", "", chat.now);
     let stages = Vec::from_iter(
@@ -372,7 +381,7 @@ fn alarm_without_traffic_becomes_unknown_instead_of_resolved() {
     chat.during(10, &failing);
     for (pause, wanted) in [(300, ""), (3600, "Worse: pay")] {
         assert_eq!(chat.during(pause, &quiet), NOTHING);
-        assert_eq!(chat.ledger.records[0].state(&quiet).0, State::Unknown);
+        assert_eq!(chat.ledger.records[0].state(&quiet).0, AlarmState::Unknown);
         assert_eq!(chat.during(100, &failing).concat(), wanted);
     }
     assert_eq!(chat.during(86_000, &quiet), NOTHING);
@@ -383,10 +392,10 @@ fn alarm_without_traffic_becomes_unknown_instead_of_resolved() {
 #[test]
 fn silence_covers_a_cause_and_its_consequences_until_it_ends() {
     let mut chat = Chat::new();
-    let silence = |service: &str| Silence {
+    let silence = |service: &str| AlarmSilence {
         service: service.to_owned(),
         until: Timestamp(chat.now.0 + 600_000).rfc3339(),
-        ..Silence::default()
+        ..AlarmSilence::default()
     };
     chat.ledger.silences = ["pay", "cart", "db"].map(silence).into();
     let all = [

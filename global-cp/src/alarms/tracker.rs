@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ursa_api::alarms::{Severity, State};
+use ursa_api::alarms::{AlarmSeverity, AlarmState};
 use ursa_model::Timestamp;
 use ursa_traffic::verdict::{Assessment, UNKNOWN_SECONDS};
 
@@ -20,7 +20,7 @@ pub(super) struct Tracker {
     settle: u64,
     receivers: Selectors,
     /// Since when each problem, and each of its findings, exists.
-    present: BTreeMap<(Subject, Severity), Timestamp>,
+    present: BTreeMap<(Subject, AlarmSeverity), Timestamp>,
     /// For the id of each open alarm whose problem is gone, the time of the first pass without it, and the newest proof.
     gone: BTreeMap<String, (Timestamp, Option<Assessment>)>,
 }
@@ -73,17 +73,17 @@ impl Tracker {
             };
             record.announce(seen, &self.receivers, has_settled, now);
             let (since, proof) = match (record.state(seen), before.get(&record.id)) {
-                ((State::Recovering, proof), gone) => (gone.map_or(now, |(since, _)| *since), proof),
-                ((State::Unknown, _), _) if record.lacks_source(seen) => continue,
+                ((AlarmState::Recovering, proof), gone) => (gone.map_or(now, |(since, _)| *since), proof),
+                ((AlarmState::Unknown, _), _) if record.lacks_source(seen) => continue,
                 // Rare calls leave the statistics before the settle time is over, but they have succeeded.
-                ((State::Unknown, _), Some(gone)) if !record.is_reported(seen) => gone.clone(),
-                ((State::Unknown, doubt), _) => {
+                ((AlarmState::Unknown, _), Some(gone)) if !record.is_reported(seen) => gone.clone(),
+                ((AlarmState::Unknown, doubt), _) => {
                     if now.0 >= record.quiet_since.get_or_insert(now).0 + UNKNOWN_SECONDS * 1000 {
                         record.resolve(now, doubt);
                     }
                     continue;
                 }
-                ((State::Firing | State::Resolved, _), _) => {
+                ((AlarmState::Firing | AlarmState::Resolved, _), _) => {
                     record.quiet_since.take_if(|since| now.0 < since.0 + FORGOTTEN);
                     continue;
                 }

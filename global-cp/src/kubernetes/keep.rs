@@ -16,12 +16,12 @@ use tokio::{
     net::{UnixListener, UnixStream},
 };
 use tracing::{info, warn};
-use ursa_client::Change;
+use ursa_client::AdminChange;
 use ursa_pki::token::{ZoneClaims, visible_fault};
-use ursa_runtime::{Backoff, CancellationToken, Tasks, config, heartbeat, lease::Deadline, tasks::OnExit, tls::read_pem};
+use ursa_runtime::{Backoff, CancellationToken, TaskGroup, config, heartbeat, lease::Deadline, tasks::OnExit, tls::read_pem};
 
 use super::{
-    Keep,
+    KubeKeepArgs,
     api::{Kubernetes, Texts, is_refused, text},
     certificate,
     group::Group,
@@ -49,13 +49,13 @@ const ZONE_TOKEN_LIFE: &str = "87600h";
 const RENEWED_BEFORE: time::Duration = time::Duration::days(365);
 
 struct Reconciler {
-    args: Keep,
+    args: KubeKeepArgs,
     ordinal: u64,
     kubernetes: Kubernetes,
     config: Config,
 }
 
-pub(super) async fn run(args: &Keep) -> Result<()> {
+pub(super) async fn run(args: &KubeKeepArgs) -> Result<()> {
     let place = args.place.clone();
     let keeper = Arc::new(Reconciler {
         ordinal: place.ordinal().context("this Pod does not belong to the StatefulSet")?,
@@ -67,7 +67,7 @@ pub(super) async fn run(args: &Keep) -> Result<()> {
     // Remove the old socket file, which remains after a container restart.
     let _ = std::fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let leaving = keeper.clone();
     tasks.spawn(
         "leave",
@@ -123,7 +123,7 @@ impl Reconciler {
         }
         let mut done = group.note(&self.kubernetes, place, self.ordinal).await?;
         if status.needs_vote() {
-            self.admin()?.change(&Change::PromoteNode(status.node_id, None)).await?;
+            self.admin()?.change(&AdminChange::PromoteNode(status.node_id, None)).await?;
             info!(node = status.node_id, "the node is a voter");
         }
         if status.leads() {
@@ -134,11 +134,11 @@ impl Reconciler {
     }
 
     /// Creates a client for the REST API's Service, which reaches any ready node. The client uses this node's settings.
-    fn admin(&self) -> Result<admin::Admin> {
-        let access = admin::Access {
+    fn admin(&self) -> Result<admin::AdminApiClient> {
+        let access = admin::AdminConnectionArgs {
             config: Some(self.args.place.config()),
             address: Some(self.args.place.api()),
-            ..admin::Access::default()
+            ..admin::AdminConnectionArgs::default()
         };
         access.open::<Config>()
     }
@@ -194,7 +194,7 @@ impl Reconciler {
         let members = status.members();
         for id in plan::left_behind(place, replicas, &members) {
             warn!(node = id, "the Pod of this node is permanently gone: removing it from the group");
-            self.admin()?.change(&Change::RemoveNode(id)).await?;
+            self.admin()?.change(&AdminChange::RemoveNode(id)).await?;
         }
         // Keep checking while a member is unreachable: it may need to be removed soon.
         Ok(members.iter().all(|member| member.healthy))
@@ -234,7 +234,7 @@ impl Reconciler {
         if !plan::leaves(self.ordinal, self.kubernetes.replicas(&place.set()).await?) {
             return Ok("the node stays a member");
         }
-        self.admin()?.change(&Change::RemoveNode(self.config.node.id)).await?;
+        self.admin()?.change(&AdminChange::RemoveNode(self.config.node.id)).await?;
         Ok("the node has left the group")
     }
 }

@@ -27,20 +27,20 @@ use identity::PodIdentity;
 
 /// Subcommands of `global-cp kubernetes`.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum KubernetesCommand {
     /// Init container: determine the node's id, and write its configuration and certificate.
-    Prepare(Prepare),
+    Prepare(KubePrepareArgs),
     /// Sidecar: renew the node's certificate, promote the node to a voter, and maintain the Secrets for administrators and zones.
-    Keep(Keep),
+    Keep(KubeKeepArgs),
     /// `preStop` hook: remove the node from the group if the StatefulSet was scaled down.
-    Leave(Leave),
+    Leave(KubeLeaveArgs),
     /// Change a folder's owner, as root; for volumes that ignore `fsGroup`, such as hostPath.
-    Own(Own),
+    Own(KubeChownArgs),
 }
 
 /// Flags of `kubernetes prepare`.
 #[derive(Args)]
-pub struct Prepare {
+pub struct KubePrepareArgs {
     #[command(flatten)]
     place: PodIdentity,
     /// YAML file with the settings that all nodes share.
@@ -53,7 +53,7 @@ pub struct Prepare {
 
 /// Flags of `kubernetes keep`.
 #[derive(Args, Clone)]
-pub struct Keep {
+pub struct KubeKeepArgs {
     #[command(flatten)]
     place: PodIdentity,
     /// Create a join Secret for this zone. May be given several times.
@@ -72,14 +72,14 @@ pub struct Keep {
 
 /// Flags of `kubernetes leave`.
 #[derive(Args)]
-pub struct Leave {
+pub struct KubeLeaveArgs {
     #[arg(long, value_name = "DIR", default_value = identity::RUN_DIR)]
     run_dir: PathBuf,
 }
 
 /// Flags of `kubernetes own`.
 #[derive(Args)]
-pub struct Own {
+pub struct KubeChownArgs {
     dir: PathBuf,
     /// The user id, which is also used as the group id.
     #[arg(long, value_name = "UID")]
@@ -90,13 +90,13 @@ pub struct Own {
 ///
 /// # Errors
 /// The command failed; the message says what to do.
-pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
+pub fn run(command: &KubernetesCommand) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match command {
-            Command::Prepare(args) => prepare::run(args).await,
-            Command::Keep(args) => keep::run(args).await,
-            Command::Leave(args) => leave::ask(&args.run_dir).await,
-            Command::Own(Own { dir, user }) => std::os::unix::fs::chown(dir, Some(*user), Some(*user))
+            KubernetesCommand::Prepare(args) => prepare::run(args).await,
+            KubernetesCommand::Keep(args) => keep::run(args).await,
+            KubernetesCommand::Leave(args) => leave::ask(&args.run_dir).await,
+            KubernetesCommand::Own(KubeChownArgs { dir, user }) => std::os::unix::fs::chown(dir, Some(*user), Some(*user))
                 .with_context(|| format!("cannot give {} to user {user}", dir.display())),
         }
     })

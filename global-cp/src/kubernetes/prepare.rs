@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
-use ursa_client::Change;
-use ursa_plane::commands::admin::{Access, Admin};
+use ursa_client::AdminChange;
+use ursa_plane::commands::admin::{AdminApiClient, AdminConnectionArgs};
 use ursa_runtime::{
     Backoff, CancellationToken, config, document,
     fs::{PRIVATE, write_atomic},
 };
 
 use super::{
-    Prepare,
+    KubePrepareArgs,
     api::{Kubernetes, text},
     certificate,
     group::Group,
@@ -44,7 +44,7 @@ struct Node {
     token: Option<String>,
 }
 
-pub(super) async fn run(args: &Prepare) -> Result<()> {
+pub(super) async fn run(args: &KubePrepareArgs) -> Result<()> {
     // Handle SIGTERM explicitly, because PID 1 in a container ignores signals for which it has no handler.
     let mut stop = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -54,7 +54,7 @@ pub(super) async fn run(args: &Prepare) -> Result<()> {
     }
 }
 
-async fn prepare(args: &Prepare) -> Result<()> {
+async fn prepare(args: &KubePrepareArgs) -> Result<()> {
     let place = &args.place;
     let (set, pod) = (place.set(), &place.pod);
     let ordinal = place
@@ -154,14 +154,14 @@ async fn find(
 
 /// Creates a client for the control plane's REST API. Returns `None` if the administrator's token does not exist yet, which means that the
 /// Raft group has not been bootstrapped.
-async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked): (&Path, &Config)) -> Result<Option<Admin>> {
+async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked): (&Path, &Config)) -> Result<Option<AdminApiClient>> {
     let secret = kubernetes.secret(&place.admin_secret()).await?;
     let Some(token) = secret.and_then(|secret| text(&secret, TOKEN)) else {
         return Ok(None);
     };
     let token_file = place.file(ADMIN_TOKEN);
     write_atomic(&token_file, token.as_bytes(), PRIVATE)?;
-    let access = Access {
+    let access = AdminConnectionArgs {
         config: Some(settings.to_owned()),
         address: Some(place.api()),
         ca_file: Some(checked.tls.ca_file.clone().unwrap_or_else(|| place.file(certificate::CA))),
@@ -171,15 +171,15 @@ async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked)
 }
 
 /// Removes the `lost` members from the Raft group, and registers a new node at `address`. Returns the new node's id and join token.
-async fn join(admin: &Admin, address: &str, lost: &[u64]) -> Result<(u64, String)> {
+async fn join(admin: &AdminApiClient, address: &str, lost: &[u64]) -> Result<(u64, String)> {
     for id in lost {
         warn!(
             node = id,
             "the volume of this node is lost: it is removed, and a new node takes its place"
         );
-        admin.change(&Change::RemoveNode(*id)).await?;
+        admin.change(&AdminChange::RemoveNode(*id)).await?;
     }
-    let node = Change::AddNode(None, address.to_owned(), TOKEN_LIFE.to_owned());
+    let node = AdminChange::AddNode(None, address.to_owned(), TOKEN_LIFE.to_owned());
     let answer = admin.change(&node).await?;
     let token = answer.get("token").and_then(Value::as_str);
     let id = answer.get("id").and_then(Value::as_u64);

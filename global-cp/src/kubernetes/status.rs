@@ -10,7 +10,7 @@ use serde::Deserialize;
 use ursa_runtime::lease::within;
 
 use super::plan::Member;
-use ursa_plane::commands::admin::Admin;
+use ursa_plane::commands::admin::AdminApiClient;
 
 /// Request timeout. A node responds at once, whatever state the group is in.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ struct Listed {
 
 impl Status {
     /// Reads the status from any ready node.
-    pub(super) async fn of_group(admin: &Admin) -> Result<Self> {
+    pub(super) async fn of_group(admin: &AdminApiClient) -> Result<Self> {
         let asking = admin.call(Method::GET, "/cluster", None);
         let answer = within(REQUEST_TIMEOUT, asking).await.context("the group")??;
         serde_json::from_value(answer).context("cannot parse the cluster status")

@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, process::Stdio, sync::Arc};
 
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
-use ursa_model::{Timestamp, labels::Site};
-use ursa_runtime::tasks::Tasks;
-use ursa_state::{Changeset, Op, RequestId, records};
+use ursa_model::{Timestamp, labels::WritingControlPlane};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::{Changeset, RequestId, WriteOp, records};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_test_kit::{wait, webhook::Webhook};
 
@@ -357,9 +357,9 @@ async fn node_works_beside_unreadable_records_and_reports_them() {
         "ursa-token-user-999999999999-a",
         "ursa-zone-drain-north",
     ];
-    let (tasks, dir) = (Tasks::new(), cluster.dir.path().join("data1"));
+    let (tasks, dir) = (TaskGroup::new(), cluster.dir.path().join("data1"));
     let store = Store::open(StoreConfig::new(&dir, 1), Arc::new(RealDisk), &tasks).await.unwrap();
-    let ops = names.map(|name| Op::Put(records::put(Site::Global, name, "{").unwrap()));
+    let ops = names.map(|name| WriteOp::Put(records::put(WritingControlPlane::Global, name, "{").unwrap()));
     store
         .propose(Changeset::atomic(RequestId(1), Timestamp::now(), ops.into()))
         .await

@@ -10,8 +10,8 @@ use crate::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_runtime::tasks::Tasks;
-use ursa_state::{Changeset, Op, RequestId};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::{Changeset, RequestId, WriteOp};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_test_kit::wait;
 
@@ -74,13 +74,13 @@ async fn reads(cluster: &Cluster, path: &str, value: &[u8]) {
 
 /// Makes two snapshots of different states. The store would make them by itself only after tens of thousands of changes.
 async fn snapshots(dir: &Path) {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let store = Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await.unwrap();
     for n in 0..2_u64 {
         let key = ResourceKey::new(Kind::Mesh, "", &format!("none{n}")).unwrap();
         let id = RequestId(uuid::Uuid::new_v4().as_u128());
         store
-            .propose(Changeset::each(id, Timestamp(n), vec![Op::delete(key)]))
+            .propose(Changeset::each(id, Timestamp(n), vec![WriteOp::delete(key)]))
             .await
             .unwrap();
         let applied = store.status().applied;

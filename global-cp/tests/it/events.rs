@@ -2,7 +2,7 @@
 //! events must survive restarts.
 
 use serde_json::{Value, json};
-use ursa_state::events::Reason;
+use ursa_state::events::EventReason;
 use ursa_test_kit::wait;
 
 use crate::nodes::{Cluster, init, zone::Zone};
@@ -90,7 +90,7 @@ async fn isolated_follower_reports_the_lost_leader() {
 #[test]
 fn documentation_has_every_reason_with_its_type() {
     let page = include_str!("../../../docs/reference/events.md");
-    for reason in Reason::ALL {
+    for reason in EventReason::ALL {
         let name = format!("`{}`", reason.name());
         let kind = format!("| {:?} |", reason.severity());
         let row = page.lines().find(|line| line.starts_with("| `") && line.contains(&name));

@@ -1,6 +1,6 @@
 //! The alarms of the global control plane, for the person on call: `GET /alarms` and the routes below it.
 use serde::{Deserialize, Serialize};
-use ursa_traffic::{Callee, Caller, picture::Missing, verdict::Assessment};
+use ursa_traffic::{CalledServicePort, CallingWorkload, picture::MissingZone, verdict::Assessment};
 
 /// Maximum length of a silence, in seconds.
 pub const MAX_SILENCE_SECONDS: u64 = 7 * 86_400;
@@ -10,25 +10,24 @@ pub const MAX_SILENCE_SECONDS: u64 = 7 * 86_400;
 #[serde(default)]
 pub struct AlarmList {
     /// The open alarms, the most urgent first, and then the recently resolved ones.
-    pub items: Vec<Alarm>,
+    pub items: Vec<OnCallAlarm>,
     /// Number of further problems that the list leaves out.
     pub unlisted: usize,
     /// The zones whose calls or checks are not known. They may have further problems.
-    pub missing: Vec<Missing>,
-    pub receivers: Vec<ReceiverState>,
-    pub silences: Vec<Silence>,
+    pub missing: Vec<MissingZone>,
+    pub receivers: Vec<AlarmReceiverState>,
+    pub silences: Vec<AlarmSilence>,
 }
 
 /// One incident: bad calls, a failed check or a rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-#[schemars(rename = "OnCallAlarm")]
-pub struct Alarm {
+pub struct OnCallAlarm {
     /// Identifies the alarm until it is resolved.
     pub id: String,
-    pub state: State,
+    pub state: AlarmState,
     #[serde(flatten)]
-    pub description: Description,
+    pub description: AlarmDescription,
     /// When the problem began, in RFC 3339, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
@@ -36,7 +35,7 @@ pub struct Alarm {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub acknowledged: Option<Acknowledgement>,
+    pub acknowledged: Option<AlarmAcknowledgement>,
     /// The receivers that have accepted a notification about the alarm.
     pub notified: Vec<String>,
     /// The evidence for the state, such as the calls that have succeeded. It is absent if the summary says all.
@@ -50,18 +49,19 @@ pub struct Alarm {
     pub silence: Option<String>,
     /// The services whose bad calls belong to the alarm now.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub affected: Vec<Callee>,
+    pub affected: Vec<CalledServicePort>,
 }
 
 /// The description of an alarm's problem: its severity, its place, its cause and advice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Description {
+#[schemars(rename = "Description")]
+pub struct AlarmDescription {
     /// The kind of problem: `Calls`, `Zone`, `Proxies`, `Node`, `Check`, `Rollback`, `Store`, `TooMany` or `Test`.
     pub topic: String,
     /// The code of the finding, such as `calls-fail`. Empty in an alarm that a release before 0.6 has opened.
     pub code: String,
-    pub severity: Severity,
+    pub severity: AlarmSeverity,
     pub summary: String,
     /// The cause. Empty if the summary says all that is known.
     pub reason: String,
@@ -76,16 +76,17 @@ pub struct Description {
     pub page: Vec<String>,
     /// In an alarm about calls: the called service.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub called: Option<Callee>,
+    pub called: Option<CalledServicePort>,
     /// One of the workloads whose calls to that service are bad.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub caller: Option<Caller>,
+    pub caller: Option<CallingWorkload>,
 }
 
 /// Keeps the new alarms of a service or a zone from being sent, for a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Silence {
+#[schemars(rename = "Silence")]
+pub struct AlarmSilence {
     pub id: String,
     /// The mesh. Like `zone`, `namespace` and `service`, it is empty if the silence covers all.
     pub mesh: String,
@@ -101,7 +102,7 @@ pub struct Silence {
 }
 
 /// Formats what the silence covers, as in `pay.shop of mesh default in zone west`.
-impl std::fmt::Display for Silence {
+impl std::fmt::Display for AlarmSilence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if self.service.is_empty() { "everything" } else { &self.service })?;
         let parts = [(".", &self.namespace), (" of mesh ", &self.mesh), (" in zone ", &self.zone)];
@@ -115,15 +116,14 @@ impl std::fmt::Display for Silence {
 /// How urgent an alarm is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "AlarmSeverity")]
-pub enum Severity {
+pub enum AlarmSeverity {
     Warning,
     #[default]
     #[serde(other)]
     Critical,
 }
 
-impl Severity {
+impl AlarmSeverity {
     /// Returns the severity's name, as it appears in JSON.
     pub fn name(self) -> &'static str {
         match self {
@@ -136,8 +136,7 @@ impl Severity {
 /// Whether the problem of an alarm lasts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "AlarmState")]
-pub enum State {
+pub enum AlarmState {
     Firing,
     /// The problem is gone, but not yet for long enough.
     Recovering,
@@ -151,7 +150,8 @@ pub enum State {
 /// Says that a user takes care of an alarm.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Acknowledgement {
+#[schemars(rename = "Acknowledgement")]
+pub struct AlarmAcknowledgement {
     /// The user's name. Like the comment, it is empty for a reader without a token.
     pub by: String,
     /// The time, in RFC 3339.
@@ -162,7 +162,8 @@ pub struct Acknowledgement {
 /// A receiver of notifications.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct ReceiverState {
+#[schemars(rename = "ReceiverState")]
+pub struct AlarmReceiverState {
     pub name: String,
     /// Why the last notification did not arrive.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -176,5 +177,5 @@ pub struct ReceiverState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct NotificationTest {
-    pub receivers: Vec<ReceiverState>,
+    pub receivers: Vec<AlarmReceiverState>,
 }

@@ -1,23 +1,25 @@
 //! The response types that show which zones have stored a revision.
 use serde::{Deserialize, Serialize};
 
-use crate::history::Name;
+use crate::history::TypedResourceName;
 
 /// The response of `GET /zones/_applied`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Applied {
+#[schemars(rename = "Applied")]
+pub struct ZonesApplied {
     pub history: String,
     pub revision: u64,
     /// Whether every connected zone that reports its progress has stored the revision.
     pub applied: bool,
-    pub zones: Vec<ZoneState>,
+    pub zones: Vec<ZoneSyncState>,
 }
 
 /// How far one zone has received and stored the revisions of the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ZoneState {
+#[schemars(rename = "ZoneState")]
+pub struct ZoneSyncState {
     pub name: String,
     /// Whether the zone is connected and not disabled.
     pub online: bool,
@@ -44,20 +46,20 @@ pub struct ZoneState {
 #[serde(default)]
 pub struct ZoneRefusal {
     #[serde(flatten)]
-    pub resource: Name,
+    pub resource: TypedResourceName,
     /// The revision that has written the resource.
     pub revision: u64,
 }
 
 impl ZoneRefusal {
     /// Whether this refusal is about `resource`, or may be, because its name is hidden.
-    pub fn may_be(&self, resource: &Name) -> bool {
-        let Name { kind, mesh, name } = &self.resource;
+    pub fn may_be(&self, resource: &TypedResourceName) -> bool {
+        let TypedResourceName { kind, mesh, name } = &self.resource;
         *kind == resource.kind && *mesh == resource.mesh && (name.is_empty() || *name == resource.name)
     }
 }
 
-impl ZoneState {
+impl ZoneSyncState {
     /// Whether the zone is online and reports its progress, but has not stored the revision yet.
     pub fn is_pending(&self) -> bool {
         self.online && self.reports && !self.applied

@@ -2,26 +2,28 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use ursa_model::kind::ca_rotation::Step;
+use ursa_model::kind::ca_rotation::CaRotationStep;
 use ursa_questions::survey::ZoneAuthorities;
-use ursa_traffic::picture::Missing;
+use ursa_traffic::picture::MissingZone;
 
 /// The response of `GET /meshes/MESH/_authorities`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Authorities {
+#[schemars(rename = "Authorities")]
+pub struct MeshCaStatus {
     pub zones: Vec<ZoneAuthorities>,
-    pub missing: Vec<Missing>,
-    pub rotations: Vec<Rotation>,
+    pub missing: Vec<MissingZone>,
+    pub rotations: Vec<CaRotationView>,
     pub warnings: Vec<String>,
 }
 
 /// The rotation of one MeshIdentity's CAs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Rotation {
+#[schemars(rename = "Rotation")]
+pub struct CaRotationView {
     pub identity: String,
-    pub step: Step,
+    pub step: CaRotationStep,
     /// A description of the current step, for display.
     pub message: String,
     /// When the step began, in RFC 3339.
@@ -34,7 +36,8 @@ pub struct Rotation {
 /// The response of a dry run of `POST /meshes/MESH/meshidentities/NAME/_rotation`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Obstacles {
+#[schemars(rename = "Obstacles")]
+pub struct RotationBlockers {
     pub dry_run: bool,
     pub waits_for: Vec<String>,
     pub without: BTreeSet<String>,
@@ -44,7 +47,7 @@ pub struct Obstacles {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct RotationResult {
-    pub step: Step,
+    pub step: CaRotationStep,
     pub message: String,
     pub revision: u64,
 }

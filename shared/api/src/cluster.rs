@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 /// A node's Raft log indexes. An unknown index is `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Logs {
+#[schemars(rename = "Logs")]
+pub struct RaftLogIndexes {
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
     pub snapshot: Option<u64>,
@@ -25,7 +26,7 @@ pub struct ClusterView {
     pub origin: Option<ursa_state::HistoryOrigin>,
     pub revision: u64,
     #[serde(flatten)]
-    pub logs: Logs,
+    pub logs: RaftLogIndexes,
     pub purged: Option<u64>,
     /// The feature level that all nodes support and use.
     pub feature_level: u32,
@@ -91,7 +92,7 @@ pub struct MemberView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     #[serde(flatten)]
-    pub logs: Option<Logs>,
+    pub logs: Option<RaftLogIndexes>,
     /// Number of log entries that the member has not applied yet, counted up to the newest entry that any member is known to have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,

@@ -3,15 +3,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_model::{Kind, Labels, drain::Shift};
-use ursa_questions::question::{self, Question, Reply};
+use ursa_model::{Kind, Labels, drain::TrafficShift};
+use ursa_questions::question::{self, DiagnosticQuery, QueryReply};
 
 /// The response of `GET /held-removals`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionList {
     pub total: usize,
-    pub items: Vec<DeletionsView>,
+    pub items: Vec<PendingDeletionsView>,
     /// Nodes that did not respond. Their pending deletions are missing from this list.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable_nodes: Vec<u64>,
@@ -20,7 +20,8 @@ pub struct DeletionList {
 /// The pending deletions of one resource kind from one peer, as the REST API returns them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct DeletionsView {
+#[schemars(rename = "DeletionsView")]
+pub struct PendingDeletionsView {
     /// The peer whose initial full sync lacked the resources. It is a zone's name or, at a zone control plane, `global`.
     pub peer: String,
     pub kind: String,
@@ -64,15 +65,16 @@ pub struct HeldResources {
     pub of_zones: BTreeSet<String>,
 }
 
-impl Reply for HeldResources {
-    type To = question::HeldDeletions;
-    const QUESTION: fn(Self::To) -> Question = Question::Held;
+impl QueryReply for HeldResources {
+    type To = question::HeldDeletionsQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Held;
 }
 
 /// How a restored backup differs from a zone's state of one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum InBackup {
+#[schemars(rename = "InBackup")]
+pub enum BackupDifference {
     /// The backup has an older version.
     Older,
     /// The backup has the resource, which was deleted later.
@@ -100,7 +102,7 @@ pub struct HeldResource {
     pub drain: Option<HeldDrain>,
     /// Set if the global control plane has the resource from a backup. A confirmation then gives the zone that version.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub in_backup: Option<InBackup>,
+    pub in_backup: Option<BackupDifference>,
     /// The labels and the spec. A zone sends them only for a restore, and the API never returns them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
@@ -114,13 +116,14 @@ pub struct HeldDrain {
     /// The drained zone.
     pub zone: String,
     #[serde(flatten)]
-    pub shift: Shift,
+    pub shift: TrafficShift,
 }
 
 /// The response of `POST /zones/_held/_restore`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Restored {
+#[schemars(rename = "Restored")]
+pub struct RestoredResources {
     /// The resources that the global control plane has stored, in words. After a dry run, those that it would store.
     pub restored: Vec<String>,
     /// The other resources, each with the reason.
@@ -137,8 +140,8 @@ impl HeldResource {
     /// Completes the name of the resource with what has happened to it since the backup.
     pub fn with_change(&self, subject: &str) -> String {
         match self.in_backup {
-            Some(InBackup::Older) if self.drain.is_none() => format!("the newer version of {subject}"),
-            Some(InBackup::DeletedSince) => format!("the deletion of {subject}"),
+            Some(BackupDifference::Older) if self.drain.is_none() => format!("the newer version of {subject}"),
+            Some(BackupDifference::DeletedSince) => format!("the deletion of {subject}"),
             _ => subject.to_owned(),
         }
     }

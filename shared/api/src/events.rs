@@ -1,6 +1,6 @@
 //! The items of `GET /events`.
 use serde::{Deserialize, Serialize};
-use ursa_state::events::{Event, EventDetails, Severity, Subject};
+use ursa_state::events::{EventDetails, EventSeverity, EventSubject, StoredEvent};
 
 /// One event. `time` is when it last happened, in RFC 3339.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -12,9 +12,9 @@ pub struct EventBody {
     pub first_time: String,
     pub count: u64,
     #[serde(rename = "type")]
-    pub severity: Severity,
+    pub severity: EventSeverity,
     pub reason: String,
-    pub subject: Subject,
+    pub subject: EventSubject,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub zone: String,
     pub node: u64,
@@ -25,8 +25,8 @@ pub struct EventBody {
     pub details: Option<EventDetails>,
 }
 
-impl From<&Event> for EventBody {
-    fn from(event: &Event) -> Self {
+impl From<&StoredEvent> for EventBody {
+    fn from(event: &StoredEvent) -> Self {
         Self {
             id: event.id,
             time: event.time.rfc3339(),

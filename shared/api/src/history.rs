@@ -4,12 +4,13 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::ResourceKey;
-use ursa_state::Operation;
+use ursa_state::ChangeOperation;
 
 /// The type and name of a resource.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Name {
+#[schemars(rename = "Name")]
+pub struct TypedResourceName {
     #[serde(rename = "type")]
     pub kind: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -17,7 +18,7 @@ pub struct Name {
     pub name: String,
 }
 
-impl From<&ResourceKey> for Name {
+impl From<&ResourceKey> for TypedResourceName {
     fn from(key: &ResourceKey) -> Self {
         Self {
             kind: key.kind().name().to_owned(),
@@ -27,7 +28,7 @@ impl From<&ResourceKey> for Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for TypedResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.mesh.is_empty() { "" } else { "/" };
         write!(f, "{} {}{slash}{}", self.kind, self.mesh, self.name)
@@ -41,15 +42,15 @@ pub struct ChangeSummary {
     /// `create`, `update` or `delete`.
     pub operation: String,
     #[serde(flatten)]
-    pub resource: Name,
+    pub resource: TypedResourceName,
 }
 
 impl ChangeSummary {
-    pub fn of(key: &ResourceKey, operation: Operation) -> Self {
+    pub fn of(key: &ResourceKey, operation: ChangeOperation) -> Self {
         let operation = match operation {
-            Operation::Create => "create",
-            Operation::Update => "update",
-            Operation::Delete => "delete",
+            ChangeOperation::Create => "create",
+            ChangeOperation::Update => "update",
+            ChangeOperation::Delete => "delete",
         };
         Self {
             operation: operation.to_owned(),
@@ -73,7 +74,7 @@ pub struct ChangeWithValues<R = Value> {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Revision")]
-pub struct Entry {
+pub struct HistoryEntry {
     pub revision: u64,
     pub time: String,
     /// Who made the changes. Only administrators see this field.
@@ -85,7 +86,8 @@ pub struct Entry {
 /// The response of `POST /_rollback`. Only a dry run shows the resources' content.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct RolledBack<T> {
+#[schemars(rename = "RolledBack")]
+pub struct RollbackResult<T> {
     pub history: String,
     /// The revision that was restored.
     pub to: u64,
@@ -109,14 +111,14 @@ pub struct RolledBack<T> {
 #[serde(default, rename_all = "camelCase")]
 pub struct SkippedResource {
     #[serde(flatten)]
-    pub resource: Name,
+    pub resource: TypedResourceName,
     pub reason: String,
 }
 
 /// A response about a range of revisions: `GET /_changes` or `GET /_history`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "{T}Range")]
-pub struct Range<T> {
+pub struct RevisionRange<T> {
     pub history: String,
     /// The oldest revision that can be read.
     pub oldest: u64,

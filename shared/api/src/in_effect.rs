@@ -3,18 +3,19 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::dataplane_insight::LagCause;
-use ursa_questions::in_effect::{Lagging, Revisions, ZoneProxies};
-use ursa_questions::survey::Proxies;
-use ursa_traffic::picture::Missing;
-use ursa_traffic::verdict::{Assessment, Proof};
+use ursa_questions::in_effect::{LaggingProxy, RevisionPair, ZonePropagation};
+use ursa_questions::survey::ProxySample;
+use ursa_traffic::picture::MissingZone;
+use ursa_traffic::verdict::{Assessment, HealthProof};
 
-/// Maximum number of proxies that [`InEffect::problems`] names.
+/// Maximum number of proxies that [`PropagationStatus::problems`] names.
 const MAX_NAMED: usize = 10;
 
 /// The response of `GET /_in-effect`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct InEffect {
+#[schemars(rename = "InEffect")]
+pub struct PropagationStatus {
     pub history: String,
     pub revision: u64,
     /// Whether every zone has answered, and every connected proxy that the change affects runs it.
@@ -23,27 +24,27 @@ pub struct InEffect {
     pub affected: usize,
     /// Number of affected proxies that run the change.
     pub running: usize,
-    pub zones: Vec<ZoneProxies>,
+    pub zones: Vec<ZonePropagation>,
     /// The connected zones that have not stored the revision yet, or that are too busy to answer. Ask again.
     pub waiting_for: Vec<String>,
     /// The zones that cannot say what their proxies run, such as offline zones and zones of an older version.
-    pub unknown: Vec<Missing>,
+    pub unknown: Vec<MissingZone>,
     /// A sentence for each resource of the revision that a zone refuses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refusals: Vec<String>,
     /// For each zone, the proxies that the change may affect, but that cannot be asked. They are not in `affected`. Releases before 0.6
     /// lack this field.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unreached: Option<BTreeMap<String, Proxies>>,
+    pub unreached: Option<BTreeMap<String, ProxySample>>,
 }
 
-impl InEffect {
+impl PropagationStatus {
     /// Says whether every proxy that the change may affect runs it, connected or not.
     pub fn assessment(&self) -> Assessment {
         match self.doubts().into_iter().next() {
             _ if self.is_late() => Assessment::bad(self.problems().into_iter().next().unwrap_or_default()),
             Some(doubt) => Assessment::unknown(doubt),
-            None => Assessment::of(Proof::Proxies(self.running)),
+            None => Assessment::of(HealthProof::Proxies(self.running)),
         }
     }
 
@@ -72,7 +73,7 @@ impl InEffect {
     /// Keeps waiting for each zone and proxy that was late in an `earlier` answer, and has disconnected since. Otherwise a wait would end
     /// with success just because a frozen peer has lost its connection.
     pub fn keep_waiting(&mut self, earlier: &Self) {
-        for Missing { zone, .. } in &self.unknown {
+        for MissingZone { zone, .. } in &self.unknown {
             let lagged = earlier.zones.iter().any(|other| other.zone == *zone && other.lagging_count > 0);
             if (lagged || earlier.waiting_for.contains(zone)) && !self.waiting_for.contains(zone) {
                 self.waiting_for.push(zone.clone());
@@ -86,7 +87,7 @@ impl InEffect {
                 .flat_map(|other| &other.lagging);
             let gone =
                 before.filter(|proxy| proxy.cause == LagCause::NoAnswer && proxy.seconds > 0 && zone.offline.names.contains(&proxy.name));
-            let gone = Vec::from_iter(gone.map(|proxy| Lagging {
+            let gone = Vec::from_iter(gone.map(|proxy| LaggingProxy {
                 message: "it disconnected before it answered".to_owned(),
                 ..proxy.clone()
             }));
@@ -138,8 +139,8 @@ impl InEffect {
     /// Returns a sentence for each zone that cannot say what its proxies run, and for each zone with proxies that are not connected.
     pub fn doubts(&self) -> Vec<String> {
         let zones = self.unknown.iter();
-        let zones = zones.map(|Missing { zone, reason, .. }| format!("what the proxies of zone {zone} run is not known: {reason}"));
-        let offline = self.zones.iter().filter_map(|ZoneProxies { zone, offline, .. }| {
+        let zones = zones.map(|MissingZone { zone, reason, .. }| format!("what the proxies of zone {zone} run is not known: {reason}"));
+        let offline = self.zones.iter().filter_map(|ZonePropagation { zone, offline, .. }| {
             let proxies = self.unreached.as_ref().map_or(Some(offline), |all| all.get(zone))?;
             (proxies.count > 0).then(|| format!("these proxies of zone {zone} are not connected, and get the change later: {proxies}"))
         });
@@ -148,7 +149,7 @@ impl InEffect {
 
     /// Returns the revisions that a connected proxy runs, or `None` if they are not known. `name` is the proxy's name in its zone. Use it
     /// only on the response about all changes so far, which lists every proxy that lags.
-    pub fn revisions_of(&self, zone: &str, mesh: &str, name: &str) -> Option<Revisions> {
+    pub fn revisions_of(&self, zone: &str, mesh: &str, name: &str) -> Option<RevisionPair> {
         let zone = self.zones.iter().find(|other| other.zone == zone)?;
         match zone.lagging.iter().find(|proxy| proxy.name == name && proxy.mesh == mesh) {
             Some(proxy) => Some(proxy.runs),
@@ -172,7 +173,7 @@ mod tests {
             (Value::Null, "1 of 1", false),
         ] {
             let answer = json!({"affected": 1, "running": 1, "zones": [{"zone": "east", "offline": offline}], "unreached": unreached});
-            let answer: InEffect = serde_json::from_value(answer).unwrap();
+            let answer: PropagationStatus = serde_json::from_value(answer).unwrap();
             assert!(
                 answer.summary().contains(summary) && answer.assessment().is_good() == is_good,
                 "{answer:?}"
@@ -182,7 +183,7 @@ mod tests {
 
     #[test]
     fn peer_that_disconnects_while_it_is_late_is_still_waited_for() {
-        let read = |answer: Value| serde_json::from_value::<InEffect>(answer).unwrap();
+        let read = |answer: Value| serde_json::from_value::<PropagationStatus>(answer).unwrap();
         let lagging = json!([{"name": "web-1", "cause": "noAnswer", "seconds": 2}]);
         let late = read(json!({"affected": 1, "zones": [{"zone": "east", "lagging": lagging, "laggingCount": 1}]}));
         let with_offline = |name: &str| json!({"inEffect": true, "zones": [{"zone": "east", "offline": {"count": 1, "names": [name]}}]});

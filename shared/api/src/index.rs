@@ -1,11 +1,12 @@
 //! Facts about a control plane and about its caller.
 use serde::{Deserialize, Serialize};
-use ursa_model::{Kind, kind::access_role::Rule};
+use ursa_model::{Kind, kind::access_role::AccessRoleRule};
 
 /// The response of `GET /`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Index {
+#[schemars(rename = "Index")]
+pub struct ApiIndex {
     pub hostname: String,
     /// The product's name. It must be `Kuma`, or kumactl refuses to work.
     pub product: String,
@@ -23,14 +24,16 @@ pub struct Index {
 
 /// The response of `GET /_links`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Links {
-    pub items: Vec<Link>,
+#[schemars(rename = "Links")]
+pub struct ExternalLinkList {
+    pub items: Vec<ExternalLink>,
 }
 
 /// A link from a service to the user's own tools, such as logs or traces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Link {
+#[schemars(rename = "Link")]
+pub struct ExternalLink {
     pub title: String,
     /// The address. The GUI replaces `{service}`, `{namespace}`, `{zone}` and `{mesh}` in it.
     pub url: String,
@@ -55,7 +58,7 @@ pub struct MyAccess {
     pub admin: bool,
     /// The rules of all the caller's roles.
     #[schemars(schema_with = "rules_schema")]
-    pub rules: Vec<Rule>,
+    pub rules: Vec<AccessRoleRule>,
     /// Whether the action in the query parameters is allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed: Option<bool>,

@@ -7,7 +7,8 @@ use ursa_model::{Labels, Resource};
 /// The identity of a resource.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Meta {
+#[schemars(rename = "Meta")]
+pub struct ResourceMeta {
     #[serde(rename = "type")]
     pub kind: String,
     pub mesh: String,
@@ -15,7 +16,7 @@ pub struct Meta {
     pub labels: Labels,
 }
 
-impl Meta {
+impl ResourceMeta {
     pub fn of(resource: &Resource) -> Self {
         Self {
             kind: resource.kind().name().to_owned(),
@@ -29,8 +30,9 @@ impl Meta {
 /// The response of `_rules`: the merged result of all policies for one proxy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Rules {
-    pub resource: Meta,
+#[schemars(rename = "Rules")]
+pub struct InspectedRules {
+    pub resource: ResourceMeta,
     pub rules: Vec<KindRules>,
     pub http_matches: Vec<HttpMatch>,
     pub warnings: Vec<String>,
@@ -43,9 +45,9 @@ pub struct KindRules {
     #[serde(rename = "type")]
     pub kind: String,
     pub to_resource_rules: Vec<DestinationRule>,
-    pub inbound_rules: Vec<InboundRules>,
+    pub inbound_rules: Vec<InspectedInboundRules>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub proxy_rule: Option<ProxyRule>,
+    pub proxy_rule: Option<InspectedProxyRule>,
     pub warnings: Vec<String>,
 }
 
@@ -53,24 +55,26 @@ pub struct KindRules {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DestinationRule {
-    pub resource_meta: Meta,
+    pub resource_meta: ResourceMeta,
     pub resource_section_name: String,
     #[serde(flatten)]
-    pub rule: Rule,
+    pub rule: InspectedRule,
 }
 
 /// The rules for one inbound or listener.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct InboundRules {
-    pub inbound: Inbound,
-    pub rules: Vec<Rule>,
+#[schemars(rename = "InboundRules")]
+pub struct InspectedInboundRules {
+    pub inbound: InspectedInbound,
+    pub rules: Vec<InspectedRule>,
 }
 
 /// An inbound or a listener.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Inbound {
+#[schemars(rename = "Inbound")]
+pub struct InspectedInbound {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub port: u32,
@@ -80,9 +84,10 @@ pub struct Inbound {
 /// A configuration, with the policy rules that it comes from.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Rule {
+#[schemars(rename = "Rule")]
+pub struct InspectedRule {
     pub conf: Vec<Value>,
-    pub origin: Vec<RuleOrigin>,
+    pub origin: Vec<InspectedRuleOrigin>,
     #[serde(rename = "match", skip_serializing_if = "Option::is_none")]
     pub matching: Option<Value>,
 }
@@ -90,17 +95,19 @@ pub struct Rule {
 /// One rule of a policy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct RuleOrigin {
-    pub resource_meta: Meta,
+#[schemars(rename = "RuleOrigin")]
+pub struct InspectedRuleOrigin {
+    pub resource_meta: ResourceMeta,
     pub rule_index: usize,
 }
 
 /// The merged configuration for a proxy as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct ProxyRule {
+#[schemars(rename = "ProxyRule")]
+pub struct InspectedProxyRule {
     pub conf: Value,
-    pub origin: Vec<Meta>,
+    pub origin: Vec<ResourceMeta>,
 }
 
 /// The conditions of a MeshHTTPRoute rule. Kuma uses their hash as the name of the route.
@@ -115,14 +122,16 @@ pub struct HttpMatch {
 /// The response of `_policies`, with one item for each kind of policy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Policies {
+#[schemars(rename = "Policies")]
+pub struct InspectedPolicies {
     pub policies: Vec<PolicyConf>,
 }
 
 /// The response of `_routes`, with one item for each kind of route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Routes {
+#[schemars(rename = "Routes")]
+pub struct InspectedRoutes {
     pub routes: Vec<PolicyConf>,
 }
 
@@ -134,14 +143,15 @@ pub struct PolicyConf {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conf: Option<Value>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<RuleConf>,
+    pub rules: Vec<InspectedRuleConf>,
     pub origins: Vec<PolicyOrigin>,
 }
 
 /// One rule for an inbound or of a route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct RuleConf {
+#[schemars(rename = "RuleConf")]
+pub struct InspectedRuleConf {
     pub kri: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub matches: Option<Value>,
@@ -158,12 +168,13 @@ pub struct PolicyOrigin {
 /// The response of `_layout`: the ports of a proxy, its possible destinations, and its identity.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Layout {
+#[schemars(rename = "Layout")]
+pub struct ProxyLayout {
     pub kri: String,
     pub labels: Labels,
-    pub inbounds: Vec<Port>,
-    pub listeners: Vec<Port>,
-    pub outbounds: Vec<Port>,
+    pub inbounds: Vec<LayoutPort>,
+    pub listeners: Vec<LayoutPort>,
+    pub outbounds: Vec<LayoutPort>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<String>,
 }
@@ -171,7 +182,8 @@ pub struct Layout {
 /// An inbound or outbound, which has a protocol, or a listener, which has a type.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Port {
+#[schemars(rename = "Port")]
+pub struct LayoutPort {
     pub kri: String,
     pub port: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -184,15 +196,17 @@ pub struct Port {
 /// The response of `_hostnames`. As in Kuma, `items` is null instead of empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Hostnames {
+#[schemars(rename = "Hostnames")]
+pub struct HostnameList {
     pub total: usize,
-    pub items: Option<Vec<Hostname>>,
+    pub items: Option<Vec<ServiceHostname>>,
 }
 
 /// A host name of a service, and the zones in which it is valid.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Hostname {
+#[schemars(rename = "Hostname")]
+pub struct ServiceHostname {
     pub hostname: String,
     pub zones: Vec<HostnameZone>,
 }

@@ -3,22 +3,23 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{
     Labels, ResourceKey,
-    kind::rollout::{Change, RolloutStatus},
+    kind::rollout::{RolloutChange, RolloutStatus},
 };
 
-use crate::applied::ZoneState;
+use crate::applied::ZoneSyncState;
 
 /// The response of `GET /zones/{name}/_owned`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Owned {
+#[schemars(rename = "Owned")]
+pub struct OwnedResources {
     pub history: String,
     pub revision: u64,
     pub resources: Vec<OwnedResource>,
     /// The rollouts that the zone has started, both running and finished ones.
     pub rollouts: Vec<OwnedRollout>,
     /// For each zone, the revisions that it has received and stored.
-    pub zones: Vec<ZoneState>,
+    pub zones: Vec<ZoneSyncState>,
 }
 
 /// A resource that the global control plane stores and one zone owns.
@@ -43,13 +44,13 @@ pub struct OwnedResource {
 pub struct OwnedRollout {
     pub mesh: String,
     pub name: String,
-    pub changes: Vec<Change>,
+    pub changes: Vec<RolloutChange>,
     pub status: RolloutStatus,
 }
 
 impl OwnedRollout {
     /// Returns the rollout's change of a resource, if it has one.
-    pub fn change(&self, key: &ResourceKey) -> Option<&Change> {
+    pub fn change(&self, key: &ResourceKey) -> Option<&RolloutChange> {
         let mut changes = self.changes.iter().filter(|_| self.mesh == key.mesh());
         changes.find(|change| change.kind == key.kind() && change.name == key.name())
     }

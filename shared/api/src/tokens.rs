@@ -2,19 +2,19 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use ursa_questions::question::{self, Question, Reply};
-use ursa_questions::survey::Proxies;
+use ursa_questions::question::{self, DiagnosticQuery, QueryReply};
+use ursa_questions::survey::ProxySample;
 use ursa_state::records::{RecordKind, StoredRecord};
-use ursa_traffic::picture::Missing;
+use ursa_traffic::picture::MissingZone;
 
 /// The tokens that a zone and its connected proxies use.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ZoneTokens(pub Vec<TokenInfo>);
 
-impl Reply for ZoneTokens {
-    type To = question::Tokens;
-    const QUESTION: fn(Self::To) -> Question = Question::Tokens;
+impl QueryReply for ZoneTokens {
+    type To = question::TokensQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Tokens;
 }
 
 /// The kind of a token's holder.
@@ -75,7 +75,7 @@ pub struct TokenInfo {
     pub issued_by: String,
     pub state: TokenState,
     /// The connected proxies, or the zone, that use the token.
-    pub used_by: Proxies,
+    pub used_by: ProxySample,
 }
 
 impl StoredRecord for TokenInfo {
@@ -100,7 +100,7 @@ pub struct TokenList {
     /// The tokens that this control plane has issued, and those that are in use.
     pub items: Vec<TokenInfo>,
     /// The zones whose tokens in use are not known.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
     /// The public keys with which this control plane verifies the tokens of users and zones, as PEM.
     #[serde(rename = "publicKeys", skip_serializing_if = "Vec::is_empty")]
     pub public_keys: Vec<String>,
@@ -109,7 +109,8 @@ pub struct TokenList {
 /// The request of `POST /tokens/revoke`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-pub struct Revocation {
+#[schemars(rename = "Revocation")]
+pub struct RevocationRequest {
     /// The token's id. It must be given.
     pub id: String,
     /// The token's kind. It must be given if `GET /tokens` does not list the token.
@@ -126,8 +127,7 @@ pub struct Revocation {
 /// A step in the rotation of the keys that sign tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "KeyRotationStep")]
-pub enum RotationStep {
+pub enum KeyRotationStep {
     /// Add a key, which signs new tokens. Old tokens stay valid.
     #[default]
     Begin,
@@ -156,7 +156,7 @@ pub struct KeyRotation {
     #[serde(default)]
     pub mesh: String,
     #[serde(default)]
-    pub step: RotationStep,
+    pub step: KeyRotationStep,
     /// With the step `begin`: the old keys have leaked, so no token is renewed until they are removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaked: bool,

@@ -1,7 +1,7 @@
 //! The responses of writes.
 use serde::{Deserialize, Serialize};
-use ursa_model::kind::{enrolment::Purpose, rollout::RolloutStatus};
-use ursa_questions::survey::{Survey, ZonePlan};
+use ursa_model::kind::{enrolment::EnrolmentPurpose, rollout::RolloutStatus};
+use ursa_questions::survey::{ZonePlan, ZoneReplies};
 
 use crate::history::ChangeWithValues;
 
@@ -26,7 +26,7 @@ pub struct ChangesetResult<T = ChangeWithValues> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub plan: Option<Plan>,
+    pub plan: Option<ChangePlan>,
     /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aborts_rollouts: Vec<String>,
@@ -35,10 +35,11 @@ pub struct ChangesetResult<T = ChangeWithValues> {
 /// The effect that a change would have on the proxies of each zone.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Plan {
+#[schemars(rename = "Plan")]
+pub struct ChangePlan {
     pub hash: String,
     #[serde(flatten)]
-    pub survey: Survey<ZonePlan>,
+    pub survey: ZoneReplies<ZonePlan>,
 }
 
 /// The response of a request that starts or controls a rollout.
@@ -63,8 +64,9 @@ pub struct EnrolmentToken {
 /// The token of an enrolled machine, and how the machine reaches its control plane.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Credential {
-    pub kind: Purpose,
+#[schemars(rename = "Credential")]
+pub struct MachineCredential {
+    pub kind: EnrolmentPurpose,
     pub name: String,
     pub mesh: Option<String>,
     pub ca: String,

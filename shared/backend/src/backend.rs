@@ -5,18 +5,18 @@ use std::{future::Future, pin::Pin, sync::Arc};
 use serde_json::Value;
 use tokio::sync::watch;
 use ursa_model::{Resource, ZoneName};
-use ursa_questions::question::Respondent;
-use ursa_runtime::Tasks;
+use ursa_questions::question::QueryHandler;
+use ursa_runtime::TaskGroup;
 use ursa_state::{
-    Applied, Basis, Catalog, Changeset, ObservedView, View,
-    events::{Event, Filter},
+    ApplyOutcome, Changeset, CommitCondition, ObservedView, ResourceCatalog, StoreView,
+    events::{EventFilter, StoredEvent},
 };
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// How up to date a view must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Freshness {
+pub enum ReadFreshness {
     /// The view contains every write that any node had acknowledged before the request.
     #[default]
     Linearizable,
@@ -27,18 +27,18 @@ pub enum Freshness {
 /// Error: the store is temporarily unavailable. Nothing was changed, and the request can be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the store is not available: {reason}")]
-pub struct Unavailable {
+pub struct StoreUnavailable {
     /// A fixed text for the client, such as `there is no leader`.
     pub reason: &'static str,
     /// The leader's address or id, if another node is known to be the leader.
     pub leader: Option<String>,
 }
 
-/// Why a changeset was not committed, or may not have been. A failed precondition is not an error here: see [`Applied::rejected`].
+/// Why a changeset was not committed, or may not have been. A failed precondition is not an error here: see [`ApplyOutcome::rejected`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error(transparent)]
-    Unavailable(#[from] Unavailable),
+    Unavailable(#[from] StoreUnavailable),
     /// The changeset may still be committed. A retry with the same request id gets the first result.
     #[error("the outcome of the proposal is unknown")]
     Unknown,
@@ -52,7 +52,7 @@ pub enum ProposeError {
     Unsupported(String),
 }
 
-/// An error from `Backend::propose_on`. That method commits a changeset that was prepared from a possibly outdated view. The error means
+/// An error from `ApiBackend::propose_on`. That method commits a changeset that was prepared from a possibly outdated view. The error means
 /// that the changeset was not committed, or that its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProvisionalProposeError {
@@ -62,7 +62,7 @@ pub enum ProvisionalProposeError {
     /// The view was outdated, and this node has caught up since. Nothing was changed. Plan the write again on this node's view, and
     /// propose it with this basis.
     #[error("this node's view was outdated")]
-    Behind(Basis),
+    Behind(CommitCondition),
     /// The leader has changed or did not respond, and the changeset may still be committed.
     #[error("the leader has changed or did not respond, so the outcome of the proposal is unknown")]
     OutcomeUnknown,
@@ -71,38 +71,38 @@ pub enum ProvisionalProposeError {
 }
 
 /// Read access to the recorded events. Every read has its own deadline.
-pub trait Events: Send + Sync + 'static {
+pub trait EventSource: Send + Sync + 'static {
     /// Up to `limit` events with ids below `than`, newest first.
-    fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Unavailable>>;
+    fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>>;
 
     /// Up to `limit` events with ids above `than`, oldest first. Also returns the id up to which the result is complete.
-    fn newer(&self, filter: Filter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<Event>, u64), Unavailable>>;
+    fn newer(&self, filter: EventFilter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<StoredEvent>, u64), StoreUnavailable>>;
 
     /// A receiver that changes whenever new events can be read.
     fn newest(&self) -> watch::Receiver<u64>;
 
     /// Returns the task group that runs the tasks which stream events to clients.
-    fn tasks(&self) -> &Tasks;
+    fn tasks(&self) -> &TaskGroup;
 }
 
 /// The interface through which the API reads and writes a control plane's state. Every method enforces its own timeout.
-pub trait Backend: Send + Sync + 'static {
+pub trait ApiBackend: Send + Sync + 'static {
     /// Returns a snapshot of both the durable resources and the observed (in-memory) resources.
-    fn catalog(&self, freshness: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>>;
+    fn catalog(&self, freshness: ReadFreshness) -> BoxFuture<'_, Result<ResourceCatalog, StoreUnavailable>>;
 
     /// Commits a changeset and waits until this node has applied it.
-    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>>;
+    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>>;
 
     /// Returns this node's own view, without asking the other nodes. Returns `None` if no such view is available.
     ///
-    /// The view may be outdated. Use it only to prepare a write, and commit that with [`Backend::propose_on`] and the returned basis. A successful commit
+    /// The view may be outdated. Use it only to prepare a write, and commit that with [`ApiBackend::propose_on`] and the returned basis. A successful commit
     /// proves that the view was current.
-    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, Basis)>> {
+    fn provisional(&self) -> BoxFuture<'_, Option<(ResourceCatalog, CommitCondition)>> {
         Box::pin(std::future::ready(None))
     }
 
-    /// Like [`Backend::propose`], but commits only if the view that came with `basis` was up to date.
-    fn propose_on(&self, _basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
+    /// Like [`ApiBackend::propose`], but commits only if the view that came with `basis` was up to date.
+    fn propose_on(&self, _basis: CommitCondition, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProvisionalProposeError>> {
         Box::pin(async move { Ok(self.propose(set).await?) })
     }
 
@@ -122,17 +122,17 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns a receiver for the store's newest view, and the task group in which to run the clients' watches. Returns `None` if watching is not supported.
-    fn views(&self) -> Option<(watch::Receiver<View>, Tasks)> {
+    fn views(&self) -> Option<(watch::Receiver<StoreView>, TaskGroup)> {
         None
     }
 
     /// The recorded events; `None` if none are recorded.
-    fn events(&self) -> Option<Arc<dyn Events>> {
+    fn events(&self) -> Option<Arc<dyn EventSource>> {
         None
     }
 
     /// The service that queries running proxies, if there is one.
-    fn respondent(&self) -> Option<Arc<dyn Respondent>> {
+    fn respondent(&self) -> Option<Arc<dyn QueryHandler>> {
         None
     }
 

@@ -22,13 +22,13 @@ use ursa_model::{
     },
     resource::InvalidKey,
 };
-use ursa_pki::token::{self, Family, IssueError, SigningKey, UserClaims};
-use ursa_runtime::error::Chain;
-use ursa_state::{Catalog, Changeset, Op, RequestId, Revision, View};
+use ursa_pki::token::{self, IssueError, SigningKey, TokenSecretFamily, UserClaims};
+use ursa_runtime::error::ErrorChain;
+use ursa_state::{Changeset, RequestId, ResourceCatalog, Revision, StoreView, WriteOp};
 use uuid::Uuid;
 
 use crate::{
-    ADMIN, Backend, CONTROL_PLANE, Freshness, ProposeError, Site, Unavailable,
+    ADMIN, ApiBackend, CONTROL_PLANE, ControlPlaneMode, ProposeError, ReadFreshness, StoreUnavailable,
     defaults::{self, create, secret, signing_keys},
     keys,
 };
@@ -40,14 +40,14 @@ const ATTEMPTS: usize = 5;
 
 /// Options for the resources to create.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct BootstrapOptions {
     /// Create the Mesh `default`. Ignored in a federated zone, where the global control plane owns the meshes. Default true.
     pub default_mesh: bool,
     /// Create the administrator's token. Default true.
     pub admin_token: bool,
 }
 
-impl Default for Options {
+impl Default for BootstrapOptions {
     fn default() -> Self {
         Self {
             default_mesh: true,
@@ -58,7 +58,7 @@ impl Default for Options {
 
 /// The result of [`ensure_defaults`].
 #[derive(Clone)]
-pub struct Bootstrapped {
+pub struct BootstrapResult {
     /// A revision at which all default resources exist.
     pub revision: Revision,
     /// How many resources were created.
@@ -73,7 +73,7 @@ pub struct Bootstrapped {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read the state")]
-    Read(#[from] Unavailable),
+    Read(#[from] StoreUnavailable),
     #[error("cannot write the default resources")]
     Write(#[from] ProposeError),
     #[error("other nodes kept writing the same resources")]
@@ -111,10 +111,14 @@ impl From<InvalidKey> for Error {
 ///
 /// # Errors
 /// If [`Error::is_retryable`] is true for the error, retry with a back-off.
-pub fn ensure_defaults<'a>(backend: &'a dyn Backend, site: &'a Site, options: &'a Options) -> BoxFuture<'a, Result<Bootstrapped, Error>> {
+pub fn ensure_defaults<'a>(
+    backend: &'a dyn ApiBackend,
+    site: &'a ControlPlaneMode,
+    options: &'a BootstrapOptions,
+) -> BoxFuture<'a, Result<BootstrapResult, Error>> {
     Box::pin(async move {
         let created = create_missing(backend, site, Some(options)).await?;
-        Ok(found(&backend.catalog(Freshness::Linearizable).await?, created))
+        Ok(found(&backend.catalog(ReadFreshness::Linearizable).await?, created))
     })
 }
 
@@ -123,15 +127,15 @@ pub fn ensure_defaults<'a>(backend: &'a dyn Backend, site: &'a Site, options: &'
 ///
 /// # Errors
 /// Fails in the same cases as [`ensure_defaults`].
-pub fn complete_meshes<'a>(backend: &'a dyn Backend, site: &'a Site) -> BoxFuture<'a, Result<usize, Error>> {
+pub fn complete_meshes<'a>(backend: &'a dyn ApiBackend, site: &'a ControlPlaneMode) -> BoxFuture<'a, Result<usize, Error>> {
     Box::pin(create_missing(backend, site, None))
 }
 
 /// Creates missing default resources, and returns how many were created. With `options`, it creates the control plane's own defaults.
 /// Without, it creates the defaults of each mesh.
-async fn create_missing(backend: &dyn Backend, site: &Site, options: Option<&Options>) -> Result<usize, Error> {
+async fn create_missing(backend: &dyn ApiBackend, site: &ControlPlaneMode, options: Option<&BootstrapOptions>) -> Result<usize, Error> {
     for _ in 0..ATTEMPTS {
-        let catalog = backend.catalog(Freshness::Linearizable).await?;
+        let catalog = backend.catalog(ReadFreshness::Linearizable).await?;
         let ops = match options {
             Some(options) => missing(&catalog, site, options).await?,
             None => missing_of_meshes(&catalog, site).await?,
@@ -151,10 +155,10 @@ async fn create_missing(backend: &dyn Backend, site: &Site, options: Option<&Opt
     Err(Error::Contended)
 }
 
-async fn missing_of_meshes(catalog: &Catalog, site: &Site) -> Result<Vec<Op>, Error> {
+async fn missing_of_meshes(catalog: &ResourceCatalog, site: &ControlPlaneMode) -> Result<Vec<WriteOp>, Error> {
     let mut ops = Vec::new();
     for mesh in catalog.list(Kind::Mesh) {
-        if !keys::has_key(catalog, &Family::dataplane(mesh.name()), mesh.name()) {
+        if !keys::has_key(catalog, &TokenSecretFamily::dataplane(mesh.name()), mesh.name()) {
             let skip = mesh
                 .spec::<Mesh>()
                 .map(|mesh| mesh.skip_creating_initial_policies)
@@ -166,13 +170,13 @@ async fn missing_of_meshes(catalog: &Catalog, site: &Site) -> Result<Vec<Op>, Er
 }
 
 /// Returns the content of the GlobalSecret `admin-user-token`. It is a credential, so do not log it.
-pub fn admin_token_in(view: &View) -> Option<String> {
+pub fn admin_token_in(view: &StoreView) -> Option<String> {
     let key = ResourceKey::new(Kind::GlobalSecret, "", keys::ADMIN_TOKEN).ok()?;
     String::from_utf8(keys::content(view.get(&key)?)).ok()
 }
 
-fn found(catalog: &Catalog, created: usize) -> Bootstrapped {
-    Bootstrapped {
+fn found(catalog: &ResourceCatalog, created: usize) -> BootstrapResult {
+    BootstrapResult {
         revision: catalog.durable.revision(),
         created,
         admin_token: admin_token_in(&catalog.durable),
@@ -181,16 +185,16 @@ fn found(catalog: &Catalog, created: usize) -> Bootstrapped {
 }
 
 /// The id of the deployment, if it has one yet.
-pub fn cluster_id(catalog: &Catalog) -> Option<String> {
+pub fn cluster_id(catalog: &ResourceCatalog) -> Option<String> {
     let key = ResourceKey::new(Kind::Config, "", CLUSTER_ID).ok()?;
     catalog.get(&key)?.spec::<Config>().ok().map(|c| c.config)
 }
 
-async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Vec<Op>, Error> {
+async fn missing(catalog: &ResourceCatalog, site: &ControlPlaneMode, options: &BootstrapOptions) -> Result<Vec<WriteOp>, Error> {
     let owns_meshes = !site.is_federated();
     let is_new = match site {
-        Site::Global => cluster_id(catalog).is_none(),
-        Site::Zone { name, .. } => catalog.get(&ResourceKey::new(Kind::Zone, "", name.as_str())?).is_none(),
+        ControlPlaneMode::Global => cluster_id(catalog).is_none(),
+        ControlPlaneMode::Zone { name, .. } => catalog.get(&ResourceKey::new(Kind::Zone, "", name.as_str())?).is_none(),
     };
     let mut ops = Vec::new();
     if owns_meshes {
@@ -201,20 +205,20 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             let spec = serde_json::to_value(spec).map_err(|error| Error::Make(Box::new(error)))?;
             ops.push(create(site, ResourceKey::new(Kind::Config, "", CLUSTER_ID)?, spec, None));
         }
-        if !keys::has_key(catalog, &Family::zone(), "") {
-            ops.push(new_key(site, &Family::zone()).await?.0);
+        if !keys::has_key(catalog, &TokenSecretFamily::zone(), "") {
+            ops.push(new_key(site, &TokenSecretFamily::zone()).await?.0);
         }
         let default = ResourceKey::mesh_itself("default")?;
         if options.default_mesh && catalog.get(&default).is_none() {
             let mut mesh = create(site, default, serde_json::json!({}), None);
-            if let Op::Put(put) = &mut mesh {
+            if let WriteOp::Put(put) = &mut mesh {
                 complete_labels(&mut put.labels, None);
             }
             ops.push(mesh);
             ops.extend(defaults::of_mesh(site, catalog, "default", &[]).await?);
         }
     }
-    if let Site::Zone { name, .. } = site {
+    if let ControlPlaneMode::Zone { name, .. } = site {
         let key = ResourceKey::new(Kind::Zone, "", name.as_str())?;
         if catalog.get(&key).is_none() {
             ops.push(create(site, key, serde_json::json!({}), None));
@@ -227,7 +231,7 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             ops.push(create(site, ResourceKey::new(Kind::HostnameGenerator, "", name)?, spec, None));
         }
     }
-    let users = Family::user();
+    let users = TokenSecretFamily::user();
     let mut made = None;
     if !keys::has_key(catalog, &users, "") {
         let (op, key) = new_key(site, &users).await?;
@@ -245,15 +249,15 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
         match signing {
             Ok((key_id, key)) => ops.push(admin_token(site, catalog, key_id, key).await?),
             // An invalid key must not prevent the API from starting, since it can be replaced only through the API.
-            Err(reason) => error!(error = %Chain(&reason), "there is no administrator's token: it cannot be signed"),
+            Err(reason) => error!(error = %ErrorChain(&reason), "there is no administrator's token: it cannot be signed"),
         }
     }
     Ok(ops)
 }
 
 /// Whether the administrator's token is stored, and has neither been revoked, expired nor lost its signing key.
-fn has_admin_token(catalog: &Catalog) -> bool {
-    let known = keys::known(catalog, &Family::user(), "");
+fn has_admin_token(catalog: &ResourceCatalog) -> bool {
+    let known = keys::known(catalog, &TokenSecretFamily::user(), "");
     let check = |token: String| token::validate::<UserClaims>(&token, &known.keys, &known.revoked, OffsetDateTime::now_utc());
     let checked = admin_token_in(&catalog.durable).map(check);
     !matches!(
@@ -268,7 +272,7 @@ fn has_admin_token(catalog: &Catalog) -> bool {
 ///
 /// # Errors
 /// The token cannot be signed.
-pub async fn admin_token(site: &Site, catalog: &Catalog, key_id: String, key: SigningKey) -> Result<Op, Error> {
+pub async fn admin_token(site: &ControlPlaneMode, catalog: &ResourceCatalog, key_id: String, key: SigningKey) -> Result<WriteOp, Error> {
     let claims = UserClaims {
         name: ADMIN.into(),
         groups: vec![ADMIN.into()],
@@ -281,7 +285,7 @@ pub async fn admin_token(site: &Site, catalog: &Catalog, key_id: String, key: Si
 
 /// Generates the first signing key for one type of token (`family`). Returns the operation that stores the key as a GlobalSecret, and the
 /// key itself.
-async fn new_key(site: &Site, family: &Family) -> Result<(Op, SigningKey), Error> {
+async fn new_key(site: &ControlPlaneMode, family: &TokenSecretFamily) -> Result<(WriteOp, SigningKey), Error> {
     let key = signing_keys(1).await?.pop().ok_or_else(|| Error::Make("no key was made".into()))?;
     let op = secret(
         site,

@@ -8,10 +8,10 @@ use ursa_model::{
     labels,
     resource::InvalidKey,
 };
-use ursa_pki::token::{Family, KeyError, SigningKey};
-use ursa_state::{Catalog, Expect, Op, Put};
+use ursa_pki::token::{KeyError, SigningKey, TokenSecretFamily};
+use ursa_state::{PutOp, ResourceCatalog, WriteOp, WritePrecondition};
 
-use crate::{Site, keys, proxy_key};
+use crate::{ControlPlaneMode, keys, proxy_key};
 
 /// Why the resources of a new Mesh cannot be created. Both variants are faults of this program or machine.
 #[derive(Debug, thiserror::Error)]
@@ -38,20 +38,27 @@ pub async fn signing_keys(count: usize) -> Result<Vec<SigningKey>, Error> {
 }
 
 /// Builds an operation that creates a default resource, with its computed labels. The operation fails if the resource exists.
-pub(crate) fn create(site: &Site, key: ResourceKey, spec: serde_json::Value, owner: Option<ResourceKey>) -> Op {
+pub(crate) fn create(site: &ControlPlaneMode, key: ResourceKey, spec: serde_json::Value, owner: Option<ResourceKey>) -> WriteOp {
     let labels = labels::computed(site.labels(), key.kind(), key.mesh(), key.name(), Labels::new(), None);
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key,
         labels,
         spec,
         status: None,
         owner,
-        expect: Expect::Absent,
+        expect: WritePrecondition::Absent,
     })
 }
 
 /// Builds an operation that creates a secret with the content `data`.
-pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8], owner: Option<ResourceKey>) -> Result<Op, Error> {
+pub(crate) fn secret(
+    site: &ControlPlaneMode,
+    kind: Kind,
+    mesh: &str,
+    name: &str,
+    data: &[u8],
+    owner: Option<ResourceKey>,
+) -> Result<WriteOp, Error> {
     Ok(create(
         site,
         ResourceKey::new(kind, mesh, name)?,
@@ -65,22 +72,26 @@ pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8
 ///
 /// # Errors
 /// If the content cannot be written as JSON.
-pub fn set_secret(site: &Site, catalog: &Catalog, key: ResourceKey, data: &[u8]) -> Result<Op, Error> {
+pub fn set_secret(site: &ControlPlaneMode, catalog: &ResourceCatalog, key: ResourceKey, data: &[u8]) -> Result<WriteOp, Error> {
     let (stored, mesh) = (catalog.get(&key), ResourceKey::mesh_itself(key.mesh()).ok());
     let is_proxy_key = site.is_global() && proxy_key::is_named(&key);
     let mut op = create(site, key, serde_json::to_value(Secret::of(data))?, mesh);
     if is_proxy_key && let Some(value) = proxy_key::next_label(&catalog.durable, op.key().mesh()) {
         set_label(&mut op, PRIVATE_KEY, value);
     }
-    if let (Op::Put(put), Some(stored)) = (&mut op, stored) {
-        (put.labels, put.owner, put.expect) = (stored.labels.clone(), stored.owner.clone(), Expect::Version(stored.version));
+    if let (WriteOp::Put(put), Some(stored)) = (&mut op, stored) {
+        (put.labels, put.owner, put.expect) = (
+            stored.labels.clone(),
+            stored.owner.clone(),
+            WritePrecondition::Version(stored.version),
+        );
     }
     Ok(op)
 }
 
 /// Sets a label of the resource that an operation writes.
-pub fn set_label(op: &mut Op, label: &str, value: &str) {
-    if let Op::Put(put) = op {
+pub fn set_label(op: &mut WriteOp, label: &str, value: &str) {
+    if let WriteOp::Put(put) = op {
         put.labels.insert(label.to_owned(), value.to_owned());
     }
 }
@@ -90,10 +101,10 @@ pub fn set_label(op: &mut Op, label: &str, value: &str) {
 ///
 /// # Errors
 /// If no signing key can be generated.
-pub async fn of_mesh(site: &Site, catalog: &Catalog, mesh: &str, skip: &[String]) -> Result<Vec<Op>, Error> {
+pub async fn of_mesh(site: &ControlPlaneMode, catalog: &ResourceCatalog, mesh: &str, skip: &[String]) -> Result<Vec<WriteOp>, Error> {
     let owner = ResourceKey::mesh_itself(mesh)?;
     let mut ops = Vec::new();
-    let family = Family::dataplane(mesh);
+    let family = TokenSecretFamily::dataplane(mesh);
     if !keys::has_key(catalog, &family, mesh) {
         for key in signing_keys(1).await? {
             let first = ResourceKey::new(Kind::Secret, mesh, &family.key_name(1))?;

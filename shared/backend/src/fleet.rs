@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
-use ursa_state::{Expect, Op, Put, Revision, View};
+use ursa_state::{PutOp, Revision, StoreView, WriteOp, WritePrecondition};
 
 /// Label that identifies a fleet machine, on its Enrolment and on its Dataplanes. The value is the Enrolment's name, a dot and a random
 /// text.
@@ -26,7 +26,7 @@ pub const REPLACED_AFTER: Duration = Duration::from_secs(3600);
 pub const REMOVED_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Whether the machine's Enrolment still exists and names this machine. Only then is the machine's credential valid.
-pub fn holds_place(view: &View, machine: &str) -> bool {
+pub fn holds_place(view: &StoreView, machine: &str) -> bool {
     let key = machine
         .rsplit_once('.')
         .and_then(|(place, _)| ResourceKey::new(Kind::Enrolment, "", place).ok());
@@ -35,7 +35,7 @@ pub fn holds_place(view: &View, machine: &str) -> bool {
 }
 
 /// The machines that have a Dataplane.
-pub fn present(view: &View) -> BTreeSet<&str> {
+pub fn present(view: &StoreView) -> BTreeSet<&str> {
     view.list(Kind::Dataplane)
         .filter_map(|dataplane| dataplane.label(MACHINE))
         .collect()
@@ -49,7 +49,7 @@ pub fn absent_for(place: &Resource, now: Timestamp) -> Option<Duration> {
 }
 
 /// Whether any machine's Enrolment may have been deleted or reassigned after `revision`.
-pub fn has_revoked_since(view: &View, revision: Revision) -> bool {
+pub fn has_revoked_since(view: &StoreView, revision: Revision) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let before = revisions
         .flat_map(|revision| &revision.changes)
@@ -62,10 +62,10 @@ pub fn has_revoked_since(view: &View, revision: Revision) -> bool {
 
 /// Returns the operations that clean up fleets. They mark absent machines, delete the Enrolments of machines that stay absent, and delete
 /// the Dataplanes of machines without an Enrolment. Deleting a Dataplane closes its proxy's stream.
-pub fn upkeep(view: &View, now: Timestamp) -> Vec<Op> {
-    let delete = |resource: &Resource| Op::Delete {
+pub fn upkeep(view: &StoreView, now: Timestamp) -> Vec<WriteOp> {
+    let delete = |resource: &Resource| WriteOp::Delete {
         key: resource.key.clone(),
-        expect: Expect::Version(resource.version),
+        expect: WritePrecondition::Version(resource.version),
     };
     let present = present(view);
     let places = view.list(Kind::Enrolment).filter_map(|place| {
@@ -76,13 +76,13 @@ pub fn upkeep(view: &View, now: Timestamp) -> Vec<Op> {
             (false, Some(absent)) => return (absent >= REMOVED_AFTER).then(|| delete(place)),
         }
         (labels != place.labels).then(|| {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key: place.key.clone(),
                 labels,
                 spec: place.spec.to_value(),
                 status: None,
                 owner: None,
-                expect: Expect::Version(place.version),
+                expect: WritePrecondition::Version(place.version),
             })
         })
     });

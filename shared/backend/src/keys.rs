@@ -1,10 +1,10 @@
-//! Finds the token signing keys and related secrets in a [`Catalog`]. [`ursa_pki::token::stored`] defines their names and formats.
+//! Finds the token signing keys and related secrets in a [`ResourceCatalog`]. [`ursa_pki::token::stored`] defines their names and formats.
 
 use std::sync::Arc;
 
 use ursa_model::{Kind, Resource, ResourceKey, kind::secret::Secret};
-use ursa_pki::token::{Family, KeysAndRevocations, Kind as TokenKind, Revocations};
-use ursa_state::{Catalog, Revision, View};
+use ursa_pki::token::{KeysAndRevocations, Revocations, TokenHolderKind, TokenSecretFamily};
+use ursa_state::{ResourceCatalog, Revision, StoreView};
 
 use crate::proxy_key;
 pub use crate::proxy_key::KEPT_PREFIX;
@@ -16,25 +16,25 @@ pub const RECOVERY_KIT_PREFIX: &str = "zone-recovery.";
 
 /// Returns the secrets that belong to one type of token (`family`), such as its signing keys. `mesh` is set for dataplane tokens, and is
 /// empty for the others.
-pub fn of_family(catalog: &Catalog, family: &Family, mesh: &str) -> Vec<Arc<Resource>> {
+pub fn of_family(catalog: &ResourceCatalog, family: &TokenSecretFamily, mesh: &str) -> Vec<Arc<Resource>> {
     let mut secrets = match family.kind() {
-        TokenKind::Dataplane => catalog.list_in(Kind::Secret, mesh),
-        TokenKind::User | TokenKind::Zone => catalog.list(Kind::GlobalSecret),
+        TokenHolderKind::Dataplane => catalog.list_in(Kind::Secret, mesh),
+        TokenHolderKind::User | TokenHolderKind::Zone => catalog.list(Kind::GlobalSecret),
     };
     secrets.retain(|s| family.purpose(s.name()).is_some());
     secrets
 }
 
-/// Returns the name and decoded content of each secret, in the form that a [`Family`] takes.
+/// Returns the name and decoded content of each secret, in the form that a [`TokenSecretFamily`] takes.
 pub fn named(secrets: &[Arc<Resource>]) -> impl Iterator<Item = (&str, Vec<u8>)> {
     secrets.iter().map(|s| (s.name(), content(s)))
 }
 
 /// Returns the signing keys of one type of token, and the ids in all of its revocation lists.
-pub fn known(catalog: &Catalog, family: &Family, mesh: &str) -> KeysAndRevocations {
+pub fn known(catalog: &ResourceCatalog, family: &TokenSecretFamily, mesh: &str) -> KeysAndRevocations {
     let mut known = match family.kind() {
-        TokenKind::Dataplane => proxy_key::accepted(&catalog.durable, mesh),
-        TokenKind::User | TokenKind::Zone => family.read(named(&of_family(catalog, family, mesh))),
+        TokenHolderKind::Dataplane => proxy_key::accepted(&catalog.durable, mesh),
+        TokenHolderKind::User | TokenHolderKind::Zone => family.read(named(&of_family(catalog, family, mesh))),
     };
     for prefix in ["", KEPT_PREFIX] {
         let name = format!("{prefix}{}", family.revocations());
@@ -55,7 +55,7 @@ pub fn is_revocation_list(key: &ResourceKey) -> bool {
 }
 
 /// Whether a signing key or a list of revoked tokens may have changed after `revision`.
-pub fn changed_since(view: &View, revision: Revision) -> bool {
+pub fn changed_since(view: &StoreView, revision: Revision) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let changes = revisions.flat_map(|revision| &revision.changes);
     let mut keys = changes
@@ -66,7 +66,7 @@ pub fn changed_since(view: &View, revision: Revision) -> bool {
 }
 
 /// Whether there is a secret with a signing key, valid or not.
-pub fn has_key(catalog: &Catalog, family: &Family, mesh: &str) -> bool {
+pub fn has_key(catalog: &ResourceCatalog, family: &TokenSecretFamily, mesh: &str) -> bool {
     let secrets = of_family(catalog, family, mesh);
     family.newest(secrets.iter().map(|s| (s.name(), ()))).is_some()
 }

@@ -1,4 +1,4 @@
-//! The interface to a control plane's state ([`Backend`]), the [`validation`] of writes, and the resources that a new control plane or mesh
+//! The interface to a control plane's state ([`ApiBackend`]), the [`validation`] of writes, and the resources that a new control plane or mesh
 //! starts with.
 //!
 //! The REST API, the rollout supervisor and the Kubernetes controllers all read and write through this interface, so they do not depend on
@@ -15,8 +15,8 @@ pub mod revocations;
 mod site;
 pub mod validation;
 
-pub use backend::{Backend, BoxFuture, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
-pub use site::Site;
+pub use backend::{ApiBackend, BoxFuture, EventSource, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable};
+pub use site::ControlPlaneMode;
 
 /// The name of the first administrator, and of the group of administrators.
 pub const ADMIN: &str = "mesh-system:admin";

@@ -6,12 +6,12 @@
 //!   of all zones, also of a zone that connects later.
 
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey,
+    Kind, Labels, Resource, ResourceKey, ResourceOrigin,
     kind::secret::{ENDS_WITH_KEY, GLOBAL_ONLY, IMPORTED, PRIVATE_KEY, SHARED, Secret, is_withheld},
     labels::DISPLAY_NAME,
 };
-use ursa_pki::token::{Family, KeyError, KeysAndRevocations, VerifyingKey, stored::Purpose};
-use ursa_state::View;
+use ursa_pki::token::{KeyError, KeysAndRevocations, TokenSecretFamily, VerifyingKey, stored::SecretPurpose};
+use ursa_state::StoreView;
 
 /// Name prefix of a zone's own Secret whose usual name belongs to the global control plane, such as a signing key or a revocation list.
 pub const KEPT_PREFIX: &str = "made-in-zone-";
@@ -20,32 +20,32 @@ const PUBLIC_INFIX: &str = ".public-";
 
 /// A Secret with a key of proxy tokens, or with its public half.
 #[derive(Clone, Copy, Debug)]
-pub struct ProxyKey<'a> {
+pub struct ProxyTokenKey<'a> {
     pub secret: &'a Resource,
-    /// The Secret's name without the parts that mark a zone's own key, as a [`Family`] reads it.
+    /// The Secret's name without the parts that mark a zone's own key, as a [`TokenSecretFamily`] reads it.
     pub name: &'a str,
     pub serial: u64,
     id: &'a str,
 }
 
-impl<'a> ProxyKey<'a> {
+impl<'a> ProxyTokenKey<'a> {
     /// Returns `None` for any other resource.
     pub fn of(secret: &'a Resource) -> Option<Self> {
         let name = match secret.name().strip_prefix(KEPT_PREFIX) {
             _ if secret.kind() != Kind::Secret => return None,
             // A zone's key that somebody has copied to the global control plane must not count in other zones.
-            Some(_) if secret.origin() == Some(Origin::Global) => return None,
+            Some(_) if secret.origin() == Some(ResourceOrigin::Global) => return None,
             Some(name) => name.rsplit_once(PUBLIC_INFIX).map_or(name, |(name, _)| name),
             None => secret.name(),
         };
-        match Family::dataplane(secret.mesh()).purpose(name)? {
-            Purpose::Key { serial, id } => Some(Self { secret, name, serial, id }),
+        match TokenSecretFamily::dataplane(secret.mesh()).purpose(name)? {
+            SecretPurpose::Key { serial, id } => Some(Self { secret, name, serial, id }),
             _ => None,
         }
     }
 
     /// Returns the keys of a mesh, in the order of their numbers.
-    pub fn all(view: &'a View, mesh: &'a str) -> Vec<Self> {
+    pub fn all(view: &'a StoreView, mesh: &'a str) -> Vec<Self> {
         let mut all: Vec<Self> = view.list_in(Kind::Secret, mesh).filter_map(|secret| Self::of(secret)).collect();
         all.sort_by_key(|key| key.serial);
         all
@@ -53,7 +53,7 @@ impl<'a> ProxyKey<'a> {
 
     /// Whether the key belongs to the global control plane.
     pub fn is_global(&self) -> bool {
-        self.secret.origin() == Some(Origin::Global)
+        self.secret.origin() == Some(ResourceOrigin::Global)
     }
 
     /// Whether the Secret holds only the public half.
@@ -99,8 +99,8 @@ impl<'a> ProxyKey<'a> {
 }
 
 /// Returns the keys whose proxy tokens this control plane accepts, without the revocations.
-pub(crate) fn accepted(view: &View, mesh: &str) -> KeysAndRevocations {
-    let (all, mut known) = (ProxyKey::all(view, mesh), KeysAndRevocations::default());
+pub(crate) fn accepted(view: &StoreView, mesh: &str) -> KeysAndRevocations {
+    let (all, mut known) = (ProxyTokenKey::all(view, mesh), KeysAndRevocations::default());
     for key in all.iter().filter(|key| !key.has_ended(&all)) {
         match key.verifying_key() {
             Ok(public) => known.keys.insert(key.id, public),
@@ -112,12 +112,16 @@ pub(crate) fn accepted(view: &View, mesh: &str) -> KeysAndRevocations {
 
 /// Whether a resource has the name of a key that signs proxy tokens at the global control plane.
 pub fn is_named(key: &ResourceKey) -> bool {
-    key.kind() == Kind::Secret && matches!(Family::dataplane(key.mesh()).purpose(key.name()), Some(Purpose::Key { .. }))
+    key.kind() == Kind::Secret
+        && matches!(
+            TokenSecretFamily::dataplane(key.mesh()).purpose(key.name()),
+            Some(SecretPurpose::Key { .. })
+        )
 }
 
 /// Returns the label `ursa.io/private-key` for the global's next key of a mesh. Zones get that key if they get the newest one.
-pub fn next_label(view: &View, mesh: &str) -> Option<&'static str> {
-    match ProxyKey::all(view, mesh).last().map(|newest| &newest.secret.labels) {
+pub fn next_label(view: &StoreView, mesh: &str) -> Option<&'static str> {
+    match ProxyTokenKey::all(view, mesh).last().map(|newest| &newest.secret.labels) {
         Some(labels) if !is_withheld(labels) => labels.get(PRIVATE_KEY).map(|_| SHARED),
         _ => Some(GLOBAL_ONLY),
     }
@@ -125,7 +129,7 @@ pub fn next_label(view: &View, mesh: &str) -> Option<&'static str> {
 
 /// Sets `ursa.io/private-key` on a signing key that a user writes without it at the global control plane. An omission must not give a
 /// key to the zones.
-pub fn complete_labels(view: &View, key: &ResourceKey, spec: &serde_json::Value, labels: &mut Labels) {
+pub fn complete_labels(view: &StoreView, key: &ResourceKey, spec: &serde_json::Value, labels: &mut Labels) {
     let value = match view.get(key) {
         _ if !is_named(key) => None,
         Some(stored) if stored.spec == *spec || !is_withheld(&stored.labels) => stored.label(PRIVATE_KEY),

@@ -8,16 +8,16 @@ use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp,
     kind::secret::{ENDS_WITH_KEY, is_withheld},
 };
-use ursa_pki::token::Family;
-use ursa_state::{Catalog, Changeset, Expect, Op, Put, RequestId, View};
+use ursa_pki::token::TokenSecretFamily;
+use ursa_state::{Changeset, PutOp, RequestId, ResourceCatalog, StoreView, WriteOp, WritePrecondition};
 use uuid::Uuid;
 
 use crate::{
-    Backend, CONTROL_PLANE, Freshness, Site,
+    ApiBackend, CONTROL_PLANE, ControlPlaneMode, ReadFreshness,
     bootstrap::Error,
     defaults::{self, set_label},
     keys,
-    proxy_key::{KEPT_PREFIX, ProxyKey},
+    proxy_key::{KEPT_PREFIX, ProxyTokenKey},
 };
 
 /// Number of attempts if another node writes the same key at the same time.
@@ -25,16 +25,16 @@ const ATTEMPTS: usize = 4;
 /// Held while a key is created, so that many Pods that start together cause one key to be generated.
 static CREATING: Mutex<()> = Mutex::const_new(());
 
-/// The name and the content of a signing key, as [`Family::signing_key`] reads them.
-pub type NamedKey = (String, Vec<u8>);
+/// The name and the content of a signing key, as [`TokenSecretFamily::signing_key`] reads them.
+pub type NamedSigningKey = (String, Vec<u8>);
 
 /// Returns the key that signs, if the mesh has any. Fails with the global's newest key if another one must be created to sign in its place.
-fn choose<'a>(site: &Site, view: &'a View, mesh: &'a str) -> Result<Option<NamedKey>, ProxyKey<'a>> {
-    let all = ProxyKey::all(view, mesh);
+fn choose<'a>(site: &ControlPlaneMode, view: &'a StoreView, mesh: &'a str) -> Result<Option<NamedSigningKey>, ProxyTokenKey<'a>> {
+    let all = ProxyTokenKey::all(view, mesh);
     let newest = all.iter().rfind(|key| key.is_global());
     let reference = newest.and_then(|key| key.reference());
-    let is_current = |key: &ProxyKey<'_>| key.ends_with() == reference.as_deref();
-    let cannot_sign = |key: &&ProxyKey<'_>| key.is_public() || (!site.is_global() && is_withheld(&key.secret.labels));
+    let is_current = |key: &ProxyTokenKey<'_>| key.ends_with() == reference.as_deref();
+    let cannot_sign = |key: &&ProxyTokenKey<'_>| key.is_public() || (!site.is_global() && is_withheld(&key.secret.labels));
     let chosen = match newest.filter(|_| reference.is_some()).filter(cannot_sign) {
         Some(newest) => {
             let own = all
@@ -54,13 +54,18 @@ fn choose<'a>(site: &Site, view: &'a View, mesh: &'a str) -> Result<Option<Named
 ///
 /// # Errors
 /// A new key cannot be generated or stored.
-pub async fn signer(backend: &dyn Backend, site: &Site, view: &View, mesh: &str) -> Result<Option<NamedKey>, Error> {
+pub async fn signer(
+    backend: &dyn ApiBackend,
+    site: &ControlPlaneMode,
+    view: &StoreView,
+    mesh: &str,
+) -> Result<Option<NamedSigningKey>, Error> {
     if let Ok(chosen) = choose(site, view, mesh) {
         return Ok(chosen);
     }
     let _creating = CREATING.lock().await;
     for _ in 0..ATTEMPTS {
-        let catalog = backend.catalog(Freshness::Linearizable).await?;
+        let catalog = backend.catalog(ReadFreshness::Linearizable).await?;
         let ops = match choose(site, &catalog.durable, mesh) {
             Ok(chosen) => return Ok(chosen),
             Err(newest) => create(site, &catalog, newest).await?,
@@ -71,25 +76,29 @@ pub async fn signer(backend: &dyn Backend, site: &Site, view: &View, mesh: &str)
 }
 
 /// Returns the operations that store a key which signs in the place of the global's `newest` one.
-async fn create(site: &Site, catalog: &Catalog, newest: ProxyKey<'_>) -> Result<Vec<Op>, Error> {
+async fn create(site: &ControlPlaneMode, catalog: &ResourceCatalog, newest: ProxyTokenKey<'_>) -> Result<Vec<WriteOp>, Error> {
     let made = defaults::signing_keys(1).await?.pop();
     let pem = made.ok_or_else(|| Error::Make("no key was made".into()))?.private_pem();
     let set = |key: ResourceKey| defaults::set_secret(site, catalog, key, pem.as_bytes());
     if site.is_global() {
         // After a restore, the global control plane can get only the public half back from a zone.
-        let name = Family::dataplane(newest.secret.mesh()).key_name(newest.serial.saturating_add(1));
+        let name = TokenSecretFamily::dataplane(newest.secret.mesh()).key_name(newest.serial.saturating_add(1));
         return Ok(vec![set(newest.secret.key.renamed(&name)?)?]);
     }
     let key = newest.secret.key.renamed(&format!("{KEPT_PREFIX}{}", newest.name))?;
     // A key from before the zone joined may have this name. Its tokens stay valid.
-    let replaced = catalog.get(&key).and_then(|stored| ProxyKey::of(stored)?.public_half());
+    let replaced = catalog.get(&key).and_then(|stored| ProxyTokenKey::of(stored)?.public_half());
     let mut own = set(key)?;
     set_label(&mut own, ENDS_WITH_KEY, &newest.reference().unwrap_or_default());
-    Ok(replaced.map(|half| put(&half, Expect::Any)).into_iter().chain([own]).collect())
+    Ok(replaced
+        .map(|half| put(&half, WritePrecondition::Any))
+        .into_iter()
+        .chain([own])
+        .collect())
 }
 
-fn put(secret: &Resource, expect: Expect) -> Op {
-    Op::Put(Put {
+fn put(secret: &Resource, expect: WritePrecondition) -> WriteOp {
+    WriteOp::Put(PutOp {
         key: secret.key.clone(),
         labels: secret.labels.clone(),
         spec: secret.spec.to_value(),
@@ -100,13 +109,13 @@ fn put(secret: &Resource, expect: Expect) -> Op {
 }
 
 /// Returns the operation that sets one label of a stored secret.
-pub fn relabel(secret: &Resource, label: &str, value: &str) -> Op {
-    let mut op = put(secret, Expect::Version(secret.version));
+pub fn relabel(secret: &Resource, label: &str, value: &str) -> WriteOp {
+    let mut op = put(secret, WritePrecondition::Version(secret.version));
     set_label(&mut op, label, value);
     op
 }
 
-fn changeset(ops: Vec<Op>) -> Changeset {
+fn changeset(ops: Vec<WriteOp>) -> Changeset {
     let mut set = Changeset::atomic(RequestId(Uuid::new_v4().as_u128()), Timestamp::now(), ops);
     set.actor = CONTROL_PLANE.into();
     set
@@ -114,10 +123,10 @@ fn changeset(ops: Vec<Op>) -> Changeset {
 
 /// Returns the changeset that makes a zone's own keys follow the global's, if one is needed. It ties each key from before the zone joined
 /// to the global's newest key, and deletes the keys that a rotation has ended.
-pub fn follow_global(view: &View) -> Option<Changeset> {
+pub fn follow_global(view: &StoreView) -> Option<Changeset> {
     let mut ops = Vec::new();
     for mesh in view.list(Kind::Mesh) {
-        let all = ProxyKey::all(view, mesh.name());
+        let all = ProxyTokenKey::all(view, mesh.name());
         let Some(newest) = all.iter().rfind(|key| key.is_global()) else {
             continue;
         };
@@ -129,9 +138,9 @@ pub fn follow_global(view: &View) -> Option<Changeset> {
         for own in all.iter().filter(|key| !key.is_global()) {
             match own.ends_with() {
                 None => ops.extend(newest.reference().map(|reference| relabel(own.secret, ENDS_WITH_KEY, &reference))),
-                Some(reference) if is_past(reference) && own.has_ended(&all) => ops.push(Op::Delete {
+                Some(reference) if is_past(reference) && own.has_ended(&all) => ops.push(WriteOp::Delete {
                     key: own.secret.key.clone(),
-                    expect: Expect::Version(own.secret.version),
+                    expect: WritePrecondition::Version(own.secret.version),
                 }),
                 Some(_) => {}
             }

@@ -1,24 +1,24 @@
 //! Keeps revocations and key rotations in effect after a restore.
 //!
-//! With each of them, a global control plane stores a signed [`Ledger`]. Zones get it as a GlobalSecret, and hand it back when they connect.
+//! With each of them, a global control plane stores a signed [`RevocationLedger`]. Zones get it as a GlobalSecret, and hand it back when they connect.
 //! A zone's own revocation lists come back with its recovery kit.
 
 use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 use ursa_model::{
-    Kind, Origin, Resource, ResourceKey, Timestamp,
+    Kind, Resource, ResourceKey, ResourceOrigin, Timestamp,
     kind::secret::{GLOBAL_ONLY, PRIVATE_KEY, SHARED, Secret},
 };
 use ursa_pki::token::{
-    self, Family, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey,
-    ledger::{Ledger, LedgerSecret, SignedLedger},
-    stored::Purpose,
+    self, KeyMark, Revocations, SigningKey, TokenSecretFamily, UserClaims, VerifyingKey,
+    ledger::{LedgerSecret, RevocationLedger, SignedLedger},
+    stored::SecretPurpose,
 };
-use ursa_state::{Catalog, Op, View};
+use ursa_state::{ResourceCatalog, StoreView, WriteOp};
 
 use crate::{
-    Site,
+    ControlPlaneMode,
     bootstrap::{self, Error},
     defaults, keys,
     validation::token_family,
@@ -34,7 +34,7 @@ const SKIPPED_NUMBERS: u64 = 100;
 /// The contents of signing keys and revocation lists.
 type Secrets = BTreeMap<ResourceKey, Vec<u8>>;
 
-fn family_of(key: &ResourceKey) -> Option<Family> {
+fn family_of(key: &ResourceKey) -> Option<TokenSecretFamily> {
     token_family(key.kind(), key.mesh(), key.name())
 }
 
@@ -46,30 +46,30 @@ fn secret_key(mesh: &str, name: &str) -> Result<ResourceKey, Error> {
 /// Returns the number of a signing key, or `None` for another secret.
 fn number(key: &ResourceKey) -> Option<u64> {
     match family_of(key)?.purpose(key.name())? {
-        Purpose::Key { serial, .. } => Some(serial),
+        SecretPurpose::Key { serial, .. } => Some(serial),
         _ => None,
     }
 }
 
-fn own_secrets(view: &View, is_global: bool) -> impl Iterator<Item = &Resource> {
+fn own_secrets(view: &StoreView, is_global: bool) -> impl Iterator<Item = &Resource> {
     let all = view.list(Kind::GlobalSecret).chain(view.list(Kind::Secret));
-    let foreign = Some(if is_global { Origin::Zone } else { Origin::Global });
+    let foreign = Some(if is_global { ResourceOrigin::Zone } else { ResourceOrigin::Global });
     all.map(|secret| &**secret).filter(move |secret| secret.origin() != foreign)
 }
 
 /// Returns the control plane's own keys and lists, as they will be after `ops`.
-fn secrets_after(site: &Site, catalog: &Catalog, ops: &[Op]) -> Secrets {
+fn secrets_after(site: &ControlPlaneMode, catalog: &ResourceCatalog, ops: &[WriteOp]) -> Secrets {
     let stored = own_secrets(&catalog.durable, site.is_global()).filter(|secret| family_of(&secret.key).is_some());
     let mut secrets: Secrets = stored.map(|secret| (secret.key.clone(), keys::content(secret))).collect();
     for op in ops.iter().filter(|op| family_of(op.key()).is_some()) {
         match op {
-            Op::Put(put) => {
+            WriteOp::Put(put) => {
                 let content = serde_json::from_value::<Secret>(put.spec.clone())
                     .ok()
                     .and_then(|secret| secret.bytes());
                 secrets.insert(put.key.clone(), content.unwrap_or_default())
             }
-            Op::Delete { key, .. } => secrets.remove(key),
+            WriteOp::Delete { key, .. } => secrets.remove(key),
         };
     }
     secrets
@@ -80,19 +80,19 @@ fn named(secrets: &Secrets) -> impl Iterator<Item = (&str, &Vec<u8>)> {
 }
 
 /// Returns the revocation list that is stored under `key`. It is empty if there is none.
-pub fn list(catalog: &Catalog, key: &ResourceKey) -> Revocations {
+pub fn list(catalog: &ResourceCatalog, key: &ResourceKey) -> Revocations {
     let stored = catalog.get(key).map(|list| keys::content(list)).unwrap_or_default();
     Revocations::parse(&String::from_utf8_lossy(&stored))
 }
 
 /// Returns when the control plane last revoked a token or removed a key.
-pub fn last_change(view: &View, is_global: bool) -> Option<Timestamp> {
+pub fn last_change(view: &StoreView, is_global: bool) -> Option<Timestamp> {
     let lists = own_secrets(view, is_global).filter(|secret| keys::is_revocation_list(&secret.key));
     lists.map(|list| list.modified).max()
 }
 
 /// Returns each kind of token, with its mesh, for which one of the control plane's own keys has leaked and is still accepted.
-pub fn with_leaked_keys(catalog: &Catalog, is_global: bool) -> Vec<(token::Kind, String)> {
+pub fn with_leaked_keys(catalog: &ResourceCatalog, is_global: bool) -> Vec<(token::TokenHolderKind, String)> {
     let lists = own_secrets(&catalog.durable, is_global).filter(|secret| keys::is_revocation_list(&secret.key));
     let leaked = |list: &Resource| {
         let family = family_of(&list.key).filter(|family| keys::known(catalog, family, list.mesh()).has_leaked_key())?;
@@ -102,16 +102,16 @@ pub fn with_leaked_keys(catalog: &Catalog, is_global: bool) -> Vec<(token::Kind,
 }
 
 /// Returns the stored ledger, as it is sent.
-pub fn stored_ledger(view: &View) -> Option<Vec<u8>> {
+pub fn stored_ledger(view: &StoreView) -> Option<Vec<u8>> {
     Some(keys::content(view.get(&secret_key("", LEDGER).ok()?)?))
 }
 
-fn parsed_ledger(view: &View) -> Option<SignedLedger> {
+fn parsed_ledger(view: &StoreView) -> Option<SignedLedger> {
     serde_json::from_slice(&stored_ledger(view)?).ok()
 }
 
 /// Returns the time of the newest ledger of an earlier history whose changes the store has.
-fn included(view: &View) -> u64 {
+fn included(view: &StoreView) -> u64 {
     match parsed_ledger(view).and_then(|signed| signed.unverified()) {
         Some(own) if own.history == view.history_id().to_string() => own.includes,
         Some(of_backup) => of_backup.written,
@@ -124,16 +124,20 @@ fn included(view: &View) -> u64 {
 ///
 /// # Errors
 /// The newest key of user tokens cannot sign, or the ledger is too large.
-pub async fn ledger_after(catalog: &Catalog, ops: &[Op], merged: u64) -> Result<Op, Error> {
-    let (secrets, catalog, ops) = (secrets_after(&Site::Global, catalog, ops), catalog.clone(), ops.to_vec());
+pub async fn ledger_after(catalog: &ResourceCatalog, ops: &[WriteOp], merged: u64) -> Result<WriteOp, Error> {
+    let (secrets, catalog, ops) = (
+        secrets_after(&ControlPlaneMode::Global, catalog, ops),
+        catalog.clone(),
+        ops.to_vec(),
+    );
     bootstrap::blocking(move || {
         let public = |(key, content): (&ResourceKey, &Vec<u8>)| {
             let text = match family_of(key)?.purpose(key.name())? {
-                Purpose::Revocations => String::from_utf8_lossy(content).into_owned(),
+                SecretPurpose::Revocations => String::from_utf8_lossy(content).into_owned(),
                 _ => VerifyingKey::parse(content).ok()?.to_pem(),
             };
             let labels = match ops.iter().find(|op| op.key() == key) {
-                Some(Op::Put(put)) => &put.labels,
+                Some(WriteOp::Put(put)) => &put.labels,
                 _ => &catalog.get(key)?.labels,
             };
             Some(LedgerSecret {
@@ -143,10 +147,10 @@ pub async fn ledger_after(catalog: &Catalog, ops: &[Op], merged: u64) -> Result<
                 sharing: labels.get(PRIVATE_KEY).cloned(),
             })
         };
-        let (view, users) = (&catalog.durable, Family::user());
+        let (view, users) = (&catalog.durable, TokenSecretFamily::user());
         let previous = parsed_ledger(view);
         let last = previous.as_ref().and_then(SignedLedger::unverified).map_or(0, |last| last.written);
-        let ledger = Ledger {
+        let ledger = RevocationLedger {
             history: view.history_id().to_string(),
             written: Timestamp::now().0.max(last.max(merged).saturating_add(1)),
             includes: included(view).max(merged),
@@ -162,13 +166,18 @@ pub async fn ledger_after(catalog: &Catalog, ops: &[Op], merged: u64) -> Result<
                 format!("all revocation lists together have more than {MAX_BYTES} bytes").into(),
             ));
         }
-        Ok(defaults::set_secret(&Site::Global, &catalog, secret_key("", LEDGER)?, &bytes)?)
+        Ok(defaults::set_secret(
+            &ControlPlaneMode::Global,
+            &catalog,
+            secret_key("", LEDGER)?,
+            &bytes,
+        )?)
     })
     .await
 }
 
 /// Reads a ledger that anybody may have sent. Returns it only if this control plane had signed it, and has lost its changes in a restore.
-pub fn lost_ledger(catalog: &Catalog, bytes: &[u8]) -> Option<Ledger> {
+pub fn lost_ledger(catalog: &ResourceCatalog, bytes: &[u8]) -> Option<RevocationLedger> {
     let view = &catalog.durable;
     if view.origin().is_none() || bytes.len() > MAX_BYTES {
         return None;
@@ -176,7 +185,7 @@ pub fn lost_ledger(catalog: &Catalog, bytes: &[u8]) -> Option<Ledger> {
     let signed: SignedLedger = serde_json::from_slice(bytes).ok()?;
     let claimed = signed.unverified()?;
     let is_lost = claimed.history != view.history_id().to_string() && claimed.written > included(view);
-    is_lost.then(|| signed.verify(&keys::known(catalog, &Family::user(), "").keys))?
+    is_lost.then(|| signed.verify(&keys::known(catalog, &TokenSecretFamily::user(), "").keys))?
 }
 
 /// Returns the operations that repeat the changes of a [`lost_ledger`]. Of a key that was made after the backup, they store the public
@@ -184,8 +193,8 @@ pub fn lost_ledger(catalog: &Catalog, bytes: &[u8]) -> Option<Ledger> {
 ///
 /// # Errors
 /// A key, the administrator's token or the new ledger cannot be made.
-pub async fn merge(catalog: &Catalog, ledger: &Ledger) -> Result<Vec<Op>, Error> {
-    let (site, mut ops) = (Site::Global, Vec::new());
+pub async fn merge(catalog: &ResourceCatalog, ledger: &RevocationLedger) -> Result<Vec<WriteOp>, Error> {
+    let (site, mut ops) = (ControlPlaneMode::Global, Vec::new());
     let mut newest = BTreeMap::<&str, (Option<u64>, Option<&str>)>::new();
     for LedgerSecret { mesh, name, text, sharing } in &ledger.secrets {
         let key = secret_key(mesh, name)?;
@@ -225,7 +234,7 @@ pub async fn merge(catalog: &Catalog, ledger: &Ledger) -> Result<Vec<Op>, Error>
 ///
 /// # Errors
 /// A key or the administrator's token cannot be made.
-pub async fn replace_ended(site: &Site, catalog: &Catalog, ops: &mut Vec<Op>) -> Result<(), Error> {
+pub async fn replace_ended(site: &ControlPlaneMode, catalog: &ResourceCatalog, ops: &mut Vec<WriteOp>) -> Result<(), Error> {
     let secrets = secrets_after(site, catalog, ops);
     let changed = ops.iter().filter_map(|op| Some((op.key().mesh().to_owned(), family_of(op.key())?)));
     let families = BTreeMap::from_iter(changed.map(|(mesh, family)| ((mesh, family.prefix().to_owned()), family)));
@@ -241,7 +250,7 @@ pub async fn replace_ended(site: &Site, catalog: &Catalog, ops: &mut Vec<Op>) ->
             highest = highest.max(number(key));
             if VerifyingKey::parse(content).is_ok_and(|public| revoked.has_mark(KeyMark::Removed, &public)) {
                 ops.retain(|op| op.key() != key);
-                ops.extend(catalog.get(key).map(|_| Op::delete(key.clone())));
+                ops.extend(catalog.get(key).map(|_| WriteOp::delete(key.clone())));
             } else {
                 kept.insert(key.clone(), content.clone());
             }
@@ -253,7 +262,7 @@ pub async fn replace_ended(site: &Site, catalog: &Catalog, ops: &mut Vec<Op>) ->
             }
         }
     }
-    let (secrets, users) = (secrets_after(site, catalog, ops), Family::user());
+    let (secrets, users) = (secrets_after(site, catalog, ops), TokenSecretFamily::user());
     let known = users.read(named(&secrets));
     let has_ended =
         |stored: String| token::validate::<UserClaims>(&stored, &known.keys, &known.revoked, OffsetDateTime::now_utc()).is_err();

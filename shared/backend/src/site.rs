@@ -4,7 +4,7 @@ use ursa_model::{Kind, ZoneName, labels};
 
 /// The role of a control plane: global or zone. It decides which resources are read-only, and which labels are computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Site {
+pub enum ControlPlaneMode {
     Global,
     Zone {
         name: ZoneName,
@@ -13,12 +13,12 @@ pub enum Site {
     },
 }
 
-impl Site {
-    /// Converts this value to `labels::Site`, the type that is needed to compute a resource's labels.
-    pub fn labels(&self) -> labels::Site<'_> {
+impl ControlPlaneMode {
+    /// Converts this value to `labels::WritingControlPlane`, the type that is needed to compute a resource's labels.
+    pub fn labels(&self) -> labels::WritingControlPlane<'_> {
         match self {
-            Self::Global => labels::Site::Global,
-            Self::Zone { name, .. } => labels::Site::Zone(name.as_str()),
+            Self::Global => labels::WritingControlPlane::Global,
+            Self::Zone { name, .. } => labels::WritingControlPlane::Zone(name.as_str()),
         }
     }
 

@@ -1,13 +1,13 @@
 //! The validation of every write of a resource: by the REST API, by `kubectl`, by a global object, and by zone sync. It does no I/O.
 //!
-//! A caller parses the spec with the kind's own rules (`Kind::written`; for a peer, `Descriptor::canonical`), and then calls [`validate`].
+//! A caller parses the spec with the kind's own rules (`Kind::written`; for a peer, `KindDescriptor::canonical`), and then calls [`validate`].
 //! Add a rule there or to the kind, never to a caller. Every caller has a test that sends it the table `validation/bad_documents.json`.
 //!
 //! | finding | a user's new write | an object that the cluster has stored, or a peer's resource |
 //! |---|---|---|
 //! | the spec cannot be parsed | is refused | the last valid version stays |
-//! | [`Findings::defects`] | is refused | the last valid version stays; without one, it applies |
-//! | any other of the [`Findings`] | is refused | applies, because earlier releases and Kuma accept it |
+//! | [`ValidationFindings::defects`] | is refused | the last valid version stays; without one, it applies |
+//! | any other of the [`ValidationFindings`] | is refused | applies, because earlier releases and Kuma accept it |
 //!
 //! A write that only repeats a violation of the stored version is not new, and gets a warning ([`earlier`]).
 //! A user's write must also pass [`widening`], which needs the spec as it was written.
@@ -19,11 +19,11 @@ pub mod widening;
 
 use serde_json::Value;
 use ursa_model::{
-    Kind, Labels, Resource, Violations, ZoneName,
+    FieldViolations, Kind, Labels, Resource, ZoneName,
     kind::mesh_external_service::EGRESS_ZONE,
     labels::{
         self,
-        table::{self, Form, Severity},
+        table::{self, LabelMistakeSeverity, LabelOrAnnotation},
     },
     name,
 };
@@ -32,7 +32,7 @@ pub use self::credentials::{holds_credentials, token_family};
 
 /// A resource that is about to be written.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
+pub struct CandidateResource<'a> {
     pub kind: Kind,
     pub mesh: &'a str,
     /// The name that the user chose, without a namespace.
@@ -42,30 +42,30 @@ pub struct Candidate<'a> {
     pub spec: &'a Value,
 }
 
-/// The violations of a [`Candidate`]. Each names its field by its path in a document of the REST API.
+/// The violations of a [`CandidateResource`]. Each names its field by its path in a document of the REST API.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Findings {
+pub struct ValidationFindings {
     /// Violations that break proxies or switch a setting off. A version with defects never replaces a version without them.
-    pub defects: Violations,
+    pub defects: FieldViolations,
     /// Other violations in labels, and those in the Secrets of tokens.
-    pub harmful: Violations,
+    pub harmful: FieldViolations,
     /// The violation of a Dataplane's workload label.
-    pub workload: Violations,
+    pub workload: FieldViolations,
     /// The violation of a name that becomes part of host names.
-    pub name: Violations,
+    pub name: FieldViolations,
 }
 
 /// Validates everything of a resource that its kind's parser does not. It takes about a millisecond if the resource
 /// [holds credentials](holds_credentials).
-pub fn validate(candidate: &Candidate<'_>) -> Findings {
-    let mut findings = Findings::default();
+pub fn validate(candidate: &CandidateResource<'_>) -> ValidationFindings {
+    let mut findings = ValidationFindings::default();
     check_label_values(candidate, &mut findings.defects);
     credentials::check_certificates(candidate, &mut findings.defects);
-    for mistake in table::mistakes(candidate.kind, Form::Label, candidate.labels) {
+    for mistake in table::mistakes(candidate.kind, LabelOrAnnotation::Label, candidate.labels) {
         match mistake.severity {
-            Severity::Defect => findings.defects.add(mistake.field, mistake.reason),
-            Severity::Refused => findings.harmful.add(mistake.field, mistake.reason),
-            Severity::Unused | Severity::Misspelt => {}
+            LabelMistakeSeverity::Defect => findings.defects.add(mistake.field, mistake.reason),
+            LabelMistakeSeverity::Refused => findings.harmful.add(mistake.field, mistake.reason),
+            LabelMistakeSeverity::Unused | LabelMistakeSeverity::Misspelt => {}
         }
     }
     labels::validate(candidate.labels, &mut findings.harmful);
@@ -82,9 +82,9 @@ pub fn validate(candidate: &Candidate<'_>) -> Findings {
 ///
 /// # Errors
 /// The new version has these defects, and the stored one has none.
-pub fn check_replacement(stored: &Resource, labels: &Labels, spec: &Value) -> Result<(), Violations> {
+pub fn check_replacement(stored: &Resource, labels: &Labels, spec: &Value) -> Result<(), FieldViolations> {
     let defects = |labels: &Labels, spec: &Value| {
-        let candidate = Candidate {
+        let candidate = CandidateResource {
             kind: stored.kind(),
             mesh: stored.mesh(),
             name: stored.name(),
@@ -106,7 +106,7 @@ pub fn label_field(key: &str) -> String {
 }
 
 /// Checks the settings whose values the table of labels cannot list.
-fn check_label_values(&Candidate { kind, labels, .. }: &Candidate<'_>, found: &mut Violations) {
+fn check_label_values(&CandidateResource { kind, labels, .. }: &CandidateResource<'_>, found: &mut FieldViolations) {
     if kind == Kind::MeshExternalService
         && let Some(zone) = labels.get(EGRESS_ZONE)
         && let Err(why) = zone.parse::<ZoneName>()
@@ -116,7 +116,7 @@ fn check_label_values(&Candidate { kind, labels, .. }: &Candidate<'_>, found: &m
 }
 
 /// Checks that a Dataplane's workload is a DNS label, because it becomes part of the proxy's identity.
-fn check_workload(candidate: &Candidate<'_>, found: &mut Violations) {
+fn check_workload(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
     if let Some(workload) = candidate.labels.get(labels::WORKLOAD)
         && candidate.kind == Kind::Dataplane
         && !workload.is_empty()

@@ -18,11 +18,11 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use ursa_runtime::address::Server;
-use ursa_runtime::error::Chain;
+use ursa_runtime::address::ServerKind;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
-use ursa_runtime::outbound::Connector;
-use ursa_runtime::tls::{self, Cause};
+use ursa_runtime::outbound::TcpConnector;
+use ursa_runtime::tls::{self, TlsFailureCause};
 
 /// Timeout for connecting to one node.
 pub const CONNECT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ANSWER: usize = 256 * 1024 * 1024;
 
 /// A request with its whole body.
-pub type Request = hyper::Request<Full<Bytes>>;
+pub type BufferedRequest = hyper::Request<Full<Bytes>>;
 type Driver = Pin<Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>>>;
 
 /// Why a request got no response. Each variant needs a different remedy from the caller.
@@ -42,7 +42,7 @@ pub enum Error {
     #[error("{0}")]
     Unreachable(String),
     /// No REST API listens at this address. Use another port.
-    #[error("{}", Server::Api.is_not_at(.0))]
+    #[error("{}", ServerKind::Api.is_not_at(.0))]
     Port(String),
     /// The server's certificate was rejected. Trust another CA, or use a server name that is in the certificate.
     #[error("{0}; --ca-file names the CA of its certificate")]
@@ -53,7 +53,7 @@ pub enum Error {
 }
 
 /// A connection to one server. Every call may fail with any [`Error`]. Do not use the connection after an error.
-pub struct Connection {
+pub struct RestConnection {
     address: String,
     sender: http1::SendRequest<Full<Bytes>>,
     /// The future that performs the connection's I/O. `None` once the connection has ended.
@@ -61,19 +61,19 @@ pub struct Connection {
     is_used: bool,
 }
 
-impl Connection {
+impl RestConnection {
     /// Connects to `host:port`, through the proxy in `HTTPS_PROXY` if there is one. `tls` must offer HTTP/1.1.
     pub async fn open(address: &str, tls: Arc<ClientConfig>, limit: Duration) -> Result<Self, Error> {
         let name = server_name(address)?;
         let opening = async {
-            let stream = Connector::from_environment().connect_to(address).await;
+            let stream = TcpConnector::from_environment().connect_to(address).await;
             let stream = stream.map_err(|error| Error::Unreachable(format!("cannot connect to {address}: {error}")))?;
             let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| {
                 let why = format!("TLS with {address}: {}", tls::reason(&error));
                 match tls::cause(&error) {
-                    Cause::Protocol => Error::Port(address.to_owned()),
-                    Cause::Certificate => Error::Certificate(why),
-                    Cause::Other => Error::Unreachable(why),
+                    TlsFailureCause::Protocol => Error::Port(address.to_owned()),
+                    TlsFailureCause::Certificate => Error::Certificate(why),
+                    TlsFailureCause::Other => Error::Unreachable(why),
                 }
             })?;
             let made = http1::handshake(TokioIo::new(stream)).await;
@@ -95,14 +95,14 @@ impl Connection {
     }
 
     /// Sends a request and reads the whole response, whatever its status. Both steps together take at most `limit`.
-    pub async fn exchange(&mut self, request: Request, limit: Duration) -> Result<(Parts, Bytes), Error> {
+    pub async fn exchange(&mut self, request: BufferedRequest, limit: Duration) -> Result<(Parts, Bytes), Error> {
         let end = Deadline::after(limit);
         let answer = self.send(request, limit).await?;
         self.whole(answer, end.remaining()).await
     }
 
     /// Sends a request and waits for the response headers. Read the body with [`Self::piece`] or [`Self::whole`].
-    pub async fn send(&mut self, request: Request, limit: Duration) -> Result<Response<Incoming>, Error> {
+    pub async fn send(&mut self, request: BufferedRequest, limit: Duration) -> Result<Response<Incoming>, Error> {
         let is_used = std::mem::replace(&mut self.is_used, true);
         let (address, sender) = (&self.address, &mut self.sender);
         let sent = async {
@@ -158,8 +158,8 @@ async fn drive<T>(address: &str, driver: &mut Option<Driver>, limit: Duration, w
 
 fn broken(address: &str, error: &(dyn StdError + 'static)) -> Error {
     match tls::cause(error) {
-        Cause::Protocol => Error::Port(address.to_owned()),
-        _ => Error::Unreachable(format!("{address} sent no complete response: {}", Chain(error))),
+        TlsFailureCause::Protocol => Error::Port(address.to_owned()),
+        _ => Error::Unreachable(format!("{address} sent no complete response: {}", ErrorChain(error))),
     }
 }
 
@@ -173,7 +173,7 @@ pub fn server_name(address: &str) -> Result<ServerName<'static>, Error> {
 
 /// Builds a request to the server at `address`. It is anonymous if `token` is empty. Fails with [`Error::Malformed`] if the path or the token is not
 /// valid in HTTP.
-pub fn request(address: &str, token: &str, method: &Method, path: &str, body: Option<&Value>) -> Result<Request, Error> {
+pub fn request(address: &str, token: &str, method: &Method, path: &str, body: Option<&Value>) -> Result<BufferedRequest, Error> {
     let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
     let mut request = hyper::Request::builder()
         .method(method)
@@ -192,7 +192,7 @@ pub fn request(address: &str, token: &str, method: &Method, path: &str, body: Op
 mod tests {
     use axum::{Router, routing::get};
     use tokio::net::TcpListener;
-    use ursa_runtime::{CancellationToken, OnExit, Tasks, serve, tls::ServerTls};
+    use ursa_runtime::{CancellationToken, OnExit, TaskGroup, serve, tls::ServerTls};
 
     use super::*;
 
@@ -204,12 +204,16 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let grpc = async || ([(header::CONTENT_TYPE, "application/grpc")], "");
         let app = Router::new().route("/", get(async || "answer")).route("/grpc", get(grpc));
-        let (tls, limits, tasks) = (server.server_config(&["http/1.1"]), serve::Limits::default(), Tasks::new());
+        let (tls, limits, tasks) = (
+            server.server_config(&["http/1.1"]),
+            serve::ListenerLimits::default(),
+            TaskGroup::new(),
+        );
         let served = serve::https(listener, tls, app, limits, tasks.clone(), CancellationToken::new());
         tasks.spawn("server", OnExit::Shutdown, |_| served);
 
         let tls = tls::client_config(server.ca_pem().as_bytes(), &["http/1.1"]).unwrap();
-        let mut connection = Connection::open(&address, tls, CONNECT).await.unwrap();
+        let mut connection = RestConnection::open(&address, tls, CONNECT).await.unwrap();
         let request = |path| request(&address, "", &Method::GET, path, None).unwrap();
         for _ in 0..2 {
             let (_, body) = connection.exchange(request("/"), RESPONSE_TIMEOUT).await.unwrap();

@@ -1,10 +1,10 @@
 //! The last steps of `why`: the results of such calls in the last minute, and their alarms.
 
-use ursa_traffic::{Counts, Reason, Window, alarms::describe_silence, detector::Kind, picture::Figures};
+use ursa_traffic::{CallCounts, Reason, TrafficWindow, alarms::describe_silence, detector::AlarmKind, picture::TrafficFigures};
 
 use crate::{
-    Evidence, Verdict, check, incident,
-    why::{CallEndpoints, Finding, Step},
+    CheckStatus, IncidentEvidence, check, incident,
+    why::{CallEndpoints, CallFinding, CallStep},
 };
 
 /// Length of the newest period whose calls decide the verdict, in seconds. A proxy reports at least once in this time.
@@ -18,8 +18,8 @@ const WRONG_PROTOCOL: [u16; 5] = [400, 404, 415, 502, 505];
 const PROTOCOL_ADVICE: &str = "Check the protocol that the port declares: TLS needs `tcp`, and gRPC needs `grpc`";
 
 /// Sums the calls between `ends` in the zones' windows.
-pub fn counted(ends: &CallEndpoints, windows: &[Window]) -> Counts {
-    let mut sum = Counts::default();
+pub fn counted(ends: &CallEndpoints, windows: &[TrafficWindow]) -> CallCounts {
+    let mut sum = CallCounts::default();
     for flow in windows.iter().flat_map(|zone| &zone.flows) {
         if ends.includes(&flow.edge) {
             sum.add_calls(&flow.counts);
@@ -32,58 +32,68 @@ pub fn counted(ends: &CallEndpoints, windows: &[Window]) -> Counts {
 
 /// Returns the findings for the calls between `ends`, and for alarms about these calls. `evidence` has the calls of the last minute, and
 /// `latest` those of the last [`LATEST`] seconds. Only the newest calls can give the verdict `Failed`, because an older fault may be fixed.
-pub fn findings(ends: &CallEndpoints, evidence: &Evidence, latest: &[Window]) -> Vec<Finding> {
+pub fn findings(ends: &CallEndpoints, evidence: &IncidentEvidence, latest: &[TrafficWindow]) -> Vec<CallFinding> {
     let incidents = incident::of(evidence).alarms.into_iter();
     let own = incidents.filter(|incident| incident.alarm.edges.iter().any(|edge| ends.includes(edge)));
-    let alarm = |mut incident: incident::Incident| {
+    let alarm = |mut incident: incident::TrafficIncident| {
         // Remove the `ursactl why` command from the advice, because the user has just run it.
         if let Some(rest) = incident.advice.strip_suffix(&incident.why_command()) {
             incident.advice = rest.trim_end_matches(['.', ' ']).to_owned();
         }
         let finding = check::of_incident(&incident);
         let verdict = if incident.alarm.unknown.is_some() {
-            Verdict::Unknown
+            CheckStatus::Unknown
         } else {
             finding.verdict
         };
-        Finding::new(Step::Alarm, verdict, finding.message, finding.advice)
+        CallFinding::new(CallStep::Alarm, verdict, finding.message, finding.advice)
     };
-    let mut alarms: Vec<Finding> = own.map(alarm).collect();
+    let mut alarms: Vec<CallFinding> = own.map(alarm).collect();
     // An alarm leaves out a caller that has stopped while others go on.
     let degraded = evidence
         .findings
         .iter()
         .flat_map(|zone| &zone.findings)
         .flat_map(|zone| &zone.edges);
-    let mut failed = degraded.filter(|one| ends.includes(&one.edge) && one.troubles.iter().any(|trouble| trouble.kind == Kind::Failed));
-    let silence = failed.find_map(|one| Some(describe_silence(one.quiet_since?, Kind::Failed, &one.counts)));
+    let mut failed =
+        degraded.filter(|one| ends.includes(&one.edge) && one.troubles.iter().any(|trouble| trouble.kind == AlarmKind::Failed));
+    let silence = failed.find_map(|one| Some(describe_silence(one.quiet_since?, AlarmKind::Failed, &one.counts)));
     if let Some(silence) = silence.filter(|_| alarms.is_empty()) {
-        alarms.push(Finding::new(Step::Alarm, Verdict::Unknown, format!("There was {silence}"), ""));
+        alarms.push(CallFinding::new(
+            CallStep::Alarm,
+            CheckStatus::Unknown,
+            format!("There was {silence}"),
+            "",
+        ));
     }
     let mut calls = match evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone) {
         Some(missing) => {
             let message = format!("The calls from zone {} are not known: {}", missing.zone, missing.reason);
-            Finding::unchecked(Step::Calls, message, "")
+            CallFinding::unchecked(CallStep::Calls, message, "")
         }
         None => of_calls(ends, &counted(ends, &evidence.calls), &counted(ends, latest)),
     };
     // An alarm names the cause of the same failures, so it is the step at which the call ends.
-    if calls.has_failed() && alarms.iter().any(Finding::has_failed) {
-        calls.verdict = Verdict::Warning;
+    if calls.has_failed() && alarms.iter().any(CallFinding::has_failed) {
+        calls.verdict = CheckStatus::Warning;
     }
     [calls].into_iter().chain(alarms).collect()
 }
 
-fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
-    let bad = |counts: &Counts| counts.failed() + counts.refused();
+fn of_calls(ends: &CallEndpoints, minute: &CallCounts, latest: &CallCounts) -> CallFinding {
+    let bad = |counts: &CallCounts| counts.failed() + counts.refused();
     match (minute.calls(), bad(minute)) {
         (_, 0) if latest.stalls() > 0 => {
             let advice = "See what the service waits for, such as a lock or its disk";
-            return Finding::may_fail(Step::Calls, "The caller's open connections wait for answers, and get none", advice);
+            return CallFinding::may_fail(
+                CallStep::Calls,
+                "The caller's open connections wait for answers, and get none",
+                advice,
+            );
         }
         (0, _) if ends.edge.to.is_host() => {
-            return Finding::unchecked(
-                Step::Calls,
+            return CallFinding::unchecked(
+                CallStep::Calls,
                 "No connection of the last minute shows whether that server answers",
                 "",
             );
@@ -94,17 +104,17 @@ fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
                 "In the last minute, the caller opened {opened} connections, sent {sent} bytes and received {received}. \
                  Ursa cannot see inside TCP connections, so the queries in them may be slow or fail"
             );
-            return Finding::ok(Step::Calls, message);
+            return CallFinding::ok(CallStep::Calls, message);
         }
         (0, _) => {
             let message = format!("In the last minute, {} reported no such call to confirm that", ends.edge.from);
-            return Finding::ok(Step::Calls, message);
+            return CallFinding::ok(CallStep::Calls, message);
         }
-        (calls, 0) => return Finding::ok(Step::Calls, format!("In the last minute, none of {calls} calls failed")),
+        (calls, 0) => return CallFinding::ok(CallStep::Calls, format!("In the last minute, none of {calls} calls failed")),
         _ => {}
     }
-    let figures = Figures::of(minute, 0, ursa_traffic::monitor::MINUTE);
-    let Figures {
+    let figures = TrafficFigures::of(minute, 0, ursa_traffic::monitor::MINUTE);
+    let TrafficFigures {
         calls, failed, refused, ..
     } = figures;
     let message = format!(
@@ -128,10 +138,10 @@ fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
     let proving = latest.failed() + if ends.names_path { 0 } else { latest.calls_with(Reason::is_denial) };
     let newest = if latest.calls() > 0 { latest } else { minute };
     if proving >= MIN_BAD_CALLS && proving * 2 > latest.calls() {
-        Finding::failed(Step::Calls, message, advice)
+        CallFinding::failed(CallStep::Calls, message, advice)
     } else if bad(newest) * 2 > newest.calls() || newest.failed() * 10 >= newest.calls() {
-        Finding::may_fail(Step::Calls, message, advice)
+        CallFinding::may_fail(CallStep::Calls, message, advice)
     } else {
-        Finding::warning(Step::Calls, message, advice)
+        CallFinding::warning(CallStep::Calls, message, advice)
     }
 }

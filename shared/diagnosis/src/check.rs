@@ -1,29 +1,29 @@
 //! Checks zones, proxies, services, calls, rollouts and policies, for `GET /_health` and `ursactl check`. A check that does not apply gives no finding.
 //!
 //! [`of`] checks the mesh, and [`plane`] the control plane itself. A global control plane adds the findings of its zones with
-//! [`Report::add_zones`], so a new check needs no code to appear there.
+//! [`HealthReport::add_zones`], so a new check needs no code to appear there.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use ursa_model::{
     Kind, Resource, Timestamp,
-    kind::{mesh::DESTINATIONS, rollout::Phase},
+    kind::{mesh::DESTINATIONS, rollout::RolloutPhase},
 };
 use ursa_rollout::{
-    Active,
-    drain::{self, Drain},
+    ActiveRollout,
+    drain::{self, ZoneDrain},
 };
-use ursa_state::records::Unreadable;
+use ursa_state::records::UnreadableRecord;
 use ursa_traffic::{detector, verdict::Assessment};
 
 use crate::{
-    Code, Evidence, Finding, Subject, Verdict, hazards,
-    health::{self, Health, Named, State},
+    CheckFinding, CheckStatus, FindingCode, FindingSubject, IncidentEvidence, hazards,
+    health::{self, HealthState, HealthStatus, NamedHealth},
     hidden_zones,
-    incident::{self, Incident},
+    incident::{self, TrafficIncident},
     listed, service_calls,
-    services::Services,
+    services::ServiceHealthList,
     why::calls::{describe_rollout, rollout_advice},
 };
 
@@ -60,13 +60,12 @@ const MANY_SERVICES: usize = 100;
 /// The response of `GET /_health`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "HealthReport")]
-pub struct Report {
+pub struct HealthReport {
     /// The worst verdict of the checks.
-    pub verdict: Verdict,
-    pub checks: Vec<Check>,
+    pub verdict: CheckStatus,
+    pub checks: Vec<NamedCheckResult>,
     /// The health of each zone. Empty at a zone control plane.
-    pub zones: Vec<Named>,
+    pub zones: Vec<NamedHealth>,
     /// Whether `checks` includes the checks of the control plane's nodes, disk, pending deletions and identities. Earlier releases lack them.
     #[serde(default)]
     pub checks_itself: bool,
@@ -81,31 +80,37 @@ pub struct Report {
     pub checks_production: bool,
 }
 
-impl Report {
+impl HealthReport {
     /// Adds the checks of the control plane itself.
-    pub fn add_own(&mut self, checks: Vec<Check>) {
+    pub fn add_own(&mut self, checks: Vec<NamedCheckResult>) {
         self.checks_itself = true;
         self.extend(checks);
     }
 
     /// Adds checks, and updates the verdict.
-    pub fn extend(&mut self, checks: impl IntoIterator<Item = Check>) {
+    pub fn extend(&mut self, checks: impl IntoIterator<Item = NamedCheckResult>) {
         self.checks.extend(checks);
-        self.verdict = self.checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok);
+        self.verdict = self
+            .checks
+            .iter()
+            .map(|check| check.finding.verdict)
+            .max()
+            .unwrap_or(CheckStatus::Ok);
     }
 }
 
 /// A finding, with the name of the check that has made it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Check {
+#[schemars(rename = "Check")]
+pub struct NamedCheckResult {
     pub check: String,
     #[serde(flatten)]
-    pub finding: Finding,
+    pub finding: CheckFinding,
 }
 
-impl Check {
+impl NamedCheckResult {
     /// Attaches the name of a check to its findings. If there are too many, it keeps the worst, and counts the others in one more finding.
-    pub fn all(name: &str, mut findings: Vec<Finding>) -> impl Iterator<Item = Self> + use<> {
+    pub fn all(name: &str, mut findings: Vec<CheckFinding>) -> impl Iterator<Item = Self> + use<> {
         if findings.len() > MAX_FINDINGS {
             // Meshes and zones take turns, so that one with many findings hides no other.
             let mut counts = BTreeMap::<_, usize>::new();
@@ -119,9 +124,9 @@ impl Check {
             let rest = findings.split_off(MAX_FINDINGS - 1);
             findings.extend(
                 rest.first()
-                    .map(|next| match rest.iter().filter(|one| one.verdict > Verdict::Ok).count() {
-                        0 => Finding::ok(format!("{} more checks of this kind pass", rest.len())),
-                        more => Finding {
+                    .map(|next| match rest.iter().filter(|one| one.verdict > CheckStatus::Ok).count() {
+                        0 => CheckFinding::ok(format!("{} more checks of this kind pass", rest.len())),
+                        more => CheckFinding {
                             message: format!("{more} more checks of this kind do not pass. The first: {}", next.message),
                             ..next.clone()
                         },
@@ -130,7 +135,7 @@ impl Check {
         }
         let check = name.to_owned();
         findings.into_iter().map(move |mut finding| {
-            if finding.code.is_empty() && finding.verdict > Verdict::Ok {
+            if finding.code.is_empty() && finding.verdict > CheckStatus::Ok {
                 finding.code.clone_from(&check);
             }
             let check = check.clone();
@@ -149,15 +154,15 @@ impl Check {
 }
 
 /// Runs the checks of the mesh.
-pub fn of(evidence: &Evidence) -> Report {
+pub fn of(evidence: &IncidentEvidence) -> HealthReport {
     let incidents = incident::of(evidence).alarms;
-    let (mut zone_healths, workloads) = (health::of_zones(evidence), proxies::Workloads::of(evidence));
+    let (mut zone_healths, workloads) = (health::of_zones(evidence), proxies::WorkloadHealthIndex::of(evidence));
     // An ingress that is cut off together with all other proxies may still work. Only calls and probes can tell.
     let is_only_cut_off =
         |zone: &str| workloads.cut_off.get(zone).is_some_and(|calls| !calls.is_bad()) && evidence.cannot_reach(zone).next().is_none();
     for zone in &mut zone_healths {
-        if zone.health.state != State::Offline && is_only_cut_off(&zone.name) {
-            zone.health = Health::new(State::Degraded, "no proxy reaches its control plane");
+        if zone.health.state != HealthState::Offline && is_only_cut_off(&zone.name) {
+            zone.health = HealthStatus::new(HealthState::Degraded, "no proxy reaches its control plane");
         }
     }
     let initial = |kind| retries::initial(evidence, kind);
@@ -198,9 +203,9 @@ pub fn of(evidence: &Evidence) -> Report {
     ];
     let all = all.into_iter().chain(hazards::checks(evidence));
     let all = all.chain(of_events::checks(evidence)).chain(up_to_date::checks(evidence));
-    let checks: Vec<Check> = all.flat_map(|(name, findings)| Check::all(name, findings)).collect();
-    Report {
-        verdict: checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok),
+    let checks: Vec<NamedCheckResult> = all.flat_map(|(name, findings)| NamedCheckResult::all(name, findings)).collect();
+    HealthReport {
+        verdict: checks.iter().map(|check| check.finding.verdict).max().unwrap_or(CheckStatus::Ok),
         checks,
         zones: zone_healths,
         checks_itself: false,
@@ -213,17 +218,17 @@ pub fn of(evidence: &Evidence) -> Report {
 const INGRESS_ADVICE: &str = "Start the ingress, or check the network and the firewall before it";
 
 /// Checks the zones of a global control plane.
-pub fn zones(zones: &[Named]) -> Vec<Finding> {
-    let judge = |Named { name, health }: &Named| match health.state {
-        State::Online | State::Degraded => Finding::ok(format!("Zone {name} is connected")),
-        State::Failing => Finding::new(
-            Verdict::Failed,
+pub fn zones(zones: &[NamedHealth]) -> Vec<CheckFinding> {
+    let judge = |NamedHealth { name, health }: &NamedHealth| match health.state {
+        HealthState::Online | HealthState::Degraded => CheckFinding::ok(format!("Zone {name} is connected")),
+        HealthState::Failing => CheckFinding::new(
+            CheckStatus::Failed,
             format!("Other zones cannot call zone {name}: {}", health.reason),
             INGRESS_ADVICE,
         )
-        .code(Code::IngressDown),
+        .code(FindingCode::IngressDown),
         _ if health.disabled || ursa_model::older_messages::is_disabled_zone(&health.reason) => {
-            Finding::new(Verdict::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it")
+            CheckFinding::new(CheckStatus::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it")
         }
         _ => {
             let since = health.since.as_ref().map(|since| format!(" at {since}")).unwrap_or_default();
@@ -231,45 +236,45 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
                 "Zone {name} is not connected: {}{since}; its proxies keep their last configuration",
                 health.reason
             );
-            Finding::new(
-                Verdict::Failed,
+            CheckFinding::new(
+                CheckStatus::Failed,
                 message,
                 format!("Start its control plane; `ursactl events zone {name}` says what happened, such as a refused token"),
             )
-            .code(Code::ZoneOffline)
+            .code(FindingCode::ZoneOffline)
         }
     };
-    let finding = |zone: &Named| judge(zone).about(Subject::zone(&zone.name));
+    let finding = |zone: &NamedHealth| judge(zone).about(FindingSubject::zone(&zone.name));
     match zones {
-        [] => vec![Finding::new(
-            Verdict::Warning,
+        [] => vec![CheckFinding::new(
+            CheckStatus::Warning,
             "There are no zones",
             "`ursactl zone enroll NAME` creates a token for a new zone",
         )],
         zones if zones.len() <= MAX_FINDINGS => zones.iter().map(finding).collect(),
         zones => {
-            let (connected, mut found): (Vec<_>, Vec<_>) = zones.iter().map(finding).partition(|one| one.verdict == Verdict::Ok);
+            let (connected, mut found): (Vec<_>, Vec<_>) = zones.iter().map(finding).partition(|one| one.verdict == CheckStatus::Ok);
             let summary = format!("{} of {} zones are connected", connected.len(), zones.len());
-            found.extend((!connected.is_empty()).then(|| Finding::ok(summary)));
+            found.extend((!connected.is_empty()).then(|| CheckFinding::ok(summary)));
             found
         }
     }
 }
 
 /// Checks the local zone's ingress. Applies only at a zone control plane.
-fn own_ingress(evidence: &Evidence) -> Vec<Finding> {
+fn own_ingress(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let problem = evidence.here.as_ref().and_then(|here| health::ingress_problem(evidence, here));
     Vec::from_iter(problem.map(|problem| {
-        Finding::new(
-            Verdict::Failed,
+        CheckFinding::new(
+            CheckStatus::Failed,
             format!("Other zones cannot call this zone: {problem}"),
             INGRESS_ADVICE,
         )
-        .code(Code::IngressDown)
+        .code(FindingCode::IngressDown)
     }))
 }
 
-fn lost(evidence: &Evidence) -> Vec<Finding> {
+fn lost(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let is_recent = |time: &str| Timestamp::parse_rfc3339(time).is_some_and(|time| time.0 + LOST_FOR > evidence.now.0);
     let names: Vec<String> = evidence
         .lost
@@ -282,34 +287,38 @@ fn lost(evidence: &Evidence) -> Vec<Finding> {
         listed(&names)
     );
     let advice = "`ursactl events --warnings` says where they ran, and whether they are refused. If one is gone for good: `ursactl proxies --forget NAME`";
-    Vec::from_iter((!names.is_empty()).then(|| Finding::new(Verdict::Warning, message, advice)))
+    Vec::from_iter((!names.is_empty()).then(|| CheckFinding::new(CheckStatus::Warning, message, advice)))
 }
 
 /// Returns the finding for an incident. A notice and a recovery are warnings.
-pub fn of_incident(incident: &Incident) -> Finding {
+pub fn of_incident(incident: &TrafficIncident) -> CheckFinding {
     let alarm = &incident.alarm;
     let verdict = match incident.assessment() {
-        _ if !alarm.certain => Verdict::Warning,
-        Assessment::Good { .. } => Verdict::Warning,
-        other => Verdict::from(&other),
+        _ if !alarm.certain => CheckStatus::Warning,
+        Assessment::Good { .. } => CheckStatus::Warning,
+        other => CheckStatus::from(&other),
     };
     let code = match alarm.what {
-        _ if !alarm.certain => Code::Calls,
-        detector::Kind::Slow => Code::CallsSlow,
-        detector::Kind::Refused => Code::CallsDenied,
-        detector::Kind::Failed => Code::CallsFail,
+        _ if !alarm.certain => FindingCode::Calls,
+        detector::AlarmKind::Slow => FindingCode::CallsSlow,
+        detector::AlarmKind::Refused => FindingCode::CallsDenied,
+        detector::AlarmKind::Failed => FindingCode::CallsFail,
     };
-    let finding = Finding::new(verdict, format!("{}. {}", incident.summary, incident.reason), &incident.advice);
-    finding.code(code).about(Subject::service(&alarm.mesh, &alarm.service))
+    let finding = CheckFinding::new(verdict, format!("{}. {}", incident.summary, incident.reason), &incident.advice);
+    finding.code(code).about(FindingSubject::service(&alarm.mesh, &alarm.service))
 }
 
-fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Vec<Finding> {
-    let mut found: Vec<Finding> = incidents.iter().take(INCIDENTS).map(of_incident).collect();
+fn calls(evidence: &IncidentEvidence, incidents: &[TrafficIncident], services: &ServiceHealthList) -> Vec<CheckFinding> {
+    let mut found: Vec<CheckFinding> = incidents.iter().take(INCIDENTS).map(of_incident).collect();
     if let Some(next) = incidents.get(INCIDENTS) {
         let message = format!("There are {} more alarms", incidents.len() - INCIDENTS);
-        found.push(Finding::new(of_incident(next).verdict, message, "`ursactl traffic` lists them"));
+        found.push(CheckFinding::new(
+            of_incident(next).verdict,
+            message,
+            "`ursactl traffic` lists them",
+        ));
     }
-    let with_incident: std::collections::BTreeSet<_> = incidents.iter().flat_map(Incident::services).collect();
+    let with_incident: std::collections::BTreeSet<_> = incidents.iter().flat_map(TrafficIncident::services).collect();
     let failing = services
         .items
         .iter()
@@ -317,7 +326,7 @@ fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Ve
     let failing: Vec<String> = failing.map(|one| one.service.to_string()).collect();
     if !failing.is_empty() {
         let message = format!("Calls have failed or were denied in the last minute: to {}", listed(&failing));
-        found.push(Finding::new(Verdict::Warning, message, "`ursactl traffic` says how"));
+        found.push(CheckFinding::new(CheckStatus::Warning, message, "`ursactl traffic` says how"));
     }
     let calls: u64 = evidence
         .calls
@@ -326,58 +335,64 @@ fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Ve
         .map(|flow| flow.counts.calls())
         .sum();
     if found.is_empty() && !evidence.calls.is_empty() {
-        found.push(Finding::ok(format!(
+        found.push(CheckFinding::ok(format!(
             "There is no alarm; {calls} calls were counted in the last minute"
         )));
     }
-    let unknown = |missing: &ursa_traffic::picture::Missing| {
-        Finding::new(
-            Verdict::Unknown,
+    let unknown = |missing: &ursa_traffic::picture::MissingZone| {
+        CheckFinding::new(
+            CheckStatus::Unknown,
             format!("The calls from zone {} are not known: {}", missing.zone, missing.reason),
             "",
         )
-        .about(Subject::zone(&missing.zone))
+        .about(FindingSubject::zone(&missing.zone))
     };
     found.extend(evidence.missing.iter().map(unknown));
     found
 }
 
 /// Returns the finding for an internal record that cannot be read.
-pub fn of_record(why: &Unreadable) -> Finding {
-    let finding = Finding::new(Verdict::Warning, why.to_string(), why.advice());
-    finding.code(Code::Records).about(Subject::named(Kind::Config.name(), &why.name))
+pub fn of_record(why: &UnreadableRecord) -> CheckFinding {
+    let finding = CheckFinding::new(CheckStatus::Warning, why.to_string(), why.advice());
+    finding
+        .code(FindingCode::Records)
+        .about(FindingSubject::named(Kind::Config.name(), &why.name))
 }
 
-fn rollouts(evidence: &Evidence) -> Vec<Finding> {
-    let finding = |rollout: Active| {
-        let verdict = if rollout.status.phase == Phase::Paused {
-            Verdict::Warning
+fn rollouts(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
+    let finding = |rollout: ActiveRollout| {
+        let verdict = if rollout.status.phase == RolloutPhase::Paused {
+            CheckStatus::Warning
         } else {
-            Verdict::Ok
+            CheckStatus::Ok
         };
-        Finding::new(verdict, describe_rollout(&rollout), rollout_advice(&rollout))
+        CheckFinding::new(verdict, describe_rollout(&rollout), rollout_advice(&rollout))
     };
-    let of_stored = |stored: &Arc<Resource>| Some(finding(Active::of(stored)?).about(Subject::of(stored)));
+    let of_stored = |stored: &Arc<Resource>| Some(finding(ActiveRollout::of(stored)?).about(FindingSubject::of(stored)));
     evidence.list(Kind::Rollout).iter().filter_map(of_stored).collect()
 }
 
 /// Returns a finding for each drained zone, whose calls are shifted to other zones. The finding reminds the operator that the drain is
 /// still in effect.
-fn drains(evidence: &Evidence) -> Vec<Finding> {
-    let finding = |Drain { zone, record, .. }: Drain| {
-        let verdict = if record.is_running() { Verdict::Ok } else { Verdict::Warning };
+fn drains(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
+    let finding = |ZoneDrain { zone, record, .. }: ZoneDrain| {
+        let verdict = if record.is_running() {
+            CheckStatus::Ok
+        } else {
+            CheckStatus::Warning
+        };
         let advice = format!("`ursactl zone drain-status {zone}` shows its calls; `ursactl zone undrain {zone}` brings them back");
-        let is_shown = record.shift.percent > 0 || record.phase == drain::Phase::Paused;
-        is_shown.then(|| Finding::new(verdict, format!("Zone {zone}: {}", record.message), advice).about(Subject::zone(&zone)))
+        let is_shown = record.shift.percent > 0 || record.phase == drain::DrainPhase::Paused;
+        is_shown.then(|| CheckFinding::new(verdict, format!("Zone {zone}: {}", record.message), advice).about(FindingSubject::zone(&zone)))
     };
     // The check `records` reports the others.
-    let readable = Drain::all(&evidence.catalog.durable).filter(|drain| drain.unreadable.is_none());
+    let readable = ZoneDrain::all(&evidence.catalog.durable).filter(|drain| drain.unreadable.is_none());
     readable.filter_map(finding).collect()
 }
 
 /// Suggests that sidecars load destinations on demand. The suggestion is made for each large mesh, unless the mesh has a label that turns
 /// this feature on or off.
-fn destinations(evidence: &Evidence) -> Vec<Finding> {
+fn destinations(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let finding = |mesh: &Arc<Resource>| {
         let (catalog, name) = (&evidence.catalog, mesh.name());
         if mesh.label(DESTINATIONS).is_some() || evidence.mesh.as_ref().is_some_and(|wanted| wanted != name) {
@@ -393,12 +408,12 @@ fn destinations(evidence: &Evidence) -> Vec<Finding> {
         };
         let sidecars = Some(catalog.list_in(Kind::Dataplane, name).iter().filter(has_all).count()).filter(|all| *all > 0)?;
         Some(
-            Finding::new(
-                Verdict::Warning,
+            CheckFinding::new(
+                CheckStatus::Warning,
                 format!("In mesh {name}, {sidecars} sidecars each hold all {services} services, at about 180 KiB a service"),
                 format!("Give the Mesh the label `{DESTINATIONS}: on-demand` and restart them; the value `all` ends this warning"),
             )
-            .about(Subject::of(mesh)),
+            .about(FindingSubject::of(mesh)),
         )
     };
     evidence.catalog.list(Kind::Mesh).iter().filter_map(finding).collect()

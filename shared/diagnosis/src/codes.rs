@@ -2,11 +2,11 @@
 //!
 //! Users route and filter by these codes, so a code keeps its name. `docs/reference/findings.md` is generated from the table.
 
-use self::Sent::{AsWarning, Failures, Never, Warnings};
+use self::AlarmTrigger::{AsWarning, Failures, Never, Warnings};
 
 /// Which findings with a code open an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum AlarmTrigger {
     /// A failure is sent as critical. A warning is not sent.
     Failures,
     /// A failure is sent as critical, and a warning as a warning.
@@ -26,14 +26,14 @@ macro_rules! codes {
     ($($variant:ident $name:literal $sent:expr, $meaning:literal;)*) => {
         /// The kind of problem that a finding or an alarm reports.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Code {
+        pub enum FindingCode {
             $(#[doc = $meaning] $variant,)*
         }
 
-        impl Code {
+        impl FindingCode {
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            const fn row(self) -> (&'static str, Sent, &'static str) {
+            const fn row(self) -> (&'static str, AlarmTrigger, &'static str) {
                 match self {
                     $(Self::$variant => ($name, $sent, $meaning),)*
                 }
@@ -126,7 +126,7 @@ codes! {
     Production "production" Never("it is checked only on request"), "A point of the production checklist is not met";
 }
 
-impl Code {
+impl FindingCode {
     /// Returns the code with this name. A newer zone may send a name that this version lacks.
     pub fn find(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.name() == name)
@@ -137,7 +137,7 @@ impl Code {
         self.row().0
     }
 
-    pub const fn sent(self) -> Sent {
+    pub const fn sent(self) -> AlarmTrigger {
         self.row().1
     }
 

@@ -13,7 +13,7 @@ use ursa_model::{
     kind::mesh_service::{MeshService, is_behind},
     labels,
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use crate::health::insight_of;
 
@@ -21,16 +21,16 @@ use crate::health::insight_of;
 type Selected = (String, String, String);
 
 /// An index of the Dataplanes behind a set of services. Build it once per list, so that the cost is linear in the Dataplanes.
-pub struct Connections<'a> {
-    catalog: &'a Catalog,
+pub struct ServiceProxyIndex<'a> {
+    catalog: &'a ResourceCatalog,
     /// The zone of this control plane; `None` at a global one.
     here: Option<&'a str>,
     dataplanes: HashMap<Selected, Vec<Arc<Resource>>>,
 }
 
-impl<'a> Connections<'a> {
+impl<'a> ServiceProxyIndex<'a> {
     /// Indexes the Dataplanes behind `services`. `here` is the zone of this control plane.
-    pub fn of<'b>(services: impl IntoIterator<Item = &'b Resource>, catalog: &'a Catalog, here: Option<&'a str>) -> Self {
+    pub fn of<'b>(services: impl IntoIterator<Item = &'b Resource>, catalog: &'a ResourceCatalog, here: Option<&'a str>) -> Self {
         let selected = services.into_iter().filter_map(|service| selected(service, &spec(service)?));
         let mut dataplanes: HashMap<Selected, Vec<Arc<Resource>>> = selected.map(|selected| (selected, Vec::new())).collect();
         let names: BTreeSet<(String, String)> = dataplanes.keys().map(|(mesh, label, _)| (mesh.clone(), label.clone())).collect();

@@ -2,32 +2,32 @@
 
 use ursa_model::{Kind, Kri, Labels, Resource, Timestamp, hash::is_hashed_from, labels, older_messages};
 use ursa_state::{
-    Catalog,
-    events::{Event, EventDetails},
+    ResourceCatalog,
+    events::{EventDetails, StoredEvent},
 };
-use ursa_traffic::{Callee, Caller, Counts, Edge, Window, picture::Missing, verdict::Assessment};
+use ursa_traffic::{CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, TrafficWindow, picture::MissingZone, verdict::Assessment};
 
 /// The input of the diagnosis.
 #[derive(Clone, Debug)]
-pub struct Evidence {
-    pub catalog: Catalog,
+pub struct IncidentEvidence {
+    pub catalog: ResourceCatalog,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<String>,
     /// The mesh to check. `None` means all meshes.
     pub mesh: Option<String>,
     pub now: Timestamp,
     /// For each zone, the caller-service pairs whose calls have degraded, and the recent configuration changes.
-    pub findings: Vec<Window>,
+    pub findings: Vec<TrafficWindow>,
     /// Each zone's calls of the last minute.
-    pub calls: Vec<Window>,
+    pub calls: Vec<TrafficWindow>,
     /// The zones that did not respond to the request for their traffic statistics.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
     /// The proxies that were lost in the last day and have not returned.
     pub lost: Vec<LostProxy>,
     /// The `ClockDiffers` events of the last few minutes, newest first.
-    pub wrong_clocks: Vec<Event>,
+    pub wrong_clocks: Vec<StoredEvent>,
     /// The recent events that checks read. `OBJECT_EVENTS` and `check::of_events::REASONS` list their reasons.
-    pub object_events: Vec<Event>,
+    pub object_events: Vec<StoredEvent>,
     /// The authorization services from which a proxy gets no decisions right now. `incident::authorization_probes` says which proxies to ask.
     pub unanswering: Vec<Kri>,
     /// The zones whose control plane has just started, each with the time. It is empty for alarms, which a restart must not end.
@@ -58,8 +58,8 @@ pub struct LostProxy {
     pub is_forgotten: bool,
 }
 
-impl From<Event> for LostProxy {
-    fn from(event: Event) -> Self {
+impl From<StoredEvent> for LostProxy {
+    fn from(event: StoredEvent) -> Self {
         let details = event.details.unwrap_or_else(|| EventDetails {
             workload: older_messages::lost_workload(&event.message).unwrap_or_default().to_owned(),
             ingress: older_messages::is_lost_ingress(&event.message),
@@ -98,9 +98,9 @@ impl LostProxy {
     }
 }
 
-impl Evidence {
+impl IncidentEvidence {
     /// Creates evidence without traffic and events.
-    pub fn new(catalog: Catalog, here: Option<&str>, mesh: Option<&str>, now: Timestamp) -> Self {
+    pub fn new(catalog: ResourceCatalog, here: Option<&str>, mesh: Option<&str>, now: Timestamp) -> Self {
         Self {
             catalog,
             here: here.map(str::to_owned),
@@ -127,14 +127,14 @@ impl Evidence {
 
     /// Judges the last minute's calls from other zones that went to `zone`.
     pub fn calls_into(&self, zone: &str) -> Assessment {
-        let mut sum = Counts::default();
+        let mut sum = CallCounts::default();
         let flows = self.calls.iter().flat_map(|window| &window.flows);
         for flow in flows.filter(|flow| flow.edge.from.zone != zone) {
             match flow.counts.zones.get(zone) {
-                Some(tries) => sum.add_calls(&Counts {
+                Some(tries) => sum.add_calls(&CallCounts {
                     requests: tries.calls,
                     status_5xx: tries.failed,
-                    ..Counts::default()
+                    ..CallCounts::default()
                 }),
                 None if flow.counts.zones.is_empty() && flow.edge.to.zone == zone => sum.add_calls(&flow.counts),
                 None => {}
@@ -144,9 +144,9 @@ impl Evidence {
     }
 
     /// Judges the last minute's calls to all ports of a service.
-    pub fn calls_to(&self, mesh: &str, service: &Callee) -> Assessment {
-        let (mut sum, service) = (Counts::default(), service.without_port());
-        let is_own = |edge: &Edge| edge.mesh == mesh && edge.to.name == service.name && edge.to.without_port() == service;
+    pub fn calls_to(&self, mesh: &str, service: &CalledServicePort) -> Assessment {
+        let (mut sum, service) = (CallCounts::default(), service.without_port());
+        let is_own = |edge: &TrafficEdge| edge.mesh == mesh && edge.to.name == service.name && edge.to.without_port() == service;
         let flows = self.calls.iter().flat_map(|window| &window.flows);
         flows.filter(|flow| is_own(&flow.edge)).for_each(|flow| sum.add_calls(&flow.counts));
         Assessment::of_calls(&sum)
@@ -161,14 +161,14 @@ impl Evidence {
     /// The zones that cannot reach any ingress of `zone`.
     pub(crate) fn cannot_reach<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = &'a str> {
         let is_it = move |(mesh, unreachable): &(String, String)| unreachable == zone && self.mesh.as_ref().is_none_or(|own| own == mesh);
-        let reports = move |window: &&Window| window.findings.iter().flat_map(|findings| &findings.unreachable_zones).any(is_it);
+        let reports = move |window: &&TrafficWindow| window.findings.iter().flat_map(|findings| &findings.unreachable_zones).any(is_it);
         self.findings.iter().filter(reports).map(|window| window.zone.as_str())
     }
 }
 
 /// Returns the name under which a proxy appears as a caller in traffic statistics.
-pub fn caller(dataplane: &Resource) -> Caller {
-    Caller {
+pub fn caller(dataplane: &Resource) -> CallingWorkload {
+    CallingWorkload {
         zone: dataplane.zone().unwrap_or_default().to_owned(),
         namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
         workload: dataplane.reported_workload().to_owned(),
@@ -176,7 +176,7 @@ pub fn caller(dataplane: &Resource) -> Caller {
 }
 
 /// Returns a query that also finds the Pods among `proxies` by the names of their ServiceAccounts.
-pub fn with_accounts<'a>(query: &ursa_traffic::Query, proxies: impl Iterator<Item = &'a Resource>) -> ursa_traffic::Query {
+pub fn with_accounts<'a>(query: &ursa_traffic::TrafficQuery, proxies: impl Iterator<Item = &'a Resource>) -> ursa_traffic::TrafficQuery {
     let (mut query, wanted) = (query.clone(), [query.service.as_deref(), query.from.as_deref()]);
     if wanted != [None; 2] {
         let named = proxies.filter(|proxy| wanted.contains(&Some(proxy.workload())));
@@ -186,8 +186,8 @@ pub fn with_accounts<'a>(query: &ursa_traffic::Query, proxies: impl Iterator<Ite
 }
 
 /// Returns the name under which a port or service appears in traffic statistics.
-pub(crate) fn callee(kri: Kri) -> Callee {
-    Callee {
+pub(crate) fn callee(kri: Kri) -> CalledServicePort {
+    CalledServicePort {
         kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),
         zone: kri.zone,
         namespace: kri.namespace,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, Resource, labels};
 
-use crate::Code;
+use crate::FindingCode;
 
 /// Maximum number of names in one message.
 const NAMES: usize = 5;
@@ -11,7 +11,8 @@ const NAMES: usize = 5;
 /// The result of a check, from good to bad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum Verdict {
+#[schemars(rename = "Verdict")]
+pub enum CheckStatus {
     Ok,
     /// The result is not known, or the user may not see it.
     Unknown,
@@ -20,7 +21,7 @@ pub enum Verdict {
     Failed,
 }
 
-impl From<&ursa_traffic::verdict::Assessment> for Verdict {
+impl From<&ursa_traffic::verdict::Assessment> for CheckStatus {
     fn from(assessment: &ursa_traffic::verdict::Assessment) -> Self {
         match (assessment.is_good(), assessment.is_bad()) {
             (true, _) => Self::Ok,
@@ -32,8 +33,9 @@ impl From<&ursa_traffic::verdict::Assessment> for Verdict {
 
 /// The result of a check, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Finding {
-    pub verdict: Verdict,
+#[schemars(rename = "Finding")]
+pub struct CheckFinding {
+    pub verdict: CheckStatus,
     pub message: String,
     /// The action that the user should take. Empty if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -41,15 +43,14 @@ pub struct Finding {
     /// The kind of problem, such as `zone-offline`. A passing finding may have none, and releases before 0.6 send none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub code: String,
-    #[serde(default, skip_serializing_if = "Subject::is_empty")]
-    pub subject: Subject,
+    #[serde(default, skip_serializing_if = "FindingSubject::is_empty")]
+    pub subject: FindingSubject,
 }
 
 /// The mesh, zone or resource that a finding is about. A field is empty if the finding is not confined to one value of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-#[schemars(rename = "FindingSubject")]
-pub struct Subject {
+pub struct FindingSubject {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mesh: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -63,7 +64,7 @@ pub struct Subject {
     pub name: String,
 }
 
-impl Subject {
+impl FindingSubject {
     /// Names a resource. Every reader sees findings, so a resource that only administrators may read gets no name.
     pub fn of(resource: &Resource) -> Self {
         let kind = resource.kind();
@@ -82,7 +83,7 @@ impl Subject {
         }
     }
 
-    pub fn service(mesh: &str, service: &ursa_traffic::Callee) -> Self {
+    pub fn service(mesh: &str, service: &ursa_traffic::CalledServicePort) -> Self {
         Self {
             namespace: service.namespace.clone(),
             ..Self::named(&service.kind, &service.name).in_mesh(mesh).in_zone(&service.zone)
@@ -128,29 +129,29 @@ impl Subject {
     }
 }
 
-impl Finding {
-    pub fn new(verdict: Verdict, message: impl Into<String>, advice: impl Into<String>) -> Self {
+impl CheckFinding {
+    pub fn new(verdict: CheckStatus, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             verdict,
             message: message.into(),
             advice: advice.into(),
             code: String::new(),
-            subject: Subject::default(),
+            subject: FindingSubject::default(),
         }
     }
 
-    /// Sets the code. A finding without one gets the name of its check, which must then be in the table of [`Code`]s.
-    pub fn code(mut self, code: Code) -> Self {
+    /// Sets the code. A finding without one gets the name of its check, which must then be in the table of [`FindingCode`]s.
+    pub fn code(mut self, code: FindingCode) -> Self {
         code.name().clone_into(&mut self.code);
         self
     }
 
-    pub fn about(self, subject: Subject) -> Self {
+    pub fn about(self, subject: FindingSubject) -> Self {
         Self { subject, ..self }
     }
 
     pub fn ok(message: impl Into<String>) -> Self {
-        Self::new(Verdict::Ok, message, "")
+        Self::new(CheckStatus::Ok, message, "")
     }
 }
 

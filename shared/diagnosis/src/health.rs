@@ -11,9 +11,9 @@ use ursa_model::{
     labels,
     service_labels::{POD_PHASE, STARTING, TERMINATING},
 };
-use ursa_state::{Catalog, events::Event};
+use ursa_state::{ResourceCatalog, events::StoredEvent};
 
-use crate::{Evidence, listed, proxy_faults};
+use crate::{IncidentEvidence, listed, proxy_faults};
 
 /// Label in which a zone records that a proxy is `starting`, or `draining` with an optional suffix.
 const PHASE: &str = "ursa.io/phase";
@@ -30,8 +30,7 @@ const MAX_STARTS: u64 = 3;
 /// How well a proxy, a zone or a service works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "HealthState")]
-pub enum State {
+pub enum HealthState {
     Online,
     /// The proxy, zone or service works only in part.
     Degraded,
@@ -49,7 +48,7 @@ pub enum State {
     Unknown,
 }
 
-impl State {
+impl HealthState {
     /// Returns the state's name, as it appears in JSON.
     pub fn name(self) -> &'static str {
         match self {
@@ -66,8 +65,9 @@ impl State {
 
 /// A state and its reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Health {
-    pub state: State,
+#[schemars(rename = "Health")]
+pub struct HealthStatus {
+    pub state: HealthState,
     /// The reason for a state other than online. Empty if it is online.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
@@ -82,13 +82,13 @@ pub struct Health {
     pub may_reconnect: bool,
 }
 
-impl Health {
+impl HealthStatus {
     /// Whether a proxy with this health is known to take no calls.
     pub(crate) fn takes_no_calls(&self) -> bool {
-        matches!(self.state, State::Offline | State::Idle)
+        matches!(self.state, HealthState::Offline | HealthState::Idle)
     }
 
-    pub fn new(state: State, reason: impl Into<String>) -> Self {
+    pub fn new(state: HealthState, reason: impl Into<String>) -> Self {
         Self {
             state,
             reason: reason.into(),
@@ -104,38 +104,38 @@ impl Health {
         };
         Self {
             since,
-            ..Self::new(State::Offline, reason)
+            ..Self::new(HealthState::Offline, reason)
         }
     }
 
     /// Returns the health of a proxy or service in a disconnected zone. The state is `Unknown`, because proxies keep their configuration
     /// and may still work.
     pub(crate) fn in_disconnected_zone(zone: &str) -> Self {
-        Self::new(State::Unknown, format!("zone {zone} is not connected"))
+        Self::new(HealthState::Unknown, format!("zone {zone} is not connected"))
     }
 }
 
 /// The health of a zone or a proxy, with its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "ZoneHealth")]
-pub struct Named {
+pub struct NamedHealth {
     pub name: String,
     #[serde(flatten)]
-    pub health: Health,
+    pub health: HealthStatus,
 }
 
 /// Reads the insight of a Dataplane.
-pub fn insight_of(catalog: &Catalog, dataplane: &Resource) -> Option<DataplaneInsight> {
+pub fn insight_of(catalog: &ResourceCatalog, dataplane: &Resource) -> Option<DataplaneInsight> {
     let key = ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok()?;
     catalog.get(&key)?.spec().ok()
 }
 
-pub(crate) fn zone_insight(catalog: &Catalog, zone: &str) -> Option<ZoneInsight> {
+pub(crate) fn zone_insight(catalog: &ResourceCatalog, zone: &str) -> Option<ZoneInsight> {
     catalog.get(&ResourceKey::new(Kind::ZoneInsight, "", zone).ok()?)?.spec().ok()
 }
 
 /// Whether a zone is known to be disconnected from this control plane. `here` is the zone of this control plane.
-pub fn is_zone_offline(catalog: &Catalog, here: Option<&str>, zone: &str) -> bool {
+pub fn is_zone_offline(catalog: &ResourceCatalog, here: Option<&str>, zone: &str) -> bool {
     here.is_none() && zone_insight(catalog, zone).is_some_and(|insight| !insight.is_online())
 }
 
@@ -146,9 +146,9 @@ pub(crate) fn expired_at(insight: &DataplaneInsight, now: Timestamp) -> Option<&
 }
 
 /// Determines a proxy's health from its connection, its inbounds and listeners, its certificate, and the configuration that it runs.
-pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, now: Timestamp) -> Health {
+pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, now: Timestamp) -> HealthStatus {
     let Some(insight) = insight.filter(|insight| insight.is_online()) else {
-        return Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone()));
+        return HealthStatus::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone()));
     };
     let networking = &dataplane.networking;
     let of_services = || networking.inbound.iter().filter(|inbound| !inbound.is_ignored());
@@ -165,31 +165,33 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
     reasons.extend(expired_at(insight, now).map(|_| "its certificate has expired".to_owned()));
     if let Some(behind) = insight.behind.as_ref().filter(|_| !is_closed) {
         reasons.push(format!("{}; it fell behind", behind.message));
-        return Health {
+        return HealthStatus {
             since: Some(behind.since.clone()),
-            ..Health::new(State::Behind, reasons.join("; "))
+            ..HealthStatus::new(HealthState::Behind, reasons.join("; "))
         };
     }
     let state = match reasons.is_empty() {
-        true if !placeholders.is_empty() => return Health::new(State::Idle, "its Pod is not ready, and no service sends calls to it"),
-        true => State::Online,
-        false if is_closed => State::Offline,
-        false => State::Degraded,
+        true if !placeholders.is_empty() => {
+            return HealthStatus::new(HealthState::Idle, "its Pod is not ready, and no service sends calls to it");
+        }
+        true => HealthState::Online,
+        false if is_closed => HealthState::Offline,
+        false => HealthState::Degraded,
     };
-    Health::new(state, reasons.join("; "))
+    HealthStatus::new(state, reasons.join("; "))
 }
 
 /// Determines the health of a stored Dataplane. `here` is the zone of this control plane.
-pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now: Timestamp) -> Health {
+pub fn of_proxy(catalog: &ResourceCatalog, here: Option<&str>, dataplane: &Resource, now: Timestamp) -> HealthStatus {
     if let Some(zone) = dataplane.zone().filter(|zone| is_zone_offline(catalog, here, zone)) {
-        return Health::in_disconnected_zone(zone);
+        return HealthStatus::in_disconnected_zone(zone);
     }
     let insight = insight_of(catalog, dataplane);
     let mut spec: Dataplane = dataplane.spec().unwrap_or_default();
     if labels::is_stand_in(&dataplane.labels) {
         return match spec.networking.inbound.iter().any(|inbound| inbound.is_ready()) {
-            true => Health::new(State::Unknown, "it stands in for a proxy of Kuma"),
-            false => Health::new(State::Idle, "it stands in for a proxy of Kuma, and gets no calls"),
+            true => HealthStatus::new(HealthState::Unknown, "it stands in for a proxy of Kuma"),
+            false => HealthStatus::new(HealthState::Idle, "it stands in for a proxy of Kuma, and gets no calls"),
         };
     }
     let fault = proxy_faults::apply(dataplane, &mut spec);
@@ -201,14 +203,14 @@ pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now
     let is_connected = insight.is_some_and(|insight| insight.is_online());
     let of_sidecar = dataplane.label(PHASE).and_then(|phase| phase.split('.').next());
     match of_sidecar.or(dataplane.label(POD_PHASE)) {
-        Some(STARTING) if is_recent && health.state == State::Offline => Health::new(State::Idle, "it is starting"),
-        Some("draining" | TERMINATING) if is_recent || is_connected => Health::new(State::Idle, "it is shutting down"),
+        Some(STARTING) if is_recent && health.state == HealthState::Offline => HealthStatus::new(HealthState::Idle, "it is starting"),
+        Some("draining" | TERMINATING) if is_recent || is_connected => HealthStatus::new(HealthState::Idle, "it is shutting down"),
         _ => health,
     }
 }
 
-/// Fills [`Evidence::restarted`]. A zone reads its `NodeStarted` events in `own`. A global control plane reads when its zones connected.
-pub fn note_restarts(evidence: &mut Evidence, own: &[Event]) {
+/// Fills [`IncidentEvidence::restarted`]. A zone reads its `NodeStarted` events in `own`. A global control plane reads when its zones connected.
+pub fn note_restarts(evidence: &mut IncidentEvidence, own: &[StoredEvent]) {
     let mut zones: Vec<(String, Vec<(Timestamp, u64)>)> = Vec::new();
     if let Some(here) = &evidence.here {
         zones.push((here.clone(), own.iter().map(|event| (event.time, event.count)).collect()));
@@ -231,46 +233,46 @@ pub fn note_restarts(evidence: &mut Evidence, own: &[Event]) {
 }
 
 /// Like [`of_proxy`], but the state is unknown while the proxy may still be reconnecting to a restarted control plane.
-pub(crate) fn of_checked_proxy(evidence: &Evidence, dataplane: &Resource) -> Health {
+pub(crate) fn of_checked_proxy(evidence: &IncidentEvidence, dataplane: &Resource) -> HealthStatus {
     let health = of_proxy(&evidence.catalog, evidence.here.as_deref(), dataplane, evidence.now);
     let start = dataplane.zone().and_then(|zone| evidence.restarted.get(zone));
-    let Some(start) = start.filter(|start| health.state == State::Offline && dataplane.created < **start) else {
+    let Some(start) = start.filter(|start| health.state == HealthState::Offline && dataplane.created < **start) else {
         return health;
     };
     let left = health.since.as_deref().and_then(Timestamp::parse_rfc3339);
     let left_with_restart = left.is_none_or(|left| left < *start && start.0 - left.0 < RECENT_STARTS);
     if left_with_restart && insight_of(&evidence.catalog, dataplane).is_none_or(|insight| !insight.is_online()) {
-        return Health {
+        return HealthStatus {
             may_reconnect: true,
-            ..Health::new(State::Unknown, "its control plane has just started")
+            ..HealthStatus::new(HealthState::Unknown, "its control plane has just started")
         };
     }
     health
 }
 
 /// Determines a zone's health from its connection to the global control plane.
-pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> Health {
+pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> HealthStatus {
     match insight {
-        _ if !is_enabled => Health {
+        _ if !is_enabled => HealthStatus {
             disabled: true,
-            ..Health::new(State::Offline, "it is disabled")
+            ..HealthStatus::new(HealthState::Offline, "it is disabled")
         },
-        Some(insight) if insight.is_online() => Health::new(State::Online, ""),
-        _ => Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone())),
+        Some(insight) if insight.is_online() => HealthStatus::new(HealthState::Online, ""),
+        _ => HealthStatus::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone())),
     }
 }
 
 /// Determines the health of a stored Zone from its connection. `here` is this control plane's zone. At a zone control plane (`here` is set)
 /// the health is unknown, because only the global control plane sees the zones' connections.
-pub fn of_zone(catalog: &Catalog, here: Option<&str>, zone: &Resource) -> Health {
+pub fn of_zone(catalog: &ResourceCatalog, here: Option<&str>, zone: &Resource) -> HealthStatus {
     match here {
-        Some(_) => Health::new(State::Unknown, "this is not the global control plane"),
+        Some(_) => HealthStatus::new(HealthState::Unknown, "this is not the global control plane"),
         None => of_zone_connection(zone.spec.value()["enabled"] != false, zone_insight(catalog, zone.name()).as_ref()),
     }
 }
 
 /// Says why other zones cannot call through the ingress of a zone, if there is evidence of that.
-pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String> {
+pub(crate) fn ingress_problem(evidence: &IncidentEvidence, zone: &str) -> Option<String> {
     let of_zone = |resource: &&std::sync::Arc<Resource>| resource.zone() == Some(zone);
     let dataplanes = evidence.list(Kind::Dataplane);
     let ingresses = dataplanes
@@ -295,15 +297,15 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
 }
 
 /// Determines the health of all zones from their connections and their ingresses. At a zone control plane the list is empty.
-pub fn of_zones(evidence: &Evidence) -> Vec<Named> {
+pub fn of_zones(evidence: &IncidentEvidence) -> Vec<NamedHealth> {
     let zones = evidence.catalog.list(Kind::Zone).into_iter().filter(|_| evidence.here.is_none());
     let judge = |zone: std::sync::Arc<Resource>| {
         let mut health = of_zone(&evidence.catalog, None, &zone);
-        if let Some(problem) = ingress_problem(evidence, zone.name()).filter(|_| health.state == State::Online) {
-            health = Health::new(State::Failing, problem);
+        if let Some(problem) = ingress_problem(evidence, zone.name()).filter(|_| health.state == HealthState::Online) {
+            health = HealthStatus::new(HealthState::Failing, problem);
         }
         let name = zone.name().to_owned();
-        Named { name, health }
+        NamedHealth { name, health }
     };
     zones.map(judge).collect()
 }

@@ -11,9 +11,9 @@ use ursa_model::{
     kind::mesh_multi_zone_service::MeshMultiZoneService,
     relay::{self, RELAY},
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
-use crate::{Evidence, Finding, Subject, Verdict, health, listed};
+use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence, health, listed};
 
 /// The advice for a hidden zone (one that is reachable only through a relay zone) if its tunnel to the relay is down.
 pub(crate) const TUNNEL_ADVICE: &str = "The log of the hidden zone's ingress says why it cannot connect to the relay";
@@ -29,7 +29,7 @@ pub(crate) struct HiddenZone {
 
 /// Returns the mesh's hidden zones, which are reachable only through a relay zone. They are found by the relay label on MeshZoneAddresses
 /// and on ingresses. Ingresses must be searched too, because a zone has no MeshZoneAddress while its relay is unknown.
-pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> Vec<HiddenZone> {
+pub(crate) fn of_mesh(catalog: &ResourceCatalog, mesh: &str) -> Vec<HiddenZone> {
     let addresses: Arc<[_]> = catalog.list_in(Kind::MeshZoneAddress, mesh).into();
     let proxies = catalog.list_in(Kind::Dataplane, mesh);
     let ingresses = proxies.iter().filter(|proxy| proxy.label(relay::TUNNELS).is_some());
@@ -85,7 +85,7 @@ impl HiddenZone {
 
 /// Returns the findings for hidden zones, which are reachable only through a relay zone. A global control plane checks the tunnel of every
 /// hidden zone, and a zone control plane only its own.
-pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(crate) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let mut found = Vec::new();
     for mesh in evidence.catalog.list(Kind::Mesh) {
         if evidence.mesh.as_ref().is_some_and(|wanted| wanted != mesh.name()) {
@@ -96,7 +96,7 @@ pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
         found.extend(
             all.iter()
                 .filter(is_ours)
-                .map(|hidden| of_zone(evidence, hidden).about(Subject::mesh(mesh.name()).in_zone(&hidden.zone))),
+                .map(|hidden| of_zone(evidence, hidden).about(FindingSubject::mesh(mesh.name()).in_zone(&hidden.zone))),
         );
         found.extend(same_identities(&all));
         found.extend(unbalanced(evidence, mesh.name(), &all));
@@ -104,31 +104,31 @@ pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
     found
 }
 
-fn of_zone(evidence: &Evidence, hidden: &HiddenZone) -> Finding {
+fn of_zone(evidence: &IncidentEvidence, hidden: &HiddenZone) -> CheckFinding {
     let HiddenZone { zone, relay, .. } = hidden;
-    let failed = |why: &str, advice| Finding::new(Verdict::Failed, format!("Hidden zone {zone} has no tunnel: {why}"), advice);
+    let failed = |why: &str, advice| CheckFinding::new(CheckStatus::Failed, format!("Hidden zone {zone} has no tunnel: {why}"), advice);
     if let Some((why, advice)) = hidden.problem() {
         failed(&why, advice)
     } else if evidence.has_no_tunnel(zone) {
         failed(&format!("its own probes through {relay} get no answer"), TUNNEL_ADVICE)
     } else if evidence.findings.iter().any(|window| window.zone == *zone) {
-        Finding::ok(format!("Hidden zone {zone} is called through {relay}"))
+        CheckFinding::ok(format!("Hidden zone {zone} is called through {relay}"))
     } else {
         let message = format!("Hidden zone {zone} has not reported whether its tunnels to {relay} are open");
-        Finding::new(Verdict::Unknown, message, "")
+        CheckFinding::new(CheckStatus::Unknown, message, "")
     }
 }
 
 /// Warns of hidden zones whose ingresses have the same SPIFFE ID. The relay cannot tell them apart.
-fn same_identities(all: &[HiddenZone]) -> Option<Finding> {
+fn same_identities(all: &[HiddenZone]) -> Option<CheckFinding> {
     let mut zones_by_id = BTreeMap::<String, Vec<&str>>::new();
     for hidden in all {
         let ids = hidden.ids_of(&hidden.zone).into_iter();
         ids.for_each(|id| zones_by_id.entry(id).or_default().push(&hidden.zone));
     }
     let (id, zones) = zones_by_id.into_iter().find(|(_, zones)| zones.len() > 1)?;
-    Some(Finding::new(
-        Verdict::Warning,
+    Some(CheckFinding::new(
+        CheckStatus::Warning,
         format!(
             "The ingresses of hidden zones {} all have the identity {id}, so each can take the others' calls",
             listed(zones)
@@ -140,7 +140,7 @@ fn same_identities(all: &[HiddenZone]) -> Option<Finding> {
 /// Warns about zones that run an older version. Such a zone treats a relay zone and the hidden zones behind it as one endpoint, so it
 /// cannot balance calls between them. The warning appears only if a MeshMultiZoneService has instances in several zones behind that
 /// endpoint.
-fn unbalanced(evidence: &Evidence, mesh: &str, all: &[HiddenZone]) -> Option<Finding> {
+fn unbalanced(evidence: &IncidentEvidence, mesh: &str, all: &[HiddenZone]) -> Option<CheckFinding> {
     let catalog = &evidence.catalog;
     let is_old = |zone: &&Arc<Resource>| health::zone_insight(catalog, zone.name()).is_some_and(|insight| !insight.ursa_hidden_zones);
     let zones = catalog.list(Kind::Zone);
@@ -170,8 +170,8 @@ fn unbalanced(evidence: &Evidence, mesh: &str, all: &[HiddenZone]) -> Option<Fin
         .collect();
     (!names.is_empty()).then(|| {
         let (old, names) = (listed(old), listed(names));
-        Finding::new(
-            Verdict::Warning,
+        CheckFinding::new(
+            CheckStatus::Warning,
             format!("Zones {old} cannot balance or fail over between a relay and its hidden zones, when they call {names}"),
             "Upgrade these zones. Until then, the relay's own zone gets their calls if it has the service",
         )
@@ -198,7 +198,7 @@ mod tests {
     }
 
     fn messages(mesh: &Mesh) -> String {
-        let found = findings(&Evidence::new(mesh.catalog(), None, None, NOW)).into_iter();
+        let found = findings(&IncidentEvidence::new(mesh.catalog(), None, None, NOW)).into_iter();
         Vec::from_iter(found.map(|finding| format!("{:?}: {}", finding.verdict, finding.message))).join("\n")
     }
 

@@ -9,22 +9,22 @@ use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, Timestamp};
 use ursa_rollout::refusals::RefusalJudge;
 use ursa_traffic::{
-    Callee, Caller, Edge, Reason,
-    alarms::{self, Alarm},
-    detector::Kind,
+    CalledServicePort, CallingWorkload, Reason, TrafficEdge,
+    alarms::{self, TrafficAlarm},
+    detector::AlarmKind,
     monitor::FAILING_SECONDS,
-    picture::Missing,
+    picture::MissingZone,
     report::MAX_INTERVAL_SECONDS,
-    verdict::{Assessment, Proof},
+    verdict::{Assessment, HealthProof},
 };
 
 use crate::{
-    Evidence, evidence,
-    health::{self, State},
+    IncidentEvidence, evidence,
+    health::{self, HealthState},
     listed,
-    recovery::Baseline,
+    recovery::AlarmBaseline,
     services::{self, ServiceHealth},
-    why::CalledEnd,
+    why::ReceivingProxy,
 };
 
 mod causes;
@@ -38,8 +38,8 @@ mod paths;
 mod tests;
 mod tls;
 
-pub use causes::Deploy;
-pub use changes::{ChangedResource, History, Judgement};
+pub use causes::RecentDeploy;
+pub use changes::{ChangeDiagnosis, ChangedResource, ResourceHistory};
 use paths::Paths;
 
 /// Tolerance in seconds when alarms are linked by cause. An alarm can still count as the cause of another alarm if it began at most this
@@ -53,17 +53,19 @@ const MAX_UNREADY_SHARE: f64 = 0.8;
 /// The response of `GET /traffic/alarms`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Incidents {
-    pub alarms: Vec<Incident>,
+#[schemars(rename = "Incidents")]
+pub struct IncidentList {
+    pub alarms: Vec<TrafficIncident>,
     /// Number of caller-service pairs that have no baseline of normal traffic yet.
     pub new_edges: usize,
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
 }
 
 /// The kind of cause of an incident.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum Blame {
+#[schemars(rename = "Blame")]
+pub enum IncidentCauseKind {
     /// A configuration change caused the incident. The alarm's `cause` field identifies the change.
     Change,
     Application,
@@ -90,16 +92,17 @@ pub enum Blame {
 
 /// An alarm with its explanation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Incident {
+#[schemars(rename = "Incident")]
+pub struct TrafficIncident {
     #[serde(flatten)]
-    pub alarm: Alarm,
+    pub alarm: TrafficAlarm,
     /// The start, in RFC 3339.
     pub since: String,
     /// What happens, as in `Calls to pay in west fail: 100%, usually almost none`.
     #[serde(default)]
     pub summary: String,
     #[serde(default)]
-    pub blame: Blame,
+    pub blame: IncidentCauseKind,
     /// Why it happens, in one sentence without a full stop.
     #[serde(default)]
     pub reason: String,
@@ -108,30 +111,30 @@ pub struct Incident {
     pub advice: String,
     /// The service that is the root cause, if this incident results from the failure of another service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub root: Option<Callee>,
+    pub root: Option<CalledServicePort>,
     /// All affected services, if the incident is about an ingress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub services: Vec<Callee>,
+    pub services: Vec<CalledServicePort>,
     /// The resources that changed in the revision that is the alarm's suspected cause. Lists only the changes that this control plane
     /// knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<ChangedResource>,
     /// The deploy with which the incident began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deploy: Option<Deploy>,
+    pub deploy: Option<RecentDeploy>,
 }
 
-fn summary(alarm: &Alarm) -> String {
+fn summary(alarm: &TrafficAlarm) -> String {
     format!("Calls to {} {}: {}", alarm.service, alarm.verb(), alarm.extent())
 }
 
-impl Incident {
+impl TrafficIncident {
     /// Creates the incident of an alarm, without an explanation.
-    fn new(alarm: Alarm) -> Self {
+    fn new(alarm: TrafficAlarm) -> Self {
         Self {
             since: Timestamp(alarm.since.saturating_mul(1000)).rfc3339(),
             summary: summary(&alarm),
-            blame: Blame::Unknown,
+            blame: IncidentCauseKind::Unknown,
             reason: String::new(),
             advice: String::new(),
             root: None,
@@ -143,11 +146,11 @@ impl Incident {
     }
 
     /// Creates an incident from an alarm alone. Use it when the control plane sent no explanation.
-    pub fn without_evidence(alarm: Alarm) -> Self {
+    pub fn without_evidence(alarm: TrafficAlarm) -> Self {
         let mut incident = Self::new(alarm);
         match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, "")) {
-            Some((reason, advice)) => incident.explain(Blame::Change, &reason, advice),
-            None => incident.explain(Blame::Unknown, "no configuration change matches", ""),
+            Some((reason, advice)) => incident.explain(IncidentCauseKind::Change, &reason, advice),
+            None => incident.explain(IncidentCauseKind::Unknown, "no configuration change matches", ""),
         }
         incident
     }
@@ -159,7 +162,7 @@ impl Incident {
 
     /// Says what the newest calls show.
     pub fn assessment(&self) -> Assessment {
-        let Alarm {
+        let TrafficAlarm {
             counts,
             recovering,
             unknown,
@@ -167,18 +170,20 @@ impl Incident {
         } = &self.alarm;
         match (unknown, recovering) {
             (Some(unknown), _) => Assessment::unknown(unknown),
-            (_, Some(_)) => Assessment::of(Proof::Calls((counts.calls() - counts.failed()).saturating_sub(counts.refused()))),
+            (_, Some(_)) => Assessment::of(HealthProof::Calls(
+                (counts.calls() - counts.failed()).saturating_sub(counts.refused()),
+            )),
             _ => Assessment::bad(&self.summary),
         }
     }
 
     /// Returns what the calls must return to before the incident is over.
-    pub fn baselines(&self) -> Vec<Baseline> {
-        Baseline::of(&self.alarm)
+    pub fn baselines(&self) -> Vec<AlarmBaseline> {
+        AlarmBaseline::of(&self.alarm)
     }
 
     /// The affected services.
-    pub fn services(&self) -> &[Callee] {
+    pub fn services(&self) -> &[CalledServicePort] {
         match self.services.is_empty() {
             true => std::slice::from_ref(&self.alarm.service),
             false => &self.services,
@@ -186,7 +191,7 @@ impl Incident {
     }
 
     /// Sets the explanation. The symptoms of the calls are added to `reason`.
-    fn explain(&mut self, blame: Blame, reason: &str, advice: impl Into<String>) {
+    fn explain(&mut self, blame: IncidentCauseKind, reason: &str, advice: impl Into<String>) {
         let symptoms = self.alarm.symptoms().map(|symptoms| format!(": {symptoms}")).unwrap_or_default();
         let mut letters = reason.chars();
         let first = letters.next().map(|first| first.to_ascii_uppercase());
@@ -196,15 +201,15 @@ impl Incident {
 
     /// Whether at least half of the alarm's failed or refused calls had a reason for which `is_wanted` returns `true`.
     fn is_mostly(&self, is_wanted: impl Fn(Reason) -> bool) -> bool {
-        let is_own = |reason: Reason| reason.is_refusal() == (self.alarm.what == Kind::Refused);
+        let is_own = |reason: Reason| reason.is_refusal() == (self.alarm.what == AlarmKind::Refused);
         let wanted = self.alarm.counts.calls_with(|reason| is_own(reason) && is_wanted(reason));
         wanted > 0 && wanted * 2 >= self.alarm.counts.calls_with(is_own)
     }
 
     /// Returns the `ursactl` command that diagnoses the first affected caller-service pair step by step.
     pub(crate) fn why_command(&self) -> String {
-        let command = |Edge { from, to, .. }: &Edge| {
-            let to = Callee {
+        let command = |TrafficEdge { from, to, .. }: &TrafficEdge| {
+            let to = CalledServicePort {
                 zone: String::new(),
                 ..to.clone()
             };
@@ -216,7 +221,7 @@ impl Incident {
                 false => format!("`ursactl why {from} {to}` checks each step"),
             }
         };
-        let edge = self.alarm.edges.first().filter(|edge| edge.to != Callee::passthrough());
+        let edge = self.alarm.edges.first().filter(|edge| edge.to != CalledServicePort::passthrough());
         edge.map_or_else(
             || "`ursactl traffic passthrough` lists the hosts. Check them, and each MeshPassthrough".to_owned(),
             command,
@@ -225,13 +230,19 @@ impl Incident {
 }
 
 /// If the ingress of the service's zone causes the incident, returns a description of the ingress problem.
-fn ingress_problem(incident: &Incident, service: Option<&ServiceHealth>, known: Option<&String>, evidence: &Evidence) -> Option<String> {
+fn ingress_problem(
+    incident: &TrafficIncident,
+    service: Option<&ServiceHealth>,
+    known: Option<&String>,
+    evidence: &IncidentEvidence,
+) -> Option<String> {
     let (alarm, zone) = (&incident.alarm, &incident.alarm.service.zone);
-    if zone.is_empty() || alarm.what == Kind::Refused || alarm.edges.iter().any(|edge| edge.from.zone == *zone) {
+    if zone.is_empty() || alarm.what == AlarmKind::Refused || alarm.edges.iter().any(|edge| edge.from.zone == *zone) {
         return None;
     }
-    let is_up =
-        service.is_some_and(|service| service.health.state == State::Online) && alarm.cause.is_none() && alarm.counts.tls_failures == 0;
+    let is_up = service.is_some_and(|service| service.health.state == HealthState::Online)
+        && alarm.cause.is_none()
+        && alarm.counts.tls_failures == 0;
     let addresses = || evidence.catalog.list_in(ursa_model::Kind::MeshZoneAddress, &alarm.mesh);
     match known {
         Some(problem) => Some(problem.clone()),
@@ -243,11 +254,11 @@ fn ingress_problem(incident: &Incident, service: Option<&ServiceHealth>, known: 
 
 /// Explains an incident without looking at the calls that its service makes. `change` is what the changes before it explain.
 fn explain_alone(
-    incident: &mut Incident,
+    incident: &mut TrafficIncident,
     service: Option<&ServiceHealth>,
-    change: Option<Judgement>,
+    change: Option<ChangeDiagnosis>,
     paths: &Paths<'_>,
-    evidence: &Evidence,
+    evidence: &IncidentEvidence,
 ) {
     let why = incident.why_command();
     if let Some((blame, reason, advice)) = tls::explain(incident, service, evidence) {
@@ -269,17 +280,25 @@ fn explain_alone(
             &limits
         };
         let advice = "Raise `connectionLimits` in a MeshCircuitBreaker, or see why the service answers slowly";
-        return incident.explain(Blame::Limit, &format!("the callers' circuit breaker is full ({limits})"), advice);
+        return incident.explain(
+            IncidentCauseKind::Limit,
+            &format!("the callers' circuit breaker is full ({limits})"),
+            advice,
+        );
     }
     // An application's own refusals are a notice, because they are often the right answer.
-    let is_denied = incident.alarm.what == Kind::Refused && incident.alarm.counts.has_denials() && paths.may_deny(&incident.alarm, service);
-    incident.alarm.certain &= incident.alarm.what != Kind::Refused || is_denied;
+    let is_denied =
+        incident.alarm.what == AlarmKind::Refused && incident.alarm.counts.has_denials() && paths.may_deny(&incident.alarm, service);
+    incident.alarm.certain &= incident.alarm.what != AlarmKind::Refused || is_denied;
     incident.alarm.certain &= !may_be_of_unready_pods(incident, service, paths);
     // A proxy denies a TCP call by closing it, so the caller counts a failure.
-    if incident.alarm.what == Kind::Failed && incident.is_mostly(|reason| reason == Reason::Closed) && paths.denies_all(&incident.alarm) {
+    if incident.alarm.what == AlarmKind::Failed
+        && incident.is_mostly(|reason| reason == Reason::Closed)
+        && paths.denies_all(&incident.alarm)
+    {
         let callers = BTreeSet::from_iter(incident.alarm.edges.iter().map(|edge| edge.from.to_string()));
         let reason = format!("the mesh denies the calls from {}", listed(callers));
-        return incident.explain(Blame::Unknown, &reason, why);
+        return incident.explain(IncidentCauseKind::Unknown, &reason, why);
     }
     if explain_by_authorizer(incident, paths, evidence)
         || causes::explain_by_host(incident)
@@ -290,7 +309,7 @@ fn explain_alone(
     let is_down = |service: &&ServiceHealth| service.proxies.is_some_and(|proxies| proxies.ready == 0);
     if service.filter(is_down).is_some() {
         incident.explain(
-            Blame::Application,
+            IncidentCauseKind::Application,
             "no proxy of the service is connected and ready",
             format!("Start it. {why}"),
         );
@@ -298,22 +317,26 @@ fn explain_alone(
         let advice = format!(
             "Restart it, or let a MeshCircuitBreaker with `maxEjectionPercent: 50` eject it; `ursactl describe proxy {instance}` shows its state"
         );
-        incident.explain(Blame::Instance, &format!("only the instance {instance} fails"), advice);
-    } else if incident.alarm.what == Kind::Slow {
+        incident.explain(IncidentCauseKind::Instance, &format!("only the instance {instance} fails"), advice);
+    } else if incident.alarm.what == AlarmKind::Slow {
         let reason = "no configuration change matches, so the application or its machine is slow";
-        incident.explain(Blame::Application, reason, "Look at the load of the service, and at what it calls");
+        incident.explain(
+            IncidentCauseKind::Application,
+            reason,
+            "Look at the load of the service, and at what it calls",
+        );
     } else if is_denied || incident.is_mostly(Reason::is_undelivered) || incident.alarm.symptoms().is_none() {
-        incident.explain(Blame::Unknown, "no configuration change matches", why);
+        incident.explain(IncidentCauseKind::Unknown, "no configuration change matches", why);
     } else {
         let reason = "no configuration change matches, so look at the application";
         let advice = causes::advice(incident);
-        incident.explain(Blame::Application, reason, format!("{advice}. {why}"));
+        incident.explain(IncidentCauseKind::Application, reason, format!("{advice}. {why}"));
     }
 }
 
 /// Whether the calls may fail only because their caller also picks Pods that are not ready, as Prometheus does in each deploy.
-fn may_be_of_unready_pods(incident: &Incident, service: Option<&ServiceHealth>, paths: &Paths<'_>) -> bool {
-    incident.alarm.what == Kind::Failed
+fn may_be_of_unready_pods(incident: &TrafficIncident, service: Option<&ServiceHealth>, paths: &Paths<'_>) -> bool {
+    incident.alarm.what == AlarmKind::Failed
         && incident.alarm.share < MAX_UNREADY_SHARE
         && service.and_then(|service| service.proxies).is_some_and(|proxies| proxies.ready > 0)
         && incident.is_mostly(|reason| matches!(reason, Reason::Unreachable | Reason::Closed | Reason::Status(503)))
@@ -321,7 +344,7 @@ fn may_be_of_unready_pods(incident: &Incident, service: Option<&ServiceHealth>, 
 }
 
 /// Blames the authorization service of the incident's service, if it cannot answer. Returns whether it has done so.
-fn explain_by_authorizer(incident: &mut Incident, paths: &Paths<'_>, evidence: &Evidence) -> bool {
+fn explain_by_authorizer(incident: &mut TrafficIncident, paths: &Paths<'_>, evidence: &IncidentEvidence) -> bool {
     let Some(asked) = paths.authorizers(&incident.alarm) else {
         return false;
     };
@@ -329,11 +352,11 @@ fn explain_by_authorizer(incident: &mut Incident, paths: &Paths<'_>, evidence: &
     let silent = ports.iter().find(|port| evidence.unanswering.contains(port));
     let root = silent.or(ports.first()).map(|port| evidence::callee(port.clone()).without_port());
     match (asked.failure, root.as_ref().filter(|_| silent.is_some())) {
-        (Some(failure), _) => incident.explain(Blame::Dependency, &failure.message, failure.advice),
+        (Some(failure), _) => incident.explain(IncidentCauseKind::Dependency, &failure.message, failure.advice),
         (None, Some(root)) => {
             let advice = format!("Read the log of {root}, and see that it listens at its port");
             incident.explain(
-                Blame::Dependency,
+                IncidentCauseKind::Dependency,
                 &format!("its authorization service {root} does not answer"),
                 advice,
             );
@@ -345,8 +368,8 @@ fn explain_by_authorizer(incident: &mut Incident, paths: &Paths<'_>, evidence: &
 }
 
 /// Returns the called proxies whose counters show whether an authorization service causes an alarm: one for each such service.
-pub fn authorization_probes(evidence: &Evidence) -> Vec<CalledEnd> {
-    let (paths, mut probes) = (Paths::of_meshes(evidence), Vec::<CalledEnd>::new());
+pub fn authorization_probes(evidence: &IncidentEvidence) -> Vec<ReceivingProxy> {
+    let (paths, mut probes) = (Paths::of_meshes(evidence), Vec::<ReceivingProxy>::new());
     for alarm in alarms::of(&evidence.findings) {
         let asked = paths.get(alarm.mesh.as_str()).and_then(|paths| paths.authorizers(&alarm));
         let called = asked.filter(|asked| asked.failure.is_none()).map(|asked| asked.called);
@@ -359,14 +382,18 @@ pub fn authorization_probes(evidence: &Evidence) -> Vec<CalledEnd> {
 }
 
 /// Returns a service that the incident's service calls, and whose failures can explain the incident although they have no alarm yet.
-fn failing_dependency(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<Callee> {
+fn failing_dependency(
+    incident: &TrafficIncident,
+    service: Option<&ServiceHealth>,
+    evidence: &IncidentEvidence,
+) -> Option<CalledServicePort> {
     let alarm = &incident.alarm;
-    let is_suspect = incident.blame == Blame::Application
+    let is_suspect = incident.blame == IncidentCauseKind::Application
         && alarm.unknown.is_none()
-        && alarm.what != Kind::Slow
+        && alarm.what != AlarmKind::Slow
         && !incident.is_mostly(Reason::is_undelivered);
     let workloads = &service.filter(|_| is_suspect)?.workloads;
-    let is_own = |Edge { mesh, from, to }: &Edge| {
+    let is_own = |TrafficEdge { mesh, from, to }: &TrafficEdge| {
         let own = &alarm.service;
         let is_caller = *mesh == alarm.mesh && from.zone == own.zone && from.namespace == own.namespace;
         is_caller && workloads.contains(&from.workload) && to.without_port() != *own
@@ -385,35 +412,37 @@ fn failing_dependency(incident: &Incident, service: Option<&ServiceHealth>, evid
 
 /// Returns, for each incident, the index of the incident that directly causes it, if any. The causing incident must be about a service that
 /// the affected service calls. It must also have begun at most `ROOT_LATER` seconds after the incident that it causes.
-fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
-    let mut by_caller: BTreeMap<(&str, &Caller), Vec<usize>> = BTreeMap::new();
-    for (index, Incident { alarm, .. }) in incidents.iter().enumerate() {
-        let callers: BTreeSet<&Caller> = alarm.edges.iter().map(|edge| &edge.from).collect();
+fn direct_roots(incidents: &[TrafficIncident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
+    let mut by_caller: BTreeMap<(&str, &CallingWorkload), Vec<usize>> = BTreeMap::new();
+    for (index, TrafficIncident { alarm, .. }) in incidents.iter().enumerate() {
+        let callers: BTreeSet<&CallingWorkload> = alarm.edges.iter().map(|edge| &edge.from).collect();
         callers
             .into_iter()
             .for_each(|caller| by_caller.entry((&alarm.mesh, caller)).or_default().push(index));
     }
-    let root = |(incident, service): (&Incident, &Option<&ServiceHealth>)| {
-        let Alarm {
+    let root = |(incident, service): (&TrafficIncident, &Option<&ServiceHealth>)| {
+        let TrafficAlarm {
             mesh,
             service: own,
             since,
             cause,
             ..
         } = &incident.alarm;
-        let is_passed_on = matches!(incident.blame, Blame::Application | Blame::Deploy | Blame::Change | Blame::Unknown)
-            && !incident.is_mostly(Reason::is_undelivered);
-        let callers = service.filter(|_| is_passed_on)?.workloads.iter().map(|workload| Caller {
+        let is_passed_on = matches!(
+            incident.blame,
+            IncidentCauseKind::Application | IncidentCauseKind::Deploy | IncidentCauseKind::Change | IncidentCauseKind::Unknown
+        ) && !incident.is_mostly(Reason::is_undelivered);
+        let callers = service.filter(|_| is_passed_on)?.workloads.iter().map(|workload| CallingWorkload {
             zone: own.zone.clone(),
             namespace: own.namespace.clone(),
             workload: workload.clone(),
         });
-        let revision = |cause: &Option<ursa_traffic::cause::Cause>| cause.as_ref().map(|cause| cause.revision.clone());
+        let revision = |cause: &Option<ursa_traffic::cause::SuspectedCause>| cause.as_ref().map(|cause| cause.revision.clone());
         let fits = |index: &usize| {
             let other = &incidents[*index].alarm;
             // Neither an old alarm without calls nor an import's 404s explain calls that fail now.
             let is_current =
-                (other.unknown.is_none() || incident.alarm.unknown.is_some()) && (other.certain || other.what != Kind::Refused);
+                (other.unknown.is_none() || incident.alarm.unknown.is_some()) && (other.certain || other.what != AlarmKind::Refused);
             is_current
                 && other.service != *own
                 && other.since <= since + ROOT_LATER
@@ -426,11 +455,11 @@ fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> 
 }
 
 /// Joins the incidents of services behind the same ingress.
-fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
-    let mut joined: Vec<Incident> = Vec::new();
+fn join_by_ingress(incidents: Vec<TrafficIncident>) -> Vec<TrafficIncident> {
+    let mut joined: Vec<TrafficIncident> = Vec::new();
     let mut places: BTreeMap<(String, String), usize> = BTreeMap::new();
     for mut incident in incidents {
-        if incident.blame != Blame::Ingress {
+        if incident.blame != IncidentCauseKind::Ingress {
             joined.push(incident);
             continue;
         }
@@ -452,7 +481,7 @@ fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
         }
     }
     for index in places.into_values() {
-        let Incident { alarm, summary, since, .. } = &mut joined[index];
+        let TrafficIncident { alarm, summary, since, .. } = &mut joined[index];
         let zones: BTreeSet<&str> = alarm.edges.iter().map(|edge| edge.from.zone.as_str()).collect();
         *summary = format!(
             "Calls from {} to {} {}: {}",
@@ -467,22 +496,22 @@ fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
 }
 
 /// Builds and explains the incidents. Alarms come before notices, and root causes before their consequences.
-pub fn of(evidence: &Evidence) -> Incidents {
+pub fn of(evidence: &IncidentEvidence) -> IncidentList {
     let judge = RefusalJudge::new(&evidence.catalog);
     let (rest, notices) = intended::separate(evidence, &judge);
     let evidence = &rest;
-    let mut incidents: Vec<Incident> = alarms::of(&evidence.findings).into_iter().map(Incident::new).collect();
+    let mut incidents: Vec<TrafficIncident> = alarms::of(&evidence.findings).into_iter().map(TrafficIncident::new).collect();
     let all = if incidents.is_empty() {
         Vec::new()
     } else {
         services::by_proxies(evidence)
     };
     let all: BTreeMap<_, _> = all.iter().map(|one| ((one.mesh.clone(), one.service.clone()), one)).collect();
-    let service = |Incident { alarm, .. }: &Incident| all.get(&(alarm.mesh.clone(), alarm.service.clone())).copied();
+    let service = |TrafficIncident { alarm, .. }: &TrafficIncident| all.get(&(alarm.mesh.clone(), alarm.service.clone())).copied();
     let services: Vec<Option<&ServiceHealth>> = incidents.iter().map(service).collect();
     let mut ingresses = BTreeMap::new();
     let (paths, here) = (Paths::of_meshes(evidence), evidence.here.as_deref().unwrap_or_default());
-    let history = History {
+    let history = ResourceHistory {
         view: &evidence.catalog.durable,
         here,
         now: evidence.now,
@@ -504,7 +533,7 @@ pub fn of(evidence: &Evidence) -> Incidents {
                 incident.alarm.cause = None;
                 incident.alarm.counts.reasons.clear();
                 incident.explain(
-                    Blame::Ingress,
+                    IncidentCauseKind::Ingress,
                     &problem,
                     "Start the ingress, or check the network and the firewall between the zones",
                 );
@@ -516,7 +545,7 @@ pub fn of(evidence: &Evidence) -> Incidents {
     for ((incident, service), root) in incidents.iter_mut().zip(&services).zip(&roots) {
         if let Some(called) = failing_dependency(incident, *service, evidence).filter(|_| root.is_none()) {
             let reason = format!("this is a consequence, because the calls to {called} fail");
-            incident.explain(Blame::Dependency, &reason, format!("Fix {called} first"));
+            incident.explain(IncidentCauseKind::Dependency, &reason, format!("Fix {called} first"));
             incident.root = Some(called);
         }
     }
@@ -526,16 +555,16 @@ pub fn of(evidence: &Evidence) -> Incidents {
         let Some(root) = chain.last().filter(|root| roots[*root].is_none()) else {
             continue;
         };
-        let Incident { alarm, blame, root, .. } = &incidents[root];
+        let TrafficIncident { alarm, blame, root, .. } = &incidents[root];
         let (root, verb) = root
             .clone()
             .map_or((alarm.service.clone(), alarm.verb()), |deeper| (deeper, "fail"));
         let advice = match blame {
-            Blame::Ingress => format!("Fix the ingress of zone {} first", root.zone),
+            IncidentCauseKind::Ingress => format!("Fix the ingress of zone {} first", root.zone),
             _ => format!("Fix {root} first"),
         };
         let reason = format!("this is a consequence, because the calls to {root} {verb}");
-        incidents[index].explain(Blame::Dependency, &reason, advice);
+        incidents[index].explain(IncidentCauseKind::Dependency, &reason, advice);
         incidents[index].root = Some(root);
     }
     for (incident, service) in incidents.iter_mut().zip(&services) {
@@ -546,7 +575,7 @@ pub fn of(evidence: &Evidence) -> Incidents {
     alarms.retain(|incident| incident.alarm.certain || incident.alarm.unknown.is_none());
     alarms.sort_by_key(|incident| (!incident.is_acute(), !incident.alarm.certain, incident.root.is_some()));
     let findings = evidence.findings.iter().filter_map(|window| window.findings.as_ref());
-    Incidents {
+    IncidentList {
         alarms,
         new_edges: findings.map(|findings| findings.new_edges).sum(),
         missing: evidence.missing.clone(),

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use ursa_model::{
-    Kind, Kri, Resource, ResourceKey, Spec, ZoneName,
+    Kind, Kri, Resource, ResourceKey, ResourceSpec, ZoneName,
     kind::{
         ALL,
         common::TargetRef,
@@ -19,33 +19,36 @@ use ursa_model::{
     },
 };
 use ursa_pki::spiffe::SpiffeId;
-use ursa_policy::{Destinations, Matched, Parsed, Policies, Selected, identity, match_proxy, order::Rank, select::is_shadow, selects};
-use ursa_rollout::Active;
-use ursa_state::Catalog;
+use ursa_policy::{
+    DestinationIndex, ParsedResource, PolicyIndex, ProxyPolicies, SelectedSections, identity, match_proxy, order::PolicyRank,
+    select::is_shadow, selects,
+};
+use ursa_rollout::ActiveRollout;
+use ursa_state::ResourceCatalog;
 
 /// The policies and services of a mesh.
-pub struct MeshPicture {
+pub struct InspectedMesh {
     mesh: String,
-    catalog: Catalog,
-    rollouts: Vec<Active>,
+    catalog: ResourceCatalog,
+    rollouts: Vec<ActiveRollout>,
     /// A cache of the policies in effect for a proxy. The key lists the rollouts that already apply to the proxy, as indexes into
     /// `rollouts`.
-    policies: Mutex<BTreeMap<Vec<usize>, Arc<Policies>>>,
-    pub destinations: Destinations,
+    policies: Mutex<BTreeMap<Vec<usize>, Arc<PolicyIndex>>>,
+    pub destinations: DestinationIndex,
     by_kri: BTreeMap<Kri, Arc<Resource>>,
 }
 
-fn parsed<T: Spec>(catalog: &Catalog, kind: Kind, mesh: &str) -> Vec<Arc<Parsed<T>>> {
+fn parsed<T: ResourceSpec>(catalog: &ResourceCatalog, kind: Kind, mesh: &str) -> Vec<Arc<ParsedResource<T>>> {
     let all = catalog.list_in(kind, mesh).into_iter();
-    all.filter_map(|r| Parsed::parse(r).ok()).map(Arc::new).collect()
+    all.filter_map(|r| ParsedResource::parse(r).ok()).map(Arc::new).collect()
 }
 
-fn rollouts_of(catalog: &Catalog, mesh: &str) -> Vec<Active> {
-    catalog.durable.list_in(Kind::Rollout, mesh).filter_map(Active::of).collect()
+fn rollouts_of(catalog: &ResourceCatalog, mesh: &str) -> Vec<ActiveRollout> {
+    catalog.durable.list_in(Kind::Rollout, mesh).filter_map(ActiveRollout::of).collect()
 }
 
 /// Returns the resources of one kind, with the changes of `rollouts` applied to them. The result is sorted by key.
-fn in_effect(catalog: &Catalog, kind: Kind, mesh: &str, rollouts: &[&Active]) -> Vec<Arc<Resource>> {
+fn in_effect(catalog: &ResourceCatalog, kind: Kind, mesh: &str, rollouts: &[&ActiveRollout]) -> Vec<Arc<Resource>> {
     let mut all = catalog.list_in(kind, mesh);
     for change in rollouts
         .iter()
@@ -59,9 +62,9 @@ fn in_effect(catalog: &Catalog, kind: Kind, mesh: &str, rollouts: &[&Active]) ->
     all
 }
 
-impl MeshPicture {
+impl InspectedMesh {
     /// Reads a mesh from the catalog.
-    pub fn of(catalog: &Catalog, mesh: &str) -> Self {
+    pub fn of(catalog: &ResourceCatalog, mesh: &str) -> Self {
         let named = ALL
             .iter()
             .filter(|k| k.descriptor().policy.is_some() || k.descriptor().destination)
@@ -75,7 +78,7 @@ impl MeshPicture {
             catalog: catalog.clone(),
             rollouts,
             policies: Mutex::default(),
-            destinations: Destinations::new(
+            destinations: DestinationIndex::new(
                 parsed::<MeshService>(catalog, Kind::MeshService, mesh),
                 parsed::<MeshMultiZoneService>(catalog, Kind::MeshMultiZoneService, mesh),
             )
@@ -90,14 +93,14 @@ impl MeshPicture {
     }
 
     /// The policies that match a proxy, merged.
-    pub fn matched(&self, dataplane: &Parsed<Dataplane>) -> Matched {
+    pub fn matched(&self, dataplane: &ParsedResource<Dataplane>) -> ProxyPolicies {
         let reaching = self
             .rollouts
             .iter()
             .enumerate()
             .filter(|(_, rollout)| rollout.has_reached(&dataplane.resource));
-        let (indexes, rollouts): (Vec<usize>, Vec<&Active>) = reaching.unzip();
-        let read = || Arc::new(Policies::default().next(|kind| in_effect(&self.catalog, kind, &self.mesh, &rollouts), &mut Vec::new()));
+        let (indexes, rollouts): (Vec<usize>, Vec<&ActiveRollout>) = reaching.unzip();
+        let read = || Arc::new(PolicyIndex::default().next(|kind| in_effect(&self.catalog, kind, &self.mesh, &rollouts), &mut Vec::new()));
         let policies = self.policies.lock().entry(indexes).or_insert_with(read).clone();
         match_proxy(&policies, &self.destinations, dataplane, &self.mesh)
     }
@@ -109,7 +112,7 @@ impl MeshPicture {
 }
 
 /// The Dataplanes of a mesh.
-pub fn dataplanes(catalog: &Catalog, mesh: &str) -> Vec<Arc<Parsed<Dataplane>>> {
+pub fn dataplanes(catalog: &ResourceCatalog, mesh: &str) -> Vec<Arc<ParsedResource<Dataplane>>> {
     parsed(catalog, Kind::Dataplane, mesh)
 }
 
@@ -119,26 +122,26 @@ fn target(policy: &Resource) -> Result<Option<TargetRef>, serde_json::Error> {
     target.map(|t| serde_json::from_value(t.clone())).transpose()
 }
 
-fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed<Dataplane>) -> Selected {
+fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &ParsedResource<Dataplane>) -> SelectedSections {
     if is_shadow(policy) {
-        return Selected::default();
+        return SelectedSections::default();
     }
     selects(policy, target, dataplane).unwrap_or_default()
 }
 
 /// Returns the parts of a proxy that a policy selects: inbounds and listeners, or the whole proxy if it has neither. A policy in shadow
 /// mode, or with an unknown target, selects nothing.
-pub fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
-    target(policy).map_or_else(|_| Selected::default(), |t| selected_by(policy, t.as_ref(), dataplane))
+pub fn selected(policy: &Resource, dataplane: &ParsedResource<Dataplane>) -> SelectedSections {
+    target(policy).map_or_else(|_| SelectedSections::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }
 
 /// Returns the policies that select a proxy, grouped by kind and in rising precedence.
-pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>) -> Vec<(Arc<Resource>, Selected)> {
+pub fn policies_of(catalog: &ResourceCatalog, mesh: &str, dataplane: &ParsedResource<Dataplane>) -> Vec<(Arc<Resource>, SelectedSections)> {
     let mut all = Vec::new();
     let rollouts = rollouts_of(catalog, mesh);
-    let rollouts: Vec<&Active> = rollouts.iter().filter(|rollout| rollout.has_reached(&dataplane.resource)).collect();
+    let rollouts: Vec<&ActiveRollout> = rollouts.iter().filter(|rollout| rollout.has_reached(&dataplane.resource)).collect();
     for kind in ALL.iter().filter(|k| k.descriptor().policy.is_some()) {
-        let mut found: Vec<(Arc<Resource>, Option<TargetRef>, Selected)> = in_effect(catalog, *kind, mesh, &rollouts)
+        let mut found: Vec<(Arc<Resource>, Option<TargetRef>, SelectedSections)> = in_effect(catalog, *kind, mesh, &rollouts)
             .into_iter()
             .filter_map(|policy| {
                 let target = target(&policy).ok()?;
@@ -147,8 +150,8 @@ pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>)
             })
             .collect();
         found.sort_by(|(a, a_target, _), (b, b_target, _)| {
-            let rank = Rank::of_rule(a, a_target.as_ref(), 0);
-            rank.cmp(&Rank::of_rule(b, b_target.as_ref(), 0))
+            let rank = PolicyRank::of_rule(a, a_target.as_ref(), 0);
+            rank.cmp(&PolicyRank::of_rule(b, b_target.as_ref(), 0))
         });
         all.extend(found.into_iter().map(|(policy, _, selected)| (policy, selected)));
     }
@@ -157,7 +160,12 @@ pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>)
 
 /// The SPIFFE id of a proxy, once the MeshIdentity that selects it is ready. `here` is this control plane's zone, if it has one. Source: Kuma,
 /// `computeSpiffeID` in `pkg/api-server/dataplane_layout_endpoint.go`.
-pub fn spiffe_id(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>, here: Option<&ZoneName>) -> Option<SpiffeId> {
+pub fn spiffe_id(
+    catalog: &ResourceCatalog,
+    mesh: &str,
+    dataplane: &ParsedResource<Dataplane>,
+    here: Option<&ZoneName>,
+) -> Option<SpiffeId> {
     let zone = dataplane.resource.zone().or(here.map(|z| z.as_str()))?;
     let all = parsed::<MeshIdentity>(catalog, Kind::MeshIdentity, mesh);
     // Skip identities that were created in other zones. A global control plane stores the identities of all zones.

@@ -2,7 +2,7 @@
 //! The crate is pure: callers pass the catalog, the zones' traffic and the time.
 //!
 //! ```text
-//! catalog, traffic, events ── [`Evidence`] ──> [`incident`]s ──> [`health`] of zones and [`services`] ──> [`check`]
+//! catalog, traffic, events ── [`IncidentEvidence`] ──> [`incident`]s ──> [`health`] of zones and [`services`] ──> [`check`]
 //!                                                     '──> [`why`] one call works or not
 //! ```
 //! [`hazards`] finds policies that do not protect what they select. [`inspect`] shows which policies apply to a proxy, and [`suggest`] proposes
@@ -32,9 +32,9 @@ pub mod touching;
 pub mod unreached;
 pub mod why;
 
-pub use codes::{Code, Sent};
-pub use evidence::{Evidence, LostProxy, caller, with_accounts};
-pub use finding::{Finding, Subject, Verdict, listed};
+pub use codes::{AlarmTrigger, FindingCode};
+pub use evidence::{IncidentEvidence, LostProxy, caller, with_accounts};
+pub use finding::{CheckFinding, CheckStatus, FindingSubject, listed};
 pub use objects::OBJECT_EVENTS;
 pub use ursa_rollout::refusals::RefusalJudge;
-pub use ursa_traffic::verdict::{Assessment, Proof};
+pub use ursa_traffic::verdict::{Assessment, HealthProof};

@@ -10,7 +10,7 @@ use ursa_model::{
     labels::{K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, WORKLOAD, ZONE},
     read::nearest,
 };
-use ursa_state::{Catalog, Role};
+use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
 /// Maximum number of names that are looked up for one policy. Each may cost a pass over the proxies.
 const MAX_NAMES: usize = 64;
@@ -18,7 +18,7 @@ const MAX_NAMES: usize = 64;
 const MAX_UNKNOWN: usize = 4;
 
 /// Returns a warning for each name in a permission that no proxy has, but that is near to a proxy's. Other kinds get none.
-pub fn names(policy: &Resource, catalog: &Catalog) -> Vec<String> {
+pub fn names(policy: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
     let permission = (policy.kind() == Kind::MeshTrafficPermission).then(|| policy.spec::<MeshTrafficPermission>());
     let Some(Ok(permission)) = permission else { return Vec::new() };
     let target = permission.target_ref.iter().flat_map(|target| target.labels.iter().flatten());
@@ -34,7 +34,7 @@ pub fn names(policy: &Resource, catalog: &Catalog) -> Vec<String> {
             .first()
             .and_then(|domain| domain.strip_suffix(".mesh.local")?.strip_prefix(policy.mesh())?.strip_prefix('.'));
         // A zone does not know the proxies of other zones.
-        if catalog.role == Role::Zone && zone.zip(policy.zone()).is_some_and(|(named, own)| named != own) {
+        if catalog.role == ControlPlaneRole::Zone && zone.zip(policy.zone()).is_some_and(|(named, own)| named != own) {
             continue;
         }
         let labels = match parts[..] {

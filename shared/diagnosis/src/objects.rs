@@ -5,36 +5,38 @@
 use std::{cmp::Reverse, collections::HashSet};
 
 use ursa_model::Kind;
-use ursa_state::events::{Event, Reason};
+use ursa_state::events::{EventReason, StoredEvent};
 
-use crate::{Evidence, Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, IncidentEvidence, listed};
 
-/// The reasons of [`Evidence::object_events`], each with the age in milliseconds up to which an event counts. While a problem lasts, a zone
+/// The reasons of [`IncidentEvidence::object_events`], each with the age in milliseconds up to which an event counts. While a problem lasts, a zone
 /// repeats its event every minute, and zone sync sends a refused resource again at least every five minutes.
-pub const OBJECT_EVENTS: [(Reason, u64); 4] = [
-    (Reason::ObjectInvalid, 150_000),
-    (Reason::ObjectCorrected, 150_000),
-    (Reason::ObjectsUnreadable, 150_000),
-    (Reason::ResourceRefused, 360_000),
+pub const OBJECT_EVENTS: [(EventReason, u64); 4] = [
+    (EventReason::ObjectInvalid, 150_000),
+    (EventReason::ObjectCorrected, 150_000),
+    (EventReason::ObjectsUnreadable, 150_000),
+    (EventReason::ResourceRefused, 360_000),
 ];
 
 /// Returns a failure for each invalid object, and a warning for the zones that cannot read objects or refuse resources.
-pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(crate) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let advice = "Correct or delete the object; `kubectl describe` shows its status";
-    let finding = |Event {
+    let finding = |StoredEvent {
                        zone, subject, message, ..
-                   }: &Event| {
+                   }: &StoredEvent| {
         let (namespace, name) = subject.name.split_once('/').unwrap_or(("", &subject.name));
-        let mut about = crate::Subject::named(&subject.kind, name).in_mesh(&subject.mesh).in_zone(zone);
+        let mut about = crate::FindingSubject::named(&subject.kind, name)
+            .in_mesh(&subject.mesh)
+            .in_zone(zone);
         namespace.clone_into(&mut about.namespace);
-        Finding::new(Verdict::Failed, format!("Zone {zone}: {message}"), advice).about(about)
+        CheckFinding::new(CheckStatus::Failed, format!("Zone {zone}: {message}"), advice).about(about)
     };
-    let mut found: Vec<Finding> = invalid(evidence).into_iter().map(finding).collect();
+    let mut found: Vec<CheckFinding> = invalid(evidence).into_iter().map(finding).collect();
     for (reason, what) in [
-        (Reason::ObjectsUnreadable, "Kubernetes objects could not be read"),
-        (Reason::ResourceRefused, "zone sync refused resources"),
+        (EventReason::ObjectsUnreadable, "Kubernetes objects could not be read"),
+        (EventReason::ResourceRefused, "zone sync refused resources"),
     ] {
-        let is_of_zone = |event: &&Event| event.reason == reason.name() && event.subject.kind == Kind::Zone.name();
+        let is_of_zone = |event: &&StoredEvent| event.reason == reason.name() && event.subject.kind == Kind::Zone.name();
         let events = evidence.object_events.iter().filter(is_of_zone);
         let zones: std::collections::BTreeSet<&str> = events.map(|event| event.subject.name.as_str()).collect();
         if !zones.is_empty() {
@@ -43,31 +45,31 @@ pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
                 listed(zones)
             );
             let advice = format!("`ursactl events --reason {}` says which", reason.name());
-            found.push(Finding::new(Verdict::Warning, message, advice));
+            found.push(CheckFinding::new(CheckStatus::Warning, message, advice));
         }
     }
     found
 }
 
 /// Returns the newest event of each object that is still invalid.
-fn invalid(evidence: &Evidence) -> Vec<&Event> {
-    let is_relevant = |event: &&Event| {
+fn invalid(evidence: &IncidentEvidence) -> Vec<&StoredEvent> {
+    let is_relevant = |event: &&StoredEvent| {
         // Leave out the kinds whose events only administrators may read.
         let is_public = event.subject.kind.parse::<Kind>().is_ok_and(|kind| !kind.descriptor().admin_only);
         let is_in_mesh = event.subject.mesh.is_empty() || evidence.mesh.as_ref().is_none_or(|mesh| *mesh == event.subject.mesh);
-        let reasons = [Reason::ObjectInvalid, Reason::ObjectCorrected].map(Reason::name);
+        let reasons = [EventReason::ObjectInvalid, EventReason::ObjectCorrected].map(EventReason::name);
         is_public && is_in_mesh && reasons.contains(&event.reason.as_str())
     };
-    let mut events: Vec<&Event> = evidence.object_events.iter().filter(is_relevant).collect();
+    let mut events: Vec<&StoredEvent> = evidence.object_events.iter().filter(is_relevant).collect();
     events.sort_by_key(|event| Reverse((event.time, event.id)));
     let mut objects = HashSet::new();
-    events.retain(|event| objects.insert((&event.zone, &event.subject)) && event.reason == Reason::ObjectInvalid.name());
+    events.retain(|event| objects.insert((&event.zone, &event.subject)) && event.reason == EventReason::ObjectInvalid.name());
     events
 }
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::events::Subject;
+    use ursa_state::events::EventSubject;
 
     use super::*;
     use crate::{
@@ -75,11 +77,11 @@ mod tests {
         why::tests::{Mesh, NOW},
     };
 
-    fn verdicts(mesh: Option<&str>, events: &[(Reason, &str, Subject)]) -> Vec<Verdict> {
-        let mut evidence = Evidence::new(Mesh::new().catalog(), None, mesh, NOW);
+    fn verdicts(mesh: Option<&str>, events: &[(EventReason, &str, EventSubject)]) -> Vec<CheckStatus> {
+        let mut evidence = IncidentEvidence::new(Mesh::new().catalog(), None, mesh, NOW);
         evidence
             .object_events
-            .extend((1..).zip(events).map(|(id, (reason, zone, subject))| Event {
+            .extend((1..).zip(events).map(|(id, (reason, zone, subject))| StoredEvent {
                 id,
                 time: NOW,
                 first: NOW,
@@ -99,23 +101,41 @@ mod tests {
 
     #[test]
     fn invalid_policy_fails_the_check_until_its_zone_reports_a_fix() {
-        let event = |reason, zone| (reason, zone, Subject::named(Kind::MeshTrafficPermission, "default", "shop/block"));
-        let (invalid, corrected) = (event(Reason::ObjectInvalid, "east"), event(Reason::ObjectCorrected, "east"));
-        assert_eq!(verdicts(None, &[invalid.clone(), invalid.clone()]), [Verdict::Failed]);
+        let event = |reason, zone| {
+            (
+                reason,
+                zone,
+                EventSubject::named(Kind::MeshTrafficPermission, "default", "shop/block"),
+            )
+        };
+        let (invalid, corrected) = (
+            event(EventReason::ObjectInvalid, "east"),
+            event(EventReason::ObjectCorrected, "east"),
+        );
+        assert_eq!(verdicts(None, &[invalid.clone(), invalid.clone()]), [CheckStatus::Failed]);
         assert_eq!(verdicts(None, &[invalid.clone(), corrected.clone()]), []);
-        assert_eq!(verdicts(None, &[corrected, invalid.clone()]), [Verdict::Failed]);
-        let elsewhere = event(Reason::ObjectCorrected, "west");
-        assert_eq!(verdicts(Some("default"), &[invalid.clone(), elsewhere]), [Verdict::Failed]);
+        assert_eq!(verdicts(None, &[corrected, invalid.clone()]), [CheckStatus::Failed]);
+        let elsewhere = event(EventReason::ObjectCorrected, "west");
+        assert_eq!(verdicts(Some("default"), &[invalid.clone(), elsewhere]), [CheckStatus::Failed]);
         assert_eq!(verdicts(Some("other"), &[invalid]), []);
     }
 
     #[test]
     fn unreadable_objects_and_refusals_of_zone_sync_warn() {
-        let of_zone = [Reason::ObjectsUnreadable, Reason::ResourceRefused].map(|reason| (reason, "east", Subject::zone("east")));
-        assert_eq!(verdicts(None, &of_zone), [Verdict::Warning; 2]);
+        let of_zone =
+            [EventReason::ObjectsUnreadable, EventReason::ResourceRefused].map(|reason| (reason, "east", EventSubject::zone("east")));
+        assert_eq!(verdicts(None, &of_zone), [CheckStatus::Warning; 2]);
         let others = [
-            (Reason::ResourceRefused, "east", Subject::named(Kind::MeshService, "default", "web")),
-            (Reason::ObjectInvalid, "east", Subject::named(Kind::Secret, "default", "a/b")),
+            (
+                EventReason::ResourceRefused,
+                "east",
+                EventSubject::named(Kind::MeshService, "default", "web"),
+            ),
+            (
+                EventReason::ObjectInvalid,
+                "east",
+                EventSubject::named(Kind::Secret, "default", "a/b"),
+            ),
         ];
         assert_eq!(verdicts(None, &others), []);
     }

@@ -6,7 +6,7 @@ use ursa_model::{
     proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, LATENCY_UNMEASURED, PortFault, failing_handshakes},
 };
 
-use crate::{Evidence, Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, IncidentEvidence, listed};
 
 /// The advice for a machine that has lost the address of its Dataplane.
 const CORRECT_ADDRESS: &str = "Correct `networking.address` in the sidecar's Dataplane file, and restart the sidecar. \
@@ -38,12 +38,12 @@ pub fn apply(dataplane: &Resource, spec: &mut Dataplane) -> Option<PortFault> {
 }
 
 /// Returns a warning if callers keep failing the TLS handshake at some of these proxies.
-pub(crate) fn handshakes<'a>(proxies: impl Iterator<Item = &'a Resource>) -> Option<Finding> {
+pub(crate) fn handshakes<'a>(proxies: impl Iterator<Item = &'a Resource>) -> Option<CheckFinding> {
     let of_proxy = |proxy: &'a Resource| failing_handshakes(proxy).map(move |port| format!("{}:{port}", proxy.display_name()));
     let ports: Vec<String> = proxies.flat_map(of_proxy).collect();
     (!ports.is_empty()).then(|| {
-        Finding::new(
-            Verdict::Warning,
+        CheckFinding::new(
+            CheckStatus::Warning,
             format!(
                 "In the last three minutes, callers kept arriving without the mesh's TLS at {}, and were refused",
                 listed(&ports)
@@ -54,12 +54,12 @@ pub(crate) fn handshakes<'a>(proxies: impl Iterator<Item = &'a Resource>) -> Opt
 }
 
 /// Checks all proxies for failing handshakes.
-pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(crate) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     Vec::from_iter(handshakes(evidence.list(Kind::Dataplane).iter().map(AsRef::as_ref)))
 }
 
 /// Checks that the machines have the addresses of their Dataplanes.
-pub(crate) fn addresses(evidence: &Evidence) -> Vec<Finding> {
+pub(crate) fn addresses(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let name = |proxy: &Resource| {
         let spec: Dataplane = proxy.spec().unwrap_or_default();
         format!("{} ({})", proxy.display_name(), spec.networking.address)
@@ -69,7 +69,7 @@ pub(crate) fn addresses(evidence: &Evidence) -> Vec<Finding> {
 }
 
 /// Checks that the proxies reach their collectors.
-pub(crate) fn collectors(evidence: &Evidence) -> Vec<Finding> {
+pub(crate) fn collectors(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let message = "In the last three minutes, these proxies kept failing to send spans, access logs or metrics to a collector";
     let advice = "Check the collector's address, port and protocol. For a collector in the mesh, run `ursactl why PROXY COLLECTOR`";
     labelled(
@@ -82,7 +82,7 @@ pub(crate) fn collectors(evidence: &Evidence) -> Vec<Finding> {
 }
 
 /// Checks that no sidecar has lost its histograms in a failed hot restart.
-pub(crate) fn hot_restarts(evidence: &Evidence) -> Vec<Finding> {
+pub(crate) fn hot_restarts(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let message = "Since a failed hot restart, these sidecars measure no latency, so their slow calls raise no alarm";
     let advice = "Upgrade the machine again, or run `systemctl restart ursa-sidecar@NAME` there";
     labelled(
@@ -95,8 +95,8 @@ pub(crate) fn hot_restarts(evidence: &Evidence) -> Vec<Finding> {
 }
 
 /// Returns a warning that lists the proxies with this label, if there are any.
-fn labelled(evidence: &Evidence, label: &str, name: fn(&Resource) -> String, message: &str, advice: &str) -> Vec<Finding> {
+fn labelled(evidence: &IncidentEvidence, label: &str, name: fn(&Resource) -> String, message: &str, advice: &str) -> Vec<CheckFinding> {
     let proxies = evidence.list(Kind::Dataplane);
     let names = Vec::from_iter(proxies.iter().filter(|proxy| proxy.label(label).is_some()).map(|proxy| name(proxy)));
-    Vec::from_iter((!names.is_empty()).then(|| Finding::new(Verdict::Warning, format!("{message}: {}", listed(&names)), advice)))
+    Vec::from_iter((!names.is_empty()).then(|| CheckFinding::new(CheckStatus::Warning, format!("{message}: {}", listed(&names)), advice)))
 }

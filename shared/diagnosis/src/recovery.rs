@@ -1,22 +1,22 @@
 //! Decides whether an alarm that no zone reports any more is over.
 //!
 //! A zone forgets its alarms with its data folder, and a zone before 0.6 ends them when the calls stop. So the global control plane keeps
-//! each alarm's [`Baseline`], and needs good calls as well.
+//! each alarm's [`AlarmBaseline`], and needs good calls as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use ursa_rollout::refusals::{IntendedRefusal, RefusalJudge};
 use ursa_traffic::{
-    Callee, Caller, Counts, Edge, Window,
-    alarms::{self, Alarm, percent},
-    detector::Kind,
-    ledger::Flow,
+    CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, TrafficWindow,
+    alarms::{self, TrafficAlarm, percent},
+    detector::AlarmKind,
+    ledger::EdgeTraffic,
     outage::RECOVERED_RISE,
-    verdict::{Assessment, Proof},
+    verdict::{Assessment, HealthProof},
 };
 
-use crate::Evidence;
+use crate::IncidentEvidence;
 
 /// Minimum number of calls in a minute that can show the end of a total outage without a zone's own test.
 const MIN_CALLS: u64 = 5;
@@ -30,13 +30,13 @@ const RAISED_AFTER: u64 = 10;
 /// How the calls from one zone to one service were before an alarm.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Baseline {
+pub struct AlarmBaseline {
     mesh: String,
-    service: Callee,
-    what: Kind,
+    service: CalledServicePort,
+    what: AlarmKind,
     /// The zone of the callers.
     zone: String,
-    callers: BTreeSet<Caller>,
+    callers: BTreeSet<CallingWorkload>,
     #[serde(default)]
     ports: BTreeSet<String>,
     /// The share of bad calls when the alarm opened.
@@ -51,11 +51,11 @@ pub struct Baseline {
     usual_p95: Option<f64>,
 }
 
-impl Baseline {
+impl AlarmBaseline {
     /// Returns the baselines of an alarm, one for each pair of calling zone and service.
-    pub fn of(alarm: &Alarm) -> Vec<Self> {
+    pub fn of(alarm: &TrafficAlarm) -> Vec<Self> {
         let mut all = BTreeMap::<_, Self>::new();
-        for Edge { from, to, .. } in &alarm.edges {
+        for TrafficEdge { from, to, .. } in &alarm.edges {
             let own = Self {
                 mesh: alarm.mesh.clone(),
                 service: to.without_port(),
@@ -91,12 +91,12 @@ impl Baseline {
         (&self.mesh, &self.service, self.what, &self.zone) == (&other.mesh, &other.service, other.what, &other.zone)
     }
 
-    fn is_called_by(&self, edge: &Edge) -> bool {
+    fn is_called_by(&self, edge: &TrafficEdge) -> bool {
         edge.mesh == self.mesh && edge.to.name == self.service.name && edge.to.without_port() == self.service
     }
 
     /// Returns the baseline without the callers that are `denied`, and without the ports that they call. `None` if no caller is left.
-    fn without(&self, denied: &[(Edge, Kind)]) -> Option<Self> {
+    fn without(&self, denied: &[(TrafficEdge, AlarmKind)]) -> Option<Self> {
         let mut rest = self.clone();
         for (edge, kind) in denied {
             if *kind == self.what && self.is_called_by(edge) && self.ports.contains(&edge.to.port) && self.callers.contains(&edge.from) {
@@ -111,11 +111,11 @@ impl Baseline {
     }
 
     /// Returns the number of bad calls, and what happens to them.
-    fn bad(&self, counts: &Counts) -> (u64, &'static str) {
+    fn bad(&self, counts: &CallCounts) -> (u64, &'static str) {
         match self.what {
-            Kind::Failed => (counts.failed().saturating_add(counts.stalls()), "fail"),
-            Kind::Refused => (counts.refused().saturating_add(counts.failed()), "are refused or fail"),
-            Kind::Slow => {
+            AlarmKind::Failed => (counts.failed().saturating_add(counts.stalls()), "fail"),
+            AlarmKind::Refused => (counts.refused().saturating_add(counts.failed()), "are refused or fail"),
+            AlarmKind::Slow => {
                 let limit = alarms::slow_limit(self.usual_p95.unwrap_or(0.0));
                 (counts.latency.slower(limit).saturating_add(counts.failed()), "are slow or fail")
             }
@@ -124,10 +124,10 @@ impl Baseline {
 
     /// Compares a minute's calls of the baseline's callers with it.
     #[expect(clippy::cast_precision_loss, reason = "counts of a minute are far below 2^52")]
-    fn judge(&self, flows: &[&Flow]) -> Assessment {
-        let sum = |is_wanted: &dyn Fn(&Edge) -> bool| {
-            let mut sum = Counts::default();
-            for Flow { edge, counts, .. } in flows {
+    fn judge(&self, flows: &[&EdgeTraffic]) -> Assessment {
+        let sum = |is_wanted: &dyn Fn(&TrafficEdge) -> bool| {
+            let mut sum = CallCounts::default();
+            for EdgeTraffic { edge, counts, .. } in flows {
                 if self.is_called_by(edge) && self.ports.contains(&edge.to.port) && is_wanted(edge) {
                     sum.add_calls(counts);
                 }
@@ -138,9 +138,9 @@ impl Baseline {
         let counts = sum(&|_| true);
         let ((bad, verb), calls) = (self.bad(&counts), counts.calls());
         if self.is_pool && self.ports.len() == 1 && calls == 0 && bad == 0 && counts.received_bytes > 0 {
-            return Assessment::of(Proof::Calls(1));
+            return Assessment::of(HealthProof::Calls(1));
         }
-        let rise = if self.what == Kind::Slow {
+        let rise = if self.what == AlarmKind::Slow {
             1.0
         } else {
             (self.share - self.usual_share).max(LEAST_RISE)
@@ -150,12 +150,12 @@ impl Baseline {
             return Assessment::bad(format!("{} of the calls to {} still {verb}", percent(share), self.service));
         }
         // One port does not speak for another. Nor does one caller, if the calls were denied.
-        let works = |part: Counts| part.calls() > self.bad(&part).0.saturating_mul(2);
+        let works = |part: CallCounts| part.calls() > self.bad(&part).0.saturating_mul(2);
         let is_complete = self.ports.iter().all(|port| works(sum(&|edge| edge.to.port == *port)))
-            && (self.what != Kind::Refused || self.callers.iter().all(|caller| works(sum(&|edge| edge.from == *caller))));
+            && (self.what != AlarmKind::Refused || self.callers.iter().all(|caller| works(sum(&|edge| edge.from == *caller))));
         // In a partial outage, a few calls succeed by chance.
         match is_complete && (calls as f64 * rise).round() >= MIN_CALLS as f64 {
-            true => Assessment::of(Proof::Calls(calls.saturating_sub(bad))),
+            true => Assessment::of(HealthProof::Calls(calls.saturating_sub(bad))),
             false => Assessment::unknown(format!("{} has too few calls to show whether it works", self.service)),
         }
     }
@@ -163,15 +163,15 @@ impl Baseline {
 
 /// The zones' reports on the calls of the last minute, and on the alarms that have ended.
 #[derive(Clone, Debug, Default)]
-pub struct Recovery {
-    findings: Vec<Window>,
-    calls: Vec<Window>,
+pub struct AlarmRecoveryEvidence {
+    findings: Vec<TrafficWindow>,
+    calls: Vec<TrafficWindow>,
     /// The edges whose calls a denial refuses. No alarm waits for them.
-    denied: Vec<(Edge, Kind)>,
+    denied: Vec<(TrafficEdge, AlarmKind)>,
 }
 
-impl Recovery {
-    pub fn of(evidence: &Evidence) -> Self {
+impl AlarmRecoveryEvidence {
+    pub fn of(evidence: &IncidentEvidence) -> Self {
         let mut findings = evidence.findings.clone();
         let mut intended = RefusalJudge::new(&evidence.catalog).take_intended(&mut findings);
         // A zone that has lost its records takes a former caller for a stranger, so that proves nothing about an open alarm.
@@ -185,8 +185,8 @@ impl Recovery {
     }
 
     /// Says whether the calls are as good as their baseline again.
-    pub fn assess(&self, baseline: &Baseline) -> Assessment {
-        let Baseline {
+    pub fn assess(&self, baseline: &AlarmBaseline) -> Assessment {
+        let AlarmBaseline {
             mesh,
             service,
             what,
@@ -212,21 +212,21 @@ impl Recovery {
             None => Assessment::bad(format!("the calls to {service} have not recovered yet")),
         });
         // A small rise of the latency stays a notice for an hour, so the calls decide about a slow service.
-        if let Some(lasting) = lasting.reduce(Assessment::and).filter(|_| *what != Kind::Slow) {
+        if let Some(lasting) = lasting.reduce(Assessment::and).filter(|_| *what != AlarmKind::Slow) {
             return lasting;
         }
         // A zone that has forgotten the alarm may have learnt its failures as usual. Its ends are those of other alarms.
         let remembering = own.filter(|own| own.remembers_since <= since.saturating_add(RAISED_AFTER));
         let mut ended = remembering.iter().flat_map(|own| &own.ended);
         let ended = ended.find(|end| (&end.mesh, &end.service, end.kind) == (mesh, service, *what) && end.at > *since);
-        if let Some(proof) = ended.and_then(|end| end.proof).or(is_accepted.then_some(Proof::Accepted)) {
+        if let Some(proof) = ended.and_then(|end| end.proof).or(is_accepted.then_some(HealthProof::Accepted)) {
             return Assessment::of(proof);
         }
         if own.is_none() {
             return Assessment::unknown(format!("the calls from zone {zone} are not known"));
         }
         let Some(baseline) = baseline.without(&self.denied) else {
-            return Assessment::of(Proof::Accepted);
+            return Assessment::of(HealthProof::Accepted);
         };
         let flows = self
             .calls

@@ -6,10 +6,10 @@ use ursa_model::Kind;
 use ursa_traffic::{TrafficSummary, alarms::percent, detector, picture::ListOptions};
 
 use crate::{
-    Evidence,
-    health::{Health, State},
-    incident::{Blame, Incident},
-    services::{ServiceHealth, Services, by_proxies},
+    IncidentEvidence,
+    health::{HealthState, HealthStatus},
+    incident::{IncidentCauseKind, TrafficIncident},
+    services::{ServiceHealth, ServiceHealthList, by_proxies},
 };
 
 /// The thresholds at which a service without an alarm counts as degraded: the share of failed calls in the last minute, and the minimum number of calls.
@@ -35,33 +35,35 @@ pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
 
 /// Updates a service's state from its call statistics. Calls are better evidence than proxy connections, so they also determine the state
 /// of a service whose proxies are unknown.
-fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
+fn add_calls(service: &mut ServiceHealth, incident: Option<&TrafficIncident>) {
     let (state, calls) = match (incident, bad_calls(service)) {
-        (Some(incident), _) if incident.blame == Blame::Denial => (State::Degraded, format!("{}. {}", incident.summary, incident.reason)),
+        (Some(incident), _) if incident.blame == IncidentCauseKind::Denial => {
+            (HealthState::Degraded, format!("{}. {}", incident.summary, incident.reason))
+        }
         (Some(incident), _) => {
             let alarm = &incident.alarm;
-            let is_failing = incident.is_acute() && alarm.what != detector::Kind::Slow;
+            let is_failing = incident.is_acute() && alarm.what != detector::AlarmKind::Slow;
             let state = match (&alarm.unknown, is_failing) {
-                (Some(_), _) => State::Unknown,
-                (_, true) => State::Failing,
-                _ => State::Degraded,
+                (Some(_), _) => HealthState::Unknown,
+                (_, true) => HealthState::Failing,
+                _ => HealthState::Degraded,
             };
             (state, format!("calls {}: {}. {}", alarm.verb(), alarm.extent(), incident.reason))
         }
-        (None, Some(calls)) => (State::Degraded, calls),
+        (None, Some(calls)) => (HealthState::Degraded, calls),
         (None, None) => return,
     };
-    let Health { state: own, reason, .. } = &service.health;
+    let HealthStatus { state: own, reason, .. } = &service.health;
     service.health = match own {
-        State::Idle if service.proxies.is_some() => Health::new(State::Offline, format!("{reason}; {calls}")),
-        State::Offline => Health::new(State::Offline, format!("{reason}; {calls}")),
-        State::Degraded => Health::new(state, format!("{reason}; {calls}")),
-        _ => Health::new(state, calls),
+        HealthState::Idle if service.proxies.is_some() => HealthStatus::new(HealthState::Offline, format!("{reason}; {calls}")),
+        HealthState::Offline => HealthStatus::new(HealthState::Offline, format!("{reason}; {calls}")),
+        HealthState::Degraded => HealthStatus::new(state, format!("{reason}; {calls}")),
+        _ => HealthStatus::new(state, calls),
     };
 }
 
 /// Determines the health of all services, from their proxies, calls and incidents.
-pub fn of(evidence: &Evidence, incidents: &[Incident]) -> Services {
+pub fn of(evidence: &IncidentEvidence, incidents: &[TrafficIncident]) -> ServiceHealthList {
     let all = ListOptions {
         size: usize::MAX,
         ..ListOptions::default()
@@ -79,10 +81,10 @@ pub fn of(evidence: &Evidence, incidents: &[Incident]) -> Services {
         let key = (service.mesh.clone(), service.service.clone());
         service.traffic = traffic.remove(&key);
         if service.traffic.is_some() && service.service.kind != Kind::MeshService.name() {
-            service.health = Health::new(State::Online, "");
+            service.health = HealthStatus::new(HealthState::Online, "");
         }
         add_calls(service, by_service.get(&key).copied());
     }
     let missing = evidence.missing.clone();
-    Services { items, missing }
+    ServiceHealthList { items, missing }
 }

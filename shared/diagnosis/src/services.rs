@@ -6,24 +6,25 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use ursa_model::{
     Kind, Kri, Resource,
-    kind::mesh_service::{MeshService, ServiceState, WithoutSidecar},
+    kind::mesh_service::{MeshService, ServiceState, UnmeshedEndpoints},
     labels,
 };
-use ursa_traffic::{Callee, picture::Figures};
+use ursa_traffic::{CalledServicePort, picture::TrafficFigures};
 
 use crate::{
-    Evidence,
-    connected::Connections,
+    IncidentEvidence,
+    connected::ServiceProxyIndex,
     evidence::callee,
-    health::{self, Health, State},
+    health::{self, HealthState, HealthStatus},
 };
 
 /// The response of `GET /_health/services`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Services {
+#[schemars(rename = "Services")]
+pub struct ServiceHealthList {
     pub items: Vec<ServiceHealth>,
     /// The zones whose calls are not known.
-    pub missing: Vec<ursa_traffic::picture::Missing>,
+    pub missing: Vec<ursa_traffic::picture::MissingZone>,
 }
 
 /// The state of a MeshService, MeshMultiZoneService or MeshExternalService.
@@ -33,40 +34,39 @@ pub struct ServiceHealth {
     /// The name under which this control plane stores the service.
     pub name: String,
     /// The service's name in traffic statistics.
-    pub service: Callee,
+    pub service: CalledServicePort,
     #[serde(flatten)]
-    pub health: Health,
+    pub health: HealthStatus,
     /// The counts of the service's proxies. `None` if this control plane does not know its proxies.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub proxies: Option<Proxies>,
+    pub proxies: Option<ReadyProxies>,
     /// The workloads behind the service. Traffic statistics list the service's outgoing calls under these names.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub workloads: BTreeSet<String>,
     /// The calls to the service in the last minute. `None` if there were none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub traffic: Option<Figures>,
+    pub traffic: Option<TrafficFigures>,
 }
 
 /// The number of a service's proxies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "ReadyProxies")]
-pub struct Proxies {
+pub struct ReadyProxies {
     /// Proxies that are connected and have a ready inbound.
     pub ready: usize,
     pub total: usize,
 }
 
 /// Determines a service's health from the state that its zone has published.
-pub fn by_published_state(state: ServiceState) -> Health {
+pub fn by_published_state(state: ServiceState) -> HealthStatus {
     match state {
-        ServiceState::Available => Health::new(State::Online, ""),
-        ServiceState::Unavailable => Health::new(State::Offline, "its zone says that none of its proxies is ready"),
+        ServiceState::Available => HealthStatus::new(HealthState::Online, ""),
+        ServiceState::Unavailable => HealthStatus::new(HealthState::Offline, "its zone says that none of its proxies is ready"),
     }
 }
 
 /// Sets the state of a MeshService from its proxies.
-fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evidence, connections: &Connections<'_>) {
-    let Evidence { catalog, here, now, .. } = evidence;
+fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &IncidentEvidence, connections: &ServiceProxyIndex<'_>) {
+    let IncidentEvidence { catalog, here, now, .. } = evidence;
     let (spec, zone): (MeshService, _) = (resource.spec().unwrap_or_default(), &service.service.zone);
     if here.as_ref().is_some_and(|here| here != zone) {
         service.health = by_published_state(spec.state);
@@ -75,16 +75,16 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
     let behind: Vec<&Resource> = connections.behind(resource, &spec).collect();
     service.workloads = behind.iter().map(|proxy| proxy.reported_workload().to_owned()).collect();
     if health::is_zone_offline(catalog, here.as_deref(), zone) {
-        service.health = Health::in_disconnected_zone(zone);
+        service.health = HealthStatus::in_disconnected_zone(zone);
         return;
     }
     let is_ready = |proxy: &&&Resource| !health::of_proxy(catalog, here.as_deref(), proxy, *now).takes_no_calls();
     let (ready, total) = (behind.iter().filter(is_ready).count(), behind.len());
-    let others = WithoutSidecar::of(resource);
+    let others = UnmeshedEndpoints::of(resource);
     if ready == 0 && !others.is_empty() {
         service.health = match others.called.is_empty() {
-            true => Health::new(State::Offline, "its ready Pods have no sidecar, and mutual TLS is strict"),
-            false => Health::new(State::Online, "its ready Pods have no sidecar, and are called in plain text"),
+            true => HealthStatus::new(HealthState::Offline, "its ready Pods have no sidecar, and mutual TLS is strict"),
+            false => HealthStatus::new(HealthState::Online, "its ready Pods have no sidecar, and are called in plain text"),
         };
         return;
     }
@@ -93,27 +93,27 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
     let is_own =
         |lost: &crate::LostProxy| lost.mesh == service.mesh && lost.zone == *zone && lost.workload == workload.map_or("", String::as_str);
     let reason = format!("{ready} of its {total} proxies are connected and ready");
-    service.proxies = Some(Proxies { ready, total });
+    service.proxies = Some(ReadyProxies { ready, total });
     service.health = match (ready, total) {
-        (_, 0) if evidence.lost.iter().any(is_own) => Health::new(State::Offline, "its last proxy was lost"),
-        (_, 0) => Health::new(State::Idle, "it has no proxy"),
-        (0, _) => Health::new(State::Offline, reason),
-        _ if ready < total => Health::new(State::Degraded, reason),
-        _ => Health::new(State::Online, ""),
+        (_, 0) if evidence.lost.iter().any(is_own) => HealthStatus::new(HealthState::Offline, "its last proxy was lost"),
+        (_, 0) => HealthStatus::new(HealthState::Idle, "it has no proxy"),
+        (0, _) => HealthStatus::new(HealthState::Offline, reason),
+        _ if ready < total => HealthStatus::new(HealthState::Degraded, reason),
+        _ => HealthStatus::new(HealthState::Online, ""),
     };
 }
 
 /// Determines the health of all services from their proxies only.
-pub(crate) fn by_proxies(evidence: &Evidence) -> Vec<ServiceHealth> {
+pub(crate) fn by_proxies(evidence: &IncidentEvidence) -> Vec<ServiceHealth> {
     let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
     let resources: Vec<_> = kinds.into_iter().flat_map(|kind| evidence.list(kind)).collect();
-    let connections = Connections::of(resources.iter().map(AsRef::as_ref), &evidence.catalog, evidence.here.as_deref());
+    let connections = ServiceProxyIndex::of(resources.iter().map(AsRef::as_ref), &evidence.catalog, evidence.here.as_deref());
     let judge = |resource: &std::sync::Arc<Resource>| {
         let mut service = ServiceHealth {
             mesh: resource.mesh().to_owned(),
             name: resource.name().to_owned(),
             service: callee(Kri::of(resource)?),
-            health: Health::new(State::Idle, "it had no calls in the last minute"),
+            health: HealthStatus::new(HealthState::Idle, "it had no calls in the last minute"),
             ..ServiceHealth::default()
         };
         if resource.kind() == Kind::MeshService {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use serde_json::json;
 use ursa_model::{Kind, Labels, Timestamp, kind::dataplane::NO_SERVICE_PORT, labels::LISTENER_ZONE_INGRESS};
 use ursa_rollout::start;
-use ursa_state::Op;
+use ursa_state::WriteOp;
 
 use crate::{
-    Evidence, LostProxy, Verdict, check,
-    health::State,
+    CheckStatus, IncidentEvidence, LostProxy, check,
+    health::HealthState,
     service_calls,
     why::{
-        Step,
+        CallStep,
         calls::rollout_advice,
         tests::{Mesh, NOW, labels},
     },
@@ -28,20 +28,20 @@ fn mesh() -> Mesh {
     mesh
 }
 
-fn evidence(mesh: &Mesh) -> Evidence {
-    Evidence::new(mesh.catalog(), None, None, NOW)
+fn evidence(mesh: &Mesh) -> IncidentEvidence {
+    IncidentEvidence::new(mesh.catalog(), None, None, NOW)
 }
 
-fn state(evidence: &Evidence, name: &str) -> (State, String) {
+fn state(evidence: &IncidentEvidence, name: &str) -> (HealthState, String) {
     let mut all = service_calls::of(evidence, &[]).items.into_iter();
     let health = all.find(|service| service.name == name).unwrap().health;
     (health.state, health.reason)
 }
 
-fn failures(evidence: &Evidence) -> Vec<String> {
+fn failures(evidence: &IncidentEvidence) -> Vec<String> {
     let findings = check::of(evidence).checks.into_iter().map(|check| check.finding);
     findings
-        .filter(|finding| finding.verdict == Verdict::Failed)
+        .filter(|finding| finding.verdict == CheckStatus::Failed)
         .map(|finding| finding.message)
         .collect()
 }
@@ -51,16 +51,16 @@ fn service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
     let mesh = mesh();
     assert_eq!(
         (check::of(&evidence(&mesh)).verdict, state(&evidence(&mesh), "backend-west").0),
-        (Verdict::Ok, State::Online)
+        (CheckStatus::Ok, HealthState::Online)
     );
     mesh.offline("backend-west");
-    assert_eq!(state(&evidence(&mesh), "backend-west").0, State::Offline);
+    assert_eq!(state(&evidence(&mesh), "backend-west").0, HealthState::Offline);
     assert_eq!(failures(&evidence(&mesh)), ["1 of 3 proxies are offline: backend-west in west"]);
     let left = json!({"subscriptions": [{"connectTime": PAST, "disconnectTime": PAST}]});
     mesh.observe(Kind::ZoneInsight, "west", Labels::new(), left);
     assert_eq!(
         state(&evidence(&mesh), "backend-west"),
-        (State::Unknown, "zone west is not connected".to_owned())
+        (HealthState::Unknown, "zone west is not connected".to_owned())
     );
     assert!(matches!(&failures(&evidence(&mesh))[..], [zone] if zone.starts_with("Zone west is not connected")));
 }
@@ -69,7 +69,7 @@ fn service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
 fn codes(mesh: &Mesh) -> Vec<String> {
     let found = check::of(&evidence(mesh)).checks.into_iter().map(|check| check.finding);
     found
-        .filter(|one| one.verdict > Verdict::Ok)
+        .filter(|one| one.verdict > CheckStatus::Ok)
         .map(|one| format!("{} {:?}", one.code, one.verdict))
         .collect()
 }
@@ -91,34 +91,34 @@ fn lost_instance_a_lost_workload_and_a_cut_off_zone_are_one_finding_each() {
 
 #[test]
 fn many_findings_of_one_mesh_do_not_hide_another_meshs() {
-    let finding = |mesh: &str| crate::Finding::new(Verdict::Failed, mesh, "").about(crate::Subject::mesh(mesh));
-    let mut kept = check::Check::all("guards", [vec![finding("a"); 100], vec![finding("b")]].concat());
+    let finding = |mesh: &str| crate::CheckFinding::new(CheckStatus::Failed, mesh, "").about(crate::FindingSubject::mesh(mesh));
+    let mut kept = check::NamedCheckResult::all("guards", [vec![finding("a"); 100], vec![finding("b")]].concat());
     assert!(kept.any(|one| one.finding.message == "b" && one.finding.code == "guards"));
 }
 
 #[test]
 fn failure_is_not_hidden_by_many_warnings() {
-    let finding = |verdict, message| crate::Finding::new(verdict, message, "");
+    let finding = |verdict, message| crate::CheckFinding::new(verdict, message, "");
     let found = [
-        vec![finding(Verdict::Warning, "early"); 100],
-        vec![finding(Verdict::Failed, "last")],
+        vec![finding(CheckStatus::Warning, "early"); 100],
+        vec![finding(CheckStatus::Failed, "last")],
     ]
     .concat();
-    let kept = Vec::from_iter(check::Check::all("guards", found).map(|one| one.finding.message));
+    let kept = Vec::from_iter(check::NamedCheckResult::all("guards", found).map(|one| one.finding.message));
     assert_eq!((kept.len(), kept[0].as_str()), (24, "last"));
     assert!(kept[23].starts_with("78 more checks of this kind do not pass"), "{kept:?}");
 }
 
 #[test]
 fn lost_proxy_message_is_parsed_only_without_event_details() {
-    use ursa_state::events::{Event, EventDetails, Reason, Report, Subject};
+    use ursa_state::events::{EventDetails, EventReason, EventSubject, NewEvent, StoredEvent};
     let read = |report| {
-        let lost = LostProxy::from(Event::new(1, 1, report));
+        let lost = LostProxy::from(StoredEvent::new(1, 1, report));
         (lost.workload, lost.ingress)
     };
-    let older = Report::new(
-        Reason::ProxyLost,
-        Subject::default(),
+    let older = NewEvent::new(
+        EventReason::ProxyLost,
+        EventSubject::default(),
         "the zone ingress of workload gate at 192.0.2.9 ended",
     );
     assert_eq!(read(older.clone()), ("gate".to_owned(), true));
@@ -165,7 +165,7 @@ fn pod_of_a_job_that_has_ended_is_no_failure() {
         of_proxies.finding.message,
         "3 of 4 proxies are connected and ready; the others are idle"
     );
-    assert_eq!(checks.verdict, Verdict::Ok);
+    assert_eq!(checks.verdict, CheckStatus::Ok);
     mesh.offline("job-1");
     assert_eq!(failures(&evidence(&mesh)), ["1 of 4 proxies are offline: job-1 in east"]);
 }
@@ -185,7 +185,7 @@ fn ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the_la
         assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
         mesh.offline("gate-1");
         assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
-        let later = Evidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 120_000));
+        let later = IncidentEvidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 120_000));
         assert_eq!(failures(&later), ["1 of 5 proxies are offline: gate-1 in west"]);
     }
 }
@@ -202,7 +202,7 @@ fn pod_that_is_replaced_is_no_failure_unless_it_takes_too_long() {
         assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
         mesh.offline("web-1");
         assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
-        let later = Evidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 120_000));
+        let later = IncidentEvidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 120_000));
         assert_eq!(failures(&later), failure);
     }
 }
@@ -225,7 +225,7 @@ fn pods_are_looked_up_by_their_kubernetes_names() {
     let mut mesh = mesh();
     add_pod(&mut mesh, "east", "kw-0");
     add_pod(&mut mesh, "west", "pay");
-    assert_eq!(state(&evidence(&mesh), "kw-0").0, State::Online);
+    assert_eq!(state(&evidence(&mesh), "kw-0").0, HealthState::Online);
     let step = |caller, service, step| {
         mesh.why(caller, service)
             .steps
@@ -233,16 +233,24 @@ fn pods_are_looked_up_by_their_kubernetes_names() {
             .find(|found| found.step == step)
             .unwrap()
     };
-    assert_eq!(step("kw.shop", "kw-0", Step::Proxies).verdict, Verdict::Ok);
-    assert_eq!(step("kw-0", "pay.shop", Step::Name).verdict, Verdict::Ok, "as the traffic names it");
-    assert_eq!(step("kw-0", "http://pay.shop", Step::Name).verdict, Verdict::Failed);
-    assert!(step("kw-0", "http://10.1.0.9:8080", Step::Name).advice.contains("MeshPassthrough"));
+    assert_eq!(step("kw.shop", "kw-0", CallStep::Proxies).verdict, CheckStatus::Ok);
+    assert_eq!(
+        step("kw-0", "pay.shop", CallStep::Name).verdict,
+        CheckStatus::Ok,
+        "as the traffic names it"
+    );
+    assert_eq!(step("kw-0", "http://pay.shop", CallStep::Name).verdict, CheckStatus::Failed);
+    assert!(
+        step("kw-0", "http://10.1.0.9:8080", CallStep::Name)
+            .advice
+            .contains("MeshPassthrough")
+    );
 }
 
 #[test]
 fn why_uses_the_rollout_version_that_reached_the_proxies() {
     let mut mesh = mesh();
-    let request = start::Request {
+    let request = start::NewRollout {
         mesh: "default".to_owned(),
         name: "r".to_owned(),
         waves: "west".to_owned(),
@@ -252,13 +260,13 @@ fn why_uses_the_rollout_version_that_reached_the_proxies() {
     };
     mesh.store(Kind::Mesh, "default", Labels::new(), json!({}));
     let permission = mesh.catalog().list(Kind::MeshTrafficPermission)[0].key.clone();
-    let (_, ops) = start::start(&request, &[Op::delete(permission)], &mesh.catalog(), NOW).unwrap();
+    let (_, ops) = start::start(&request, &[WriteOp::delete(permission)], &mesh.catalog(), NOW).unwrap();
     ops.into_iter().for_each(|op| mesh.apply(op));
     assert!(mesh.why("frontend", "backend-east").answer().works);
     let west = mesh.why("frontend", "backend-west").answer();
     assert_eq!(
         (west.ends_at, west.steps.last().unwrap().step),
-        (Some(Step::Permission), Step::Rollout)
+        (Some(CallStep::Permission), CallStep::Rollout)
     );
     let checks = check::of(&evidence(&mesh)).checks;
     assert!(
@@ -270,7 +278,7 @@ fn why_uses_the_rollout_version_that_reached_the_proxies() {
             .message
             .starts_with("Rollout r is changing MeshTrafficPermission frontend: wave 1")
     );
-    let mut rollout = ursa_rollout::Active::of(&mesh.catalog().list(Kind::Rollout)[0]).unwrap();
+    let mut rollout = ursa_rollout::ActiveRollout::of(&mesh.catalog().list(Kind::Rollout)[0]).unwrap();
     assert!(rollout_advice(&rollout).ends_with("undoes it"));
     rollout.spec.upgrades.entry("west".to_owned()).or_default();
     assert!(rollout_advice(&rollout).ends_with("keep the new version"));
@@ -304,7 +312,7 @@ fn large_mesh_is_advised_to_use_on_demand_destinations() {
 
 #[test]
 fn proxies_get_a_short_time_to_reconnect_to_a_restarted_zone() {
-    use ursa_state::events::{Event, Reason, Report, Subject};
+    use ursa_state::events::{EventReason, EventSubject, NewEvent, StoredEvent};
     let at = |second: u64| Timestamp(NOW.0 + second * 1000);
     for (case, starts, left, now, fails) in [
         ("not seen yet", vec![200], None, 211, false),
@@ -324,12 +332,12 @@ fn proxies_get_a_short_time_to_reconnect_to_a_restarted_zone() {
         mesh.observe(Kind::DataplaneInsight, "gate-1", Labels::new(), json!({"subscriptions": ended}));
         let connections = Vec::from_iter(starts.iter().map(|start| json!({"connectTime": at(*start).rfc3339()})));
         mesh.observe(Kind::ZoneInsight, "west", Labels::new(), json!({"subscriptions": connections}));
-        let events = Vec::from_iter(starts.iter().map(|start| Event {
+        let events = Vec::from_iter(starts.iter().map(|start| StoredEvent {
             time: at(*start),
-            ..Event::new(1, 1, Report::new(Reason::NodeStarted, Subject::default(), "started"))
+            ..StoredEvent::new(1, 1, NewEvent::new(EventReason::NodeStarted, EventSubject::default(), "started"))
         }));
         for here in [None, Some("west")] {
-            let mut evidence = Evidence::new(mesh.catalog(), here, None, at(now));
+            let mut evidence = IncidentEvidence::new(mesh.catalog(), here, None, at(now));
             let before = failures(&evidence).len();
             crate::health::note_restarts(&mut evidence, &events);
             assert_eq!(before - failures(&evidence).len(), if fails { 0 } else { 2 }, "{case} at {here:?}");

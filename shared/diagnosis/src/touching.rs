@@ -10,8 +10,8 @@ use ursa_model::{
         mesh_service::{MeshService, is_behind},
     },
 };
-use ursa_policy::Parsed;
-use ursa_state::Catalog;
+use ursa_policy::ParsedResource;
+use ursa_state::ResourceCatalog;
 
 use crate::inspect;
 
@@ -22,12 +22,12 @@ const ELSEWHERE: [Kind; 4] = [Kind::MeshPassthrough, Kind::MeshAccessLog, Kind::
 /// A service, with the proxies behind it that this control plane knows.
 pub struct CalledService {
     resource: Arc<Resource>,
-    proxies: Vec<Arc<Parsed<Dataplane>>>,
+    proxies: Vec<Arc<ParsedResource<Dataplane>>>,
 }
 
 impl CalledService {
     /// Finds the service with this KRI.
-    pub fn find(catalog: &Catalog, kri: &Kri) -> Option<Self> {
+    pub fn find(catalog: &ResourceCatalog, kri: &Kri) -> Option<Self> {
         let all = catalog.list_in(kri.kind().filter(|kind| SERVICES.contains(kind))?, &kri.mesh);
         let resource = all.into_iter().find(|one| Kri::of(one).as_ref() == Some(kri))?;
         let service = resource.spec::<MeshService>().ok().filter(|_| resource.kind() == Kind::MeshService);

@@ -5,22 +5,22 @@ use std::{
     sync::Arc,
 };
 
-use ursa_api::in_effect::InEffect;
+use ursa_api::in_effect::PropagationStatus;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::common::TargetRef,
     labels::{K8S_NAMESPACE, is_stand_in},
     service_labels::{POD_PHASE, STARTING},
 };
-use ursa_policy::{Parsed, select::is_shadow, selects};
-use ursa_questions::{in_effect::MAX_LISTED, survey::Proxies};
-use ursa_state::{Catalog, View};
+use ursa_policy::{ParsedResource, select::is_shadow, selects};
+use ursa_questions::{in_effect::MAX_LISTED, survey::ProxySample};
+use ursa_state::{ResourceCatalog, StoreView};
 
 use crate::{LostProxy, health::insight_of, why::pair::ShutOutCallers};
 
 /// The changes whose proxies count.
 #[derive(Clone, Debug)]
-pub enum Scope {
+pub enum ChangeScope {
     /// All changes so far.
     All,
     /// The change that one revision has made.
@@ -31,9 +31,9 @@ pub enum Scope {
     Namespace(String),
 }
 
-impl Scope {
+impl ChangeScope {
     /// Returns the changed resources, before and after each change. `None` if they can be any.
-    fn versions<'a>(&self, view: &'a View) -> Option<Vec<&'a Arc<Resource>>> {
+    fn versions<'a>(&self, view: &'a StoreView) -> Option<Vec<&'a Arc<Resource>>> {
         match self {
             Self::All | Self::Namespace(_) => None,
             Self::Revision(revision) => {
@@ -64,8 +64,8 @@ impl Scope {
     }
 }
 
-/// Returns the value of [`InEffect::unreached`].
-pub fn of(catalog: &Catalog, answer: &InEffect, lost: &[LostProxy], scope: &Scope) -> BTreeMap<String, Proxies> {
+/// Returns the value of [`PropagationStatus::unreached`].
+pub fn of(catalog: &ResourceCatalog, answer: &PropagationStatus, lost: &[LostProxy], scope: &ChangeScope) -> BTreeMap<String, ProxySample> {
     let offline = answer.zones.iter().filter(|zone| zone.offline.count > 0 || !lost.is_empty());
     let offline = offline.map(|zone| (&zone.zone, Some(&zone.offline)));
     let zones = Vec::from_iter(offline.chain(answer.unknown.iter().map(|missing| (&missing.zone, None))));
@@ -102,13 +102,13 @@ pub fn of(catalog: &Catalog, answer: &InEffect, lost: &[LostProxy], scope: &Scop
             let counts = one.dataplane().is_none_or(|proxy| is_affected(&proxy, Some(one)));
             names.extend(counts.then(|| one.name_in_zone().to_owned()));
         }
-        found.extend((!names.is_empty()).then(|| (zone.clone(), Proxies::at_most(MAX_LISTED, names.iter().map(String::as_str)))));
+        found.extend((!names.is_empty()).then(|| (zone.clone(), ProxySample::at_most(MAX_LISTED, names.iter().map(String::as_str)))));
     }
     found
 }
 
 /// Keeps those of a zone's proxies that it reports as offline. Returns the names of offline proxies that this control plane does not know.
-fn keep_offline(catalog: &Catalog, proxies: &mut Vec<Arc<Resource>>, offline: &Proxies) -> Vec<String> {
+fn keep_offline(catalog: &ResourceCatalog, proxies: &mut Vec<Arc<Resource>>, offline: &ProxySample) -> Vec<String> {
     let named: BTreeSet<String> = offline.names.iter().cloned().collect();
     proxies.retain(|proxy| offline.count > offline.names.len() || named.contains(&name_in_zone(proxy)));
     let known = proxies.iter().map(|proxy| name_in_zone(proxy)).collect();
@@ -145,7 +145,7 @@ fn may_affect(changed: &Resource, proxy: &Arc<Resource>, lost: Option<&LostProxy
                 wanted.retain(|key, _| proxy.labels.contains_key(key));
             }
         }
-        selects(changed, target.as_ref(), &Parsed::parse(proxy.clone()).ok()?).ok()
+        selects(changed, target.as_ref(), &ParsedResource::parse(proxy.clone()).ok()?).ok()
     };
     ["", proxy.mesh()].contains(&mesh) && selected().is_none_or(|selected| !selected.is_empty() && !is_shadow(changed))
 }
@@ -171,14 +171,14 @@ mod tests {
         let answer = serde_json::from_value(json!({"zones": [east], "unknown": [{"zone": "west", "reason": ""}]})).unwrap();
         let catalog = mesh.catalog();
         let names = |scope| Vec::from_iter(of(&catalog, &answer, &[], &scope).into_values().flat_map(|proxies| proxies.names));
-        let policy = |name| Scope::Resources([ResourceKey::new(Kind::MeshTrafficPermission, "default", name).unwrap()].into());
-        for scope in [Scope::Revision(catalog.durable.revision()), policy("gone")] {
+        let policy = |name| ChangeScope::Resources([ResourceKey::new(Kind::MeshTrafficPermission, "default", name).unwrap()].into());
+        for scope in [ChangeScope::Revision(catalog.durable.revision()), policy("gone")] {
             assert_eq!(names(scope), ["new-1", "backend-west"]);
         }
-        for scope in [Scope::All, policy("frontend"), policy("unknown")] {
+        for scope in [ChangeScope::All, policy("frontend"), policy("unknown")] {
             assert_eq!(names(scope), ["new-1", "frontend-1", "backend-west"]);
         }
-        assert_eq!(names(Scope::Namespace("shop".to_owned())), ["new-1"]);
+        assert_eq!(names(ChangeScope::Namespace("shop".to_owned())), ["new-1"]);
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
         let labels = [(ZONE, "west"), (ursa_model::labels::STAND_IN, "true")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         mesh.proxy("at-kuma", labels.into(), json!({"address": "192.0.2.9"}));
         let answer = serde_json::from_value(json!({"unknown": [{"zone": "west", "reason": ""}]})).unwrap();
-        assert_eq!(of(&mesh.catalog(), &answer, &[], &Scope::All)["west"].names, ["backend-west"]);
+        assert_eq!(of(&mesh.catalog(), &answer, &[], &ChangeScope::All)["west"].names, ["backend-west"]);
     }
 
     #[test]
@@ -216,7 +216,7 @@ mod tests {
             mesh.catalog(),
             serde_json::from_value(json!({"zones": [{"zone": "east"}]})).unwrap(),
         );
-        let found = of(&catalog, &answer, &lost, &Scope::Revision(catalog.durable.revision()));
+        let found = of(&catalog, &answer, &lost, &ChangeScope::Revision(catalog.durable.revision()));
         assert_eq!(
             Vec::from_iter(found.into_values().flat_map(|proxies| proxies.names)),
             ["selected", "older"]

@@ -12,10 +12,10 @@ use std::{fmt, sync::LazyLock};
 
 use serde_json::Value;
 
-pub use crate::release::Release;
+pub use crate::release::UrsaRelease;
 use crate::{
     Kind, Labels,
-    request_rules::{self, Fallback},
+    request_rules::{self, OldZoneFallback},
 };
 
 #[cfg(test)]
@@ -25,7 +25,7 @@ const TABLE: &str = include_str!("capabilities/table.txt");
 
 /// The part of a resource that a line of the table describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum CapabilityScope {
     Kind,
     /// A field of the spec, by its path. With a value, only that value of the field.
     Field(&'static str, Option<&'static str>),
@@ -35,16 +35,16 @@ pub enum Part {
 
 /// One line of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Capability {
+pub struct ReleaseCapability {
     pub kind: Kind,
-    pub part: Part,
+    pub part: CapabilityScope,
     /// The first release that knows the part.
-    pub since: Release,
+    pub since: UrsaRelease,
     /// Whether a program that ignores the part allows more than the user wrote.
     pub protects: bool,
 }
 
-impl Capability {
+impl ReleaseCapability {
     fn parse(line: &'static str) -> Option<Self> {
         let mut words = line.split(' ');
         let (path, since) = (words.next()?, words.next()?.parse().ok()?);
@@ -52,13 +52,13 @@ impl Capability {
         let (kind, part) = match (path.split_once('['), path.split_once('.')) {
             (Some((kind, label)), _) => {
                 let (key, harmless) = label.strip_suffix(']')?.split_once("!=")?;
-                (kind, Part::Label(key, harmless))
+                (kind, CapabilityScope::Label(key, harmless))
             }
             (None, Some((kind, field))) => match field.split_once('=') {
-                Some((field, value)) => (kind, Part::Field(field, Some(value))),
-                None => (kind, Part::Field(field, None)),
+                Some((field, value)) => (kind, CapabilityScope::Field(field, Some(value))),
+                None => (kind, CapabilityScope::Field(field, None)),
             },
-            (None, None) => (path, Part::Kind),
+            (None, None) => (path, CapabilityScope::Kind),
         };
         Some(Self {
             kind: kind.parse().ok()?,
@@ -71,35 +71,38 @@ impl Capability {
     /// Whether a resource of this capability's kind has the part.
     pub fn is_used(&self, labels: &Labels, spec: &Value) -> bool {
         match self.part {
-            Part::Kind => true,
-            Part::Field(path, wanted) => has_field(spec, path, wanted),
-            Part::Label(key, harmless) => labels.get(key).is_some_and(|value| value != harmless),
+            CapabilityScope::Kind => true,
+            CapabilityScope::Field(path, wanted) => has_field(spec, path, wanted),
+            CapabilityScope::Label(key, harmless) => labels.get(key).is_some_and(|value| value != harmless),
         }
     }
 
     /// Whether the part is a value that a release of a lower feature level cannot parse. That release would skip the whole resource.
     pub fn is_unreadable_before(&self) -> bool {
-        matches!(self.part, Part::Field(_, Some(_))) && self.since.level() > Release::V0_1.level()
+        matches!(self.part, CapabilityScope::Field(_, Some(_))) && self.since.level() > UrsaRelease::V0_1.level()
     }
 
     /// Whether only zones act on the part. A global control plane of any release stores such a label, and passes it on unchanged.
     pub fn is_only_for_zones(&self) -> bool {
-        matches!(self.part, Part::Label(..)) && !self.is_only_for_the_global()
+        matches!(self.part, CapabilityScope::Label(..)) && !self.is_only_for_the_global()
     }
 
     /// Whether only the global control plane acts on the part. The labels of a secret decide which zones it is sent to.
     pub fn is_only_for_the_global(&self) -> bool {
-        matches!((self.kind, self.part), (Kind::Secret | Kind::GlobalSecret, Part::Label(..)))
+        matches!(
+            (self.kind, self.part),
+            (Kind::Secret | Kind::GlobalSecret, CapabilityScope::Label(..))
+        )
     }
 }
 
-impl fmt::Display for Capability {
+impl fmt::Display for ReleaseCapability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.part {
-            Part::Kind => write!(f, "the type {}", self.kind),
-            Part::Field(path, None) => write!(f, "the field {path} of a {}", self.kind),
-            Part::Field(path, Some(value)) => write!(f, "the value {value} of the field {path} of a {}", self.kind),
-            Part::Label(key, _) => write!(f, "the label {key} of a {}", self.kind),
+            CapabilityScope::Kind => write!(f, "the type {}", self.kind),
+            CapabilityScope::Field(path, None) => write!(f, "the field {path} of a {}", self.kind),
+            CapabilityScope::Field(path, Some(value)) => write!(f, "the value {value} of the field {path} of a {}", self.kind),
+            CapabilityScope::Label(key, _) => write!(f, "the label {key} of a {}", self.kind),
         }
     }
 }
@@ -120,28 +123,29 @@ fn lines() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the line of the table with this path, such as `MeshRetry.to.default.http`.
-pub fn find(path: &str) -> Option<Capability> {
+pub fn find(path: &str) -> Option<ReleaseCapability> {
     lines()
         .find(|line| line.split(' ').next() == Some(path))
-        .and_then(Capability::parse)
+        .and_then(ReleaseCapability::parse)
 }
 
 /// Returns what `release` must not be given: the kinds that it cannot store, the values that it cannot read, and the protecting fields and
 /// labels that it would ignore.
-pub fn unknown_to(release: Release) -> impl Iterator<Item = &'static Capability> {
-    static DECISIVE: LazyLock<Vec<Capability>> = LazyLock::new(|| {
-        let all = lines().filter_map(Capability::parse);
-        all.filter(|one| one.protects || one.part == Part::Kind || one.is_unreadable_before())
+pub fn unknown_to(release: UrsaRelease) -> impl Iterator<Item = &'static ReleaseCapability> {
+    static DECISIVE: LazyLock<Vec<ReleaseCapability>> = LazyLock::new(|| {
+        let all = lines().filter_map(ReleaseCapability::parse);
+        all.filter(|one| one.protects || one.part == CapabilityScope::Kind || one.is_unreadable_before())
             .collect()
     });
     DECISIVE.iter().filter(move |capability| capability.since > release)
 }
 
-/// Returns the form in which a zone of this release gets a policy. Pass [`Release::V0_1`] for Kuma.
-pub fn fallback(release: Release, kind: Kind, spec: &Value) -> Fallback {
-    let is_ignored = |one: &Capability| one.kind == kind && matches!(one.part, Part::Field(..)) && one.is_used(&Labels::new(), spec);
+/// Returns the form in which a zone of this release gets a policy. Pass [`UrsaRelease::V0_1`] for Kuma.
+pub fn fallback(release: UrsaRelease, kind: Kind, spec: &Value) -> OldZoneFallback {
+    let is_ignored =
+        |one: &ReleaseCapability| one.kind == kind && matches!(one.part, CapabilityScope::Field(..)) && one.is_used(&Labels::new(), spec);
     match unknown_to(release).any(is_ignored) {
         true => request_rules::fallback(kind, spec),
-        false => Fallback::Unchanged,
+        false => OldZoneFallback::Unchanged,
     }
 }

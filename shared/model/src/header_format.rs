@@ -252,7 +252,7 @@ const MAX_ARGUMENT: usize = 1_024;
 
 /// How the percent signs in a header value must be treated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reading<'a> {
+pub enum HeaderValueSyntax<'a> {
     /// All percent signs, if any, belong to commands or `%%`. Envoy accepts the value as it is.
     Formatted,
     /// The percent signs are literal, and must be doubled for Envoy.
@@ -262,7 +262,7 @@ pub enum Reading<'a> {
 }
 
 /// Classifies a header value.
-pub fn read(value: &str) -> Reading<'_> {
+pub fn read(value: &str) -> HeaderValueSyntax<'_> {
     let mut rest = value;
     let mut unknown = None;
     while let Some(at) = rest.find('%') {
@@ -272,14 +272,14 @@ pub fn read(value: &str) -> Reading<'_> {
             continue;
         }
         let Some((command, after)) = Command::parse(&from[1..]) else {
-            return Reading::Literal;
+            return HeaderValueSyntax::Literal;
         };
         if !command.is_known() {
             unknown = unknown.or_else(|| from.get(..from.len() - after.len()));
         }
         rest = after;
     }
-    unknown.map_or(Reading::Formatted, Reading::Unknown)
+    unknown.map_or(HeaderValueSyntax::Formatted, HeaderValueSyntax::Unknown)
 }
 
 /// Doubles every percent sign that is not part of `%%` or of a known command.
@@ -459,7 +459,7 @@ fn after_specifier(text: &str) -> Option<&str> {
     fraction.or_else(|| text.strip_prefix(|c: char| TIME_LETTERS.contains(c)))
 }
 
-/// The error message for an unknown command, as reported by [`Reading::Unknown`].
+/// The error message for an unknown command, as reported by [`HeaderValueSyntax::Unknown`].
 pub fn refusal(command: &str) -> String {
     let name = command.trim_matches('%').split(['(', ':']).next().unwrap_or_default();
     if TIME_COMMANDS.contains(&name) {
@@ -524,10 +524,10 @@ mod tests {
             "%FILTER_STATE(a.b:FIELD:c)%",
             "%ROUNDTRIP_DURATION% %DYNAMIC_METADATA(envoy.lb:canary):12% %PATH(NQ:ORIG):9% %METADATA(ROUTE:a):3%",
         ] {
-            assert_eq!(read(value), Reading::Formatted, "{value}");
+            assert_eq!(read(value), HeaderValueSyntax::Formatted, "{value}");
         }
         for value in ["100%", "%", "50% off %", "%a%", "%REQ(x%", "%REQ(x", "é%", "%PROTOCOL"] {
-            assert_eq!(read(value), Reading::Literal, "{value}");
+            assert_eq!(read(value), HeaderValueSyntax::Literal, "{value}");
         }
         for (value, unknown) in [
             ("%UNKNOWN%", "%UNKNOWN%"),
@@ -548,7 +548,7 @@ mod tests {
             ("%START_TIME(%E)%", "%START_TIME(%E)%"),
             ("%START_TIME()%", "%START_TIME()%"),
         ] {
-            assert_eq!(read(value), Reading::Unknown(unknown), "{value}");
+            assert_eq!(read(value), HeaderValueSyntax::Unknown(unknown), "{value}");
         }
         for (command, reason) in [
             ("%START_TIME(%Q)%", "strftime"),

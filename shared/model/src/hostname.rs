@@ -3,12 +3,12 @@
 
 use std::{cmp::Reverse, net::IpAddr};
 
-use crate::{name::is_dns1123_subdomain, validate::Violations};
+use crate::{name::is_dns1123_subdomain, validate::FieldViolations};
 
 /// The pattern for every host. Users select it by omitting the host name.
 pub const ANY: &str = "*";
 
-pub fn validate(at: &str, pattern: &str, out: &mut Violations) {
+pub fn validate(at: &str, pattern: &str, out: &mut FieldViolations) {
     if pattern.parse::<IpAddr>().is_ok() {
         out.add(at, "cannot be an IP address: leave it out to take every host");
     } else if !is_dns1123_subdomain(pattern.strip_prefix("*.").unwrap_or(pattern)) {

@@ -20,9 +20,9 @@ const MAX_TEXT_DEPTH: usize = 100;
 
 /// An immutable JSON value, kept as text if that saves memory. Clones share their data.
 ///
-/// Dereferencing it builds a [`Value`] tree, **which then stays in memory**. In a loop over all resources, use [`Json::value`] or [`Json::read`] instead.
+/// Dereferencing it builds a [`Value`] tree, **which then stays in memory**. In a loop over all resources, use [`CompactJson::value`] or [`CompactJson::read`] instead.
 #[derive(Clone)]
-pub struct Json(Arc<Inner>);
+pub struct CompactJson(Arc<Inner>);
 
 struct Inner {
     /// The value as JSON text. Empty if the value is kept as a tree from the start.
@@ -63,7 +63,7 @@ fn objects(value: &Value, depth: usize) -> Option<u64> {
     }
 }
 
-impl Json {
+impl CompactJson {
     fn new(value: Cow<'_, Value>) -> Self {
         let length = length(&value);
         // Store the value as text only if that halves its memory. A long secret stays a `Value` tree: that tree is hardly larger than the
@@ -131,7 +131,7 @@ impl Json {
     }
 }
 
-impl Deref for Json {
+impl Deref for CompactJson {
     type Target = Value;
 
     fn deref(&self) -> &Value {
@@ -139,19 +139,19 @@ impl Deref for Json {
     }
 }
 
-impl From<Value> for Json {
+impl From<Value> for CompactJson {
     fn from(value: Value) -> Self {
         Self::new(Cow::Owned(value))
     }
 }
 
-impl From<&Value> for Json {
+impl From<&Value> for CompactJson {
     fn from(value: &Value) -> Self {
         Self::new(Cow::Borrowed(value))
     }
 }
 
-impl PartialEq for Json {
+impl PartialEq for CompactJson {
     /// Compares the JSON values. If both texts were serialized from the same Rust type, it is enough to compare the texts. The exception is
     /// a text with `-0.0`, which equals `0.0`.
     fn eq(&self, other: &Self) -> bool {
@@ -165,31 +165,31 @@ impl PartialEq for Json {
     }
 }
 
-impl PartialEq<Value> for Json {
+impl PartialEq<Value> for CompactJson {
     fn eq(&self, other: &Value) -> bool {
         *self.value() == *other
     }
 }
 
-impl PartialEq<Json> for Value {
-    fn eq(&self, other: &Json) -> bool {
+impl PartialEq<CompactJson> for Value {
+    fn eq(&self, other: &CompactJson) -> bool {
         other == self
     }
 }
 
-impl Serialize for Json {
+impl Serialize for CompactJson {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.value().serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Json {
+impl<'de> Deserialize<'de> for CompactJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Value::deserialize(deserializer).map(Self::from)
     }
 }
 
-impl fmt::Debug for Json {
+impl fmt::Debug for CompactJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.value(), f)
     }
@@ -221,11 +221,11 @@ mod tests {
         values.extend(leaves);
         values.extend([MAX_TEXT_DEPTH, MAX_TEXT_DEPTH + 1, 200].map(nested));
         for a in &values {
-            let kept = Json::from(a);
+            let kept = CompactJson::from(a);
             assert_eq!(serde_json::to_string(&kept).unwrap(), a.to_string());
             assert_eq!((&kept.to_value(), kept.length()), (a, length(a)));
             for b in &values {
-                let other = Json::from(b);
+                let other = CompactJson::from(b);
                 assert_eq!((kept == other, kept == *b), (a == b, a == b), "{a} and {b}");
             }
             assert_eq!(*kept, *a);
@@ -238,7 +238,7 @@ mod tests {
         struct Part<'a> {
             name: &'a str,
         }
-        let kept = Json::from(json!({"name": "web", "ports": [{"port": 80}]}));
+        let kept = CompactJson::from(json!({"name": "web", "ports": [{"port": 80}]}));
         assert_eq!(kept.read::<Part<'_>>().unwrap().name, "web");
         assert_eq!(kept, kept.to_value());
         assert!(!kept.has_tree());
@@ -246,7 +246,7 @@ mod tests {
         assert!(kept.clone().has_tree());
         assert_eq!(kept.read::<Part<'_>>().unwrap().name, "web");
         assert!(
-            Json::from(json!({"a": {"data": "x".repeat(2_000)}})).has_tree(),
+            CompactJson::from(json!({"a": {"data": "x".repeat(2_000)}})).has_tree(),
             "text would save little"
         );
     }
@@ -258,13 +258,13 @@ mod tests {
             z: u8,
             a: Value,
         }
-        let of = |z| Json::of(&Unsorted { z, a: json!({"b": 1}) }).unwrap();
+        let of = |z| CompactJson::of(&Unsorted { z, a: json!({"b": 1}) }).unwrap();
         let tree = json!({"a": {"b": 1}, "z": 1});
-        assert_eq!(of(1), Json::from(&tree));
-        assert_eq!(Json::from(&tree), of(1));
+        assert_eq!(of(1), CompactJson::from(&tree));
+        assert_eq!(CompactJson::from(&tree), of(1));
         assert_eq!(of(1), of(1));
         assert_ne!(of(1), of(2));
-        assert_ne!(of(2), Json::from(&tree));
+        assert_ne!(of(2), CompactJson::from(&tree));
         assert_eq!(of(1).length(), length(&tree));
         assert_eq!(serde_json::to_string(&of(1)).unwrap(), tree.to_string());
     }

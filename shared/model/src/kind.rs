@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{
     read::{self, ParsedSpec},
     schema,
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 pub mod access_role;
@@ -61,17 +61,17 @@ pub mod zone;
 pub mod zone_insight;
 
 /// The typed spec of a kind. Deserializing ignores unknown fields, as Kuma does. Serializing gives the canonical JSON that is stored.
-pub trait Spec: Serialize + DeserializeOwned + Send + Sync + 'static {
+pub trait ResourceSpec: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Adds the spec's violations to `out`. Field paths are relative to the spec (`rules[0].default`); the caller adds `spec.`.
-    fn validate(&self, out: &mut Violations);
+    fn validate(&self, out: &mut FieldViolations);
 
     /// Adds violations that apply only to documents that a user writes. Put new validation rules here, because stored resources and
     /// resources from peers may not satisfy them. `written` is the original document, which shows which fields the user omitted.
-    fn validate_written(&self, _written: &Value, _out: &mut Violations) {}
+    fn validate_written(&self, _written: &Value, _out: &mut FieldViolations) {}
 
     /// Adds violations that reject a new write, but are ignored when an existing resource is read again, such as from the Kubernetes API.
     /// Use it when dropping the resource would do harm. For example, if a MeshIdentity were dropped, its proxies would use plain text.
-    fn validate_new(&self, _out: &mut Violations) {}
+    fn validate_new(&self, _out: &mut FieldViolations) {}
 
     /// Adds warnings for valid fields that have no effect or a surprising one. Each warning begins with the field's path.
     fn warn(&self, _out: &mut Vec<String>) {}
@@ -79,7 +79,7 @@ pub trait Spec: Serialize + DeserializeOwned + Send + Sync + 'static {
 
 /// Whether names of the kind are unique in a mesh or in the whole control plane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum KindScope {
     Global,
     Mesh,
 }
@@ -128,7 +128,7 @@ impl KdsFlags {
 
 /// How spec and status are encoded in KDS and in the REST API. Source: Kuma, `ToAny` in `pkg/core/resources/model/utils.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub enum SpecEncoding {
     /// KDS carries raw JSON in an `Any` without a type URL. The REST API uses the keys `spec` and `status`.
     Json,
     /// KDS carries the protobuf message with this full name. The REST API puts the spec's fields at the top level, beside the metadata.
@@ -137,7 +137,7 @@ pub enum Encoding {
 
 /// The storage tier of a kind, which determines the cost of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tier {
+pub enum StorageTier {
     /// Stored as a Raft entry, so it survives restarts and the loss of a node.
     Durable,
     /// Kept in memory and saved in checkpoints. It is never written to the Raft log.
@@ -185,7 +185,7 @@ impl PolicyInfo {
 
 /// The properties of a resource kind: one row of the table of kinds.
 #[derive(Debug)]
-pub struct Descriptor {
+pub struct KindDescriptor {
     pub kind: Kind,
     /// The type name in the REST API and in KDS, such as `MeshService`.
     pub name: &'static str,
@@ -195,11 +195,11 @@ pub struct Descriptor {
     pub path_alias: Option<&'static str>,
     pub singular_display: &'static str,
     pub plural_display: &'static str,
-    pub scope: Scope,
+    pub scope: KindScope,
     /// Short name in KRIs; empty when the kind has none.
     pub short: &'static str,
     pub flags: KdsFlags,
-    pub encoding: Encoding,
+    pub encoding: SpecEncoding,
     /// Whether the name gets a hash suffix when the resource is synced from the global control plane to a zone.
     pub hashed: bool,
     pub has_status: bool,
@@ -216,12 +216,12 @@ pub struct Descriptor {
     /// The kind exists only in Ursa. It is never requested from or sent to Kuma.
     pub is_ours: bool,
     pub policy: Option<PolicyInfo>,
-    pub tier_global: Tier,
-    pub tier_zone: Tier,
+    pub tier_global: StorageTier,
+    pub tier_zone: StorageTier,
     /// Parses and validates a spec that is already stored or comes from a peer. Returns the canonical form, with defaults filled in and unknown fields
     /// dropped. Field paths in violations are relative to the spec. For a spec that a user writes, use [`Kind::written`].
-    pub canonical: fn(Value) -> Result<Value, Violations>,
-    written: fn(&Value) -> Result<ParsedSpec, Violations>,
+    pub canonical: fn(Value) -> Result<Value, FieldViolations>,
+    written: fn(&Value) -> Result<ParsedSpec, FieldViolations>,
     /// Whether a stored spec can be read as the kind's type.
     pub readable: fn(&Value) -> Result<(), serde_json::Error>,
     pub(crate) schema: fn() -> Value,
@@ -232,22 +232,22 @@ const fn row(
     kind: Kind,
     name: &'static str,
     path: &'static str,
-    canonical: fn(Value) -> Result<Value, Violations>,
-    written: fn(&Value) -> Result<ParsedSpec, Violations>,
+    canonical: fn(Value) -> Result<Value, FieldViolations>,
+    written: fn(&Value) -> Result<ParsedSpec, FieldViolations>,
     readable: fn(&Value) -> Result<(), serde_json::Error>,
     schema: fn() -> Value,
-) -> Descriptor {
-    Descriptor {
+) -> KindDescriptor {
+    KindDescriptor {
         kind,
         name,
         path,
         path_alias: None,
         singular_display: name,
         plural_display: name,
-        scope: Scope::Mesh,
+        scope: KindScope::Mesh,
         short: "",
         flags: KdsFlags(0),
-        encoding: Encoding::Json,
+        encoding: SpecEncoding::Json,
         hashed: true,
         has_status: false,
         admin_only: false,
@@ -257,8 +257,8 @@ const fn row(
         destination: false,
         is_ours: false,
         policy: None,
-        tier_global: Tier::Durable,
-        tier_zone: Tier::Durable,
+        tier_global: StorageTier::Durable,
+        tier_zone: StorageTier::Durable,
         canonical,
         written,
         readable,
@@ -275,8 +275,8 @@ macro_rules! kinds {
         /// Every kind, in table order.
         pub const ALL: &[Kind] = &[$(Kind::$kind),*];
 
-        static TABLE: &[Descriptor] = &[$(
-            Descriptor {
+        static TABLE: &[KindDescriptor] = &[$(
+            KindDescriptor {
                 singular_display: $singular,
                 plural_display: $plural,
                 $($field: $value,)*
@@ -307,24 +307,24 @@ const OWN: KdsFlags = KdsFlags(24);
 
 kinds! {
     Mesh(mesh::Mesh), "meshes", ["Mesh", "Meshes"], {
-        scope: Scope::Global, short: "m", flags: G2Z, encoding: Encoding::Proto("kuma.mesh.v1alpha1.Mesh"), hashed: false, label_name: true };
+        scope: KindScope::Global, short: "m", flags: G2Z, encoding: SpecEncoding::Proto("kuma.mesh.v1alpha1.Mesh"), hashed: false, label_name: true };
     Zone(zone::Zone), "zones", ["Zone", "Zones"], {
-        scope: Scope::Global, short: "z", flags: OWN, encoding: Encoding::Proto("kuma.system.v1alpha1.Zone"), hashed: false, label_name: true };
+        scope: KindScope::Global, short: "z", flags: OWN, encoding: SpecEncoding::Proto("kuma.system.v1alpha1.Zone"), hashed: false, label_name: true };
     ZoneInsight(zone_insight::ZoneInsight), "zone-insights", ["Zone Insight", "Zone Insights"], {
-        scope: Scope::Global, flags: OWN, encoding: Encoding::Proto("kuma.system.v1alpha1.ZoneInsight"), hashed: false, read_only: true,
-        tier_global: Tier::Observed, tier_zone: Tier::Observed };
+        scope: KindScope::Global, flags: OWN, encoding: SpecEncoding::Proto("kuma.system.v1alpha1.ZoneInsight"), hashed: false, read_only: true,
+        tier_global: StorageTier::Observed, tier_zone: StorageTier::Observed };
     Config(config::Config), "configs", ["Config", "Configs"], {
-        scope: Scope::Global, flags: DOWN_AND_OWN, encoding: Encoding::Proto("kuma.system.v1alpha1.Config"), hashed: false, internal: true };
+        scope: KindScope::Global, flags: DOWN_AND_OWN, encoding: SpecEncoding::Proto("kuma.system.v1alpha1.Config"), hashed: false, internal: true };
     GlobalSecret(secret::Secret), "globalsecrets", ["Global Secret", "Global Secrets"], {
-        path_alias: Some("global-secrets"), scope: Scope::Global, flags: DOWN_AND_OWN,
-        encoding: Encoding::Proto("kuma.system.v1alpha1.Secret"), hashed: false, admin_only: true };
+        path_alias: Some("global-secrets"), scope: KindScope::Global, flags: DOWN_AND_OWN,
+        encoding: SpecEncoding::Proto("kuma.system.v1alpha1.Secret"), hashed: false, admin_only: true };
     Secret(secret::Secret), "secrets", ["Secret", "Secrets"], {
-        flags: DOWN_AND_OWN, encoding: Encoding::Proto("kuma.system.v1alpha1.Secret"), hashed: false, admin_only: true };
+        flags: DOWN_AND_OWN, encoding: SpecEncoding::Proto("kuma.system.v1alpha1.Secret"), hashed: false, admin_only: true };
     Dataplane(dataplane::Dataplane), "dataplanes", ["Dataplane", "Dataplanes"], {
-        short: "dp", flags: Z2G, encoding: Encoding::Proto("kuma.mesh.v1alpha1.Dataplane"), tier_global: Tier::Observed };
+        short: "dp", flags: Z2G, encoding: SpecEncoding::Proto("kuma.mesh.v1alpha1.Dataplane"), tier_global: StorageTier::Observed };
     DataplaneInsight(dataplane_insight::DataplaneInsight), "dataplane-insights", ["Dataplane Insight", "Dataplane Insights"], {
-        flags: Z2G, encoding: Encoding::Proto("kuma.mesh.v1alpha1.DataplaneInsight"), read_only: true,
-        tier_global: Tier::Observed, tier_zone: Tier::Observed };
+        flags: Z2G, encoding: SpecEncoding::Proto("kuma.mesh.v1alpha1.DataplaneInsight"), read_only: true,
+        tier_global: StorageTier::Observed, tier_zone: StorageTier::Observed };
     MeshService(mesh_service::MeshService), "meshservices", ["Mesh Service", "Mesh Services"], {
         short: "msvc", flags: Z2G_ACROSS, has_status: true, label_name: true, destination: true };
     MeshZoneAddress(mesh_zone_address::MeshZoneAddress), "meshzoneaddresses", ["Mesh Zone Address", "Mesh Zone Addresses"], {
@@ -351,16 +351,16 @@ kinds! {
         ["Mesh Multi Zone Service", "Mesh Multi Zone Services"], {
         short: "mzsvc", flags: G2Z, has_status: true, label_name: true, destination: true };
     HostnameGenerator(hostname_generator::HostnameGenerator), "hostnamegenerators", ["Hostname Generator", "Hostname Generators"], {
-        scope: Scope::Global, short: "hg", flags: DOWN_AND_OWN };
+        scope: KindScope::Global, short: "hg", flags: DOWN_AND_OWN };
     MeshExternalService(mesh_external_service::MeshExternalService), "meshexternalservices",
         ["Mesh External Service", "Mesh External Services"], {
         short: "extsvc", flags: BOTH, has_status: true, label_name: true, destination: true };
     MeshPassthrough(mesh_passthrough::MeshPassthrough), "meshpassthroughs", ["Mesh Passthrough", "Mesh Passthroughs"], {
         short: "mp", flags: POLICY, policy: Some(PolicyInfo::PROXY) };
     Workload(workload::Workload), "workloads", ["Workload", "Workloads"], {
-        short: "wl", flags: Z2G, has_status: true, read_only: true, tier_global: Tier::Observed, tier_zone: Tier::Observed };
+        short: "wl", flags: Z2G, has_status: true, read_only: true, tier_global: StorageTier::Observed, tier_zone: StorageTier::Observed };
     Enrolment(enrolment::Enrolment), "enrolments", ["Enrolment", "Enrolments"], {
-        scope: Scope::Global, flags: OWN, hashed: false, is_ours: true, admin_only: true };
+        scope: KindScope::Global, flags: OWN, hashed: false, is_ours: true, admin_only: true };
     MeshFaultInjection(mesh_fault_injection::MeshFaultInjection), "meshfaultinjections",
         ["Mesh Fault Injection", "Mesh Fault Injections"], {
         short: "mfi", flags: POLICY, policy: Some(PolicyInfo::BOTH) };
@@ -385,11 +385,11 @@ kinds! {
     MeshMetric(mesh_metric::MeshMetric), "meshmetrics", ["Mesh Metric", "Mesh Metrics"], {
         short: "mm", flags: POLICY, has_status: true, policy: Some(PolicyInfo::PROXY) };
     AccessRole(access_role::AccessRole), "access-roles", ["Access Role", "Access Roles"], {
-        path_alias: Some("accessroles"), scope: Scope::Global, flags: OWN, encoding: Encoding::Proto("kuma.system.v1alpha1.AccessRole"),
+        path_alias: Some("accessroles"), scope: KindScope::Global, flags: OWN, encoding: SpecEncoding::Proto("kuma.system.v1alpha1.AccessRole"),
         hashed: false, is_ours: true, admin_only: true };
     AccessRoleBinding(access_role::AccessRoleBinding), "access-role-bindings", ["Access Role Binding", "Access Role Bindings"], {
-        path_alias: Some("accessrolebindings"), scope: Scope::Global, flags: OWN,
-        encoding: Encoding::Proto("kuma.system.v1alpha1.AccessRoleBinding"), hashed: false, is_ours: true, admin_only: true };
+        path_alias: Some("accessrolebindings"), scope: KindScope::Global, flags: OWN,
+        encoding: SpecEncoding::Proto("kuma.system.v1alpha1.AccessRoleBinding"), hashed: false, is_ours: true, admin_only: true };
     MeshJWT(mesh_jwt::MeshJwt), "meshjwts", ["Mesh JWT", "Mesh JWTs"], {
         short: "mjwt", flags: POLICY, is_ours: true, policy: Some(PolicyInfo::RULES) };
     MeshGlobalRateLimit(mesh_global_rate_limit::MeshGlobalRateLimit), "meshglobalratelimits",
@@ -404,7 +404,7 @@ kinds! {
 }
 
 impl Kind {
-    pub fn descriptor(self) -> &'static Descriptor {
+    pub fn descriptor(self) -> &'static KindDescriptor {
         &TABLE[self as usize]
     }
 
@@ -412,10 +412,10 @@ impl Kind {
         self.descriptor().name
     }
 
-    /// Parses a user-written spec strictly. Unlike [`Descriptor::canonical`], it rejects an unknown field, and reports its path and the closest known
+    /// Parses a user-written spec strictly. Unlike [`KindDescriptor::canonical`], it rejects an unknown field, and reports its path and the closest known
     /// name. For protobuf kinds, `spec` may be the whole document: the fields that identify the resource are skipped. Field paths in violations are
     /// relative to `spec`.
-    pub fn written(self, spec: &Value) -> Result<ParsedSpec, Violations> {
+    pub fn written(self, spec: &Value) -> Result<ParsedSpec, FieldViolations> {
         (self.descriptor().written)(spec)
     }
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    kind::{Kind, Scope},
-    validate::Violations,
+    kind::{Kind, KindScope},
+    validate::FieldViolations,
 };
 
 pub mod table;
@@ -60,7 +60,7 @@ pub fn is_stand_in(labels: &Labels) -> bool {
 
 /// Whether a user wrote the label [`ZONE`]. A zone gives its own resources the label [`ENV`] too, and an export keeps both.
 pub fn has_handwritten_zone(labels: &Labels) -> bool {
-    labels.contains_key(ZONE) && !labels.contains_key(ENV) && Origin::of(labels) != Some(Origin::Zone)
+    labels.contains_key(ZONE) && !labels.contains_key(ENV) && ResourceOrigin::of(labels) != Some(ResourceOrigin::Zone)
 }
 
 /// Maximum number of labels of a resource, with the computed ones. It also limits the memory that a peer's resource can take.
@@ -68,12 +68,12 @@ pub const MAX_LABELS: usize = 256;
 
 /// Whether a resource was created at the global control plane or in a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ResourceOrigin {
     Global,
     Zone,
 }
 
-impl Origin {
+impl ResourceOrigin {
     /// Reads the origin from a resource's labels. Returns `None` if the label is absent or has an unknown value.
     pub fn of(labels: &Labels) -> Option<Self> {
         match labels.get(ORIGIN).map(String::as_str) {
@@ -105,7 +105,7 @@ pub fn matches(labels: &Labels, display_name: &str, wanted: &Labels) -> bool {
 
 /// The control plane that handles a write. The labels that are added to the resource depend on it.
 #[derive(Clone, Copy, Debug)]
-pub enum Site<'a> {
+pub enum WritingControlPlane<'a> {
     Global,
     /// A zone control plane on VMs, with its zone's name.
     Zone(&'a str),
@@ -113,17 +113,24 @@ pub enum Site<'a> {
 
 /// Returns the labels to store for a write: the request's labels plus the computed ones, as in Kuma's `pkg/core/resources/labels/compute.go`. `zone_listeners`
 /// tells, for a Dataplane, whether it has an ingress and an egress listener.
-pub fn computed(site: Site<'_>, kind: Kind, mesh: &str, name: &str, mut labels: Labels, zone_listeners: Option<(bool, bool)>) -> Labels {
+pub fn computed(
+    site: WritingControlPlane<'_>,
+    kind: Kind,
+    mesh: &str,
+    name: &str,
+    mut labels: Labels,
+    zone_listeners: Option<(bool, bool)>,
+) -> Labels {
     labels.insert(DISPLAY_NAME.into(), name.into());
-    if kind.descriptor().scope == Scope::Mesh {
+    if kind.descriptor().scope == KindScope::Mesh {
         labels.entry(MESH.into()).or_insert_with(|| mesh.into());
     }
     match site {
-        Site::Global => {
-            labels.insert(ORIGIN.into(), Origin::Global.as_str().into());
+        WritingControlPlane::Global => {
+            labels.insert(ORIGIN.into(), ResourceOrigin::Global.as_str().into());
         }
-        Site::Zone(zone) => {
-            labels.insert(ORIGIN.into(), Origin::Zone.as_str().into());
+        WritingControlPlane::Zone(zone) => {
+            labels.insert(ORIGIN.into(), ResourceOrigin::Zone.as_str().into());
             if kind.descriptor().flags.provided_by_zone() {
                 labels.entry(ZONE.into()).or_insert_with(|| zone.into());
                 labels.entry(ENV.into()).or_insert_with(|| UNIVERSAL.into());
@@ -146,7 +153,7 @@ pub fn computed(site: Site<'_>, kind: Kind, mesh: &str, name: &str, mut labels: 
 /// Validates the labels of a Dataplane that a proxy on a VM submits. The proxy may not choose the labels that say where it runs. It may not
 /// set labels under `k8s.kuma.io/` either, because their values can appear in SPIFFE IDs. Only a Kubernetes control plane sets those
 /// labels, from the Pod.
-pub fn validate_proxy_labels(given: &Labels, zone: &str, mesh: &str, out: &mut Violations) {
+pub fn validate_proxy_labels(given: &Labels, zone: &str, mesh: &str, out: &mut FieldViolations) {
     validate(given, out);
     for (label, want) in [(ZONE, zone), (MESH, mesh), (ENV, UNIVERSAL)] {
         if given.get(label).is_some_and(|have| have != want) {
@@ -163,7 +170,7 @@ pub fn validate_proxy_labels(given: &Labels, zone: &str, mesh: &str, out: &mut V
 
 /// Checks label keys and values against Kubernetes' rules. Violations have the path `labels["<key>"]`. The display name label may be longer
 /// than other values, because it is computed from the resource's name.
-pub fn validate(labels: &Labels, out: &mut Violations) {
+pub fn validate(labels: &Labels, out: &mut FieldViolations) {
     if labels.len() > MAX_LABELS {
         out.add("labels", format!("must have at most {MAX_LABELS} items"));
     }
@@ -215,7 +222,7 @@ mod tests {
     fn proxy_cannot_set_foreign_zone_mesh_or_kubernetes_labels() {
         let found = |pairs: &[(&str, &str)]| {
             let given = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-            let mut found = Violations::default();
+            let mut found = FieldViolations::default();
             validate_proxy_labels(&given, "east", "default", &mut found);
             found.0.into_iter().map(|v| v.field).collect::<Vec<_>>()
         };

@@ -43,10 +43,10 @@ pub mod url;
 pub mod validate;
 pub mod wire;
 
-pub use json::Json;
-pub use kind::{Kind, Scope, Spec};
+pub use json::CompactJson;
+pub use kind::{Kind, KindScope, ResourceSpec};
 pub use kri::Kri;
-pub use labels::{Labels, Origin};
+pub use labels::{Labels, ResourceOrigin};
 pub use name::ZoneName;
 pub use resource::{Resource, ResourceKey, Timestamp};
-pub use validate::Violations;
+pub use validate::FieldViolations;

@@ -3,13 +3,13 @@
 //! `pkg/xds/envoy/listeners/v3/access_log_configurer.go`.
 
 use crate::{
-    header_format::{self, Reading},
-    validate::Violations,
+    header_format::{self, HeaderValueSyntax},
+    validate::FieldViolations,
 };
 
 /// A `%KUMA_…%` placeholder in a log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placeholder {
+pub enum LogPlaceholder {
     SourceAddress,
     SourceAddressWithoutPort,
     SourceService,
@@ -20,27 +20,27 @@ pub enum Placeholder {
     Workload,
 }
 
-const PLACEHOLDERS: [(&str, Placeholder); 8] = [
-    ("%KUMA_SOURCE_ADDRESS%", Placeholder::SourceAddress),
-    ("%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%", Placeholder::SourceAddressWithoutPort),
-    ("%KUMA_SOURCE_SERVICE%", Placeholder::SourceService),
-    ("%KUMA_DESTINATION_SERVICE%", Placeholder::DestinationService),
-    ("%KUMA_MESH%", Placeholder::Mesh),
-    ("%KUMA_TRAFFIC_DIRECTION%", Placeholder::TrafficDirection),
-    ("%KUMA_ZONE%", Placeholder::Zone),
-    ("%KUMA_WORKLOAD%", Placeholder::Workload),
+const PLACEHOLDERS: [(&str, LogPlaceholder); 8] = [
+    ("%KUMA_SOURCE_ADDRESS%", LogPlaceholder::SourceAddress),
+    ("%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%", LogPlaceholder::SourceAddressWithoutPort),
+    ("%KUMA_SOURCE_SERVICE%", LogPlaceholder::SourceService),
+    ("%KUMA_DESTINATION_SERVICE%", LogPlaceholder::DestinationService),
+    ("%KUMA_MESH%", LogPlaceholder::Mesh),
+    ("%KUMA_TRAFFIC_DIRECTION%", LogPlaceholder::TrafficDirection),
+    ("%KUMA_ZONE%", LogPlaceholder::Zone),
+    ("%KUMA_WORKLOAD%", LogPlaceholder::Workload),
 ];
 
 /// A piece of a log format: text for Envoy, or one of Kuma's placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part<'a> {
+pub enum LogFormatPart<'a> {
     /// Text that is passed to Envoy.
     Text(&'a str),
-    Placeholder(Placeholder),
+    Placeholder(LogPlaceholder),
 }
 
 /// Splits a log format at Kuma's placeholders. Some text parts may be empty.
-pub fn parts(text: &str) -> Vec<Part<'_>> {
+pub fn parts(text: &str) -> Vec<LogFormatPart<'_>> {
     let mut parts = Vec::new();
     // `rest[..seen]` contains no placeholder, so each position is scanned once.
     let (mut rest, mut seen) = (text, 0);
@@ -51,21 +51,21 @@ pub fn parts(text: &str) -> Vec<Part<'_>> {
             .find_map(|(name, meaning)| Some((from.strip_prefix(name)?, *meaning)));
         match found {
             Some((after, meaning)) => {
-                parts.extend([Part::Text(before), Part::Placeholder(meaning)]);
+                parts.extend([LogFormatPart::Text(before), LogFormatPart::Placeholder(meaning)]);
                 (rest, seen) = (after, 0);
             }
             None => seen = at + 1,
         }
     }
-    parts.push(Part::Text(rest));
+    parts.push(LogFormatPart::Text(rest));
     parts
 }
 
 /// Refuses commands that neither Envoy nor Kuma knows.
-pub fn validate(at: &str, text: &str, out: &mut Violations) {
+pub fn validate(at: &str, text: &str, out: &mut FieldViolations) {
     for part in parts(text) {
-        if let Part::Text(text) = part
-            && let Reading::Unknown(command) = header_format::read(text)
+        if let LogFormatPart::Text(text) = part
+            && let HeaderValueSyntax::Unknown(command) = header_format::read(text)
         {
             out.add(at, header_format::refusal(command));
         }
@@ -87,17 +87,17 @@ mod tests {
     fn kuma_commands_are_distinguished_from_envoy_commands() {
         let text = "%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%START_TIME%)%KUMA_MESH%%KUMA_ZONE%";
         let want = [
-            Part::Text(""),
-            Part::Placeholder(Placeholder::SourceAddressWithoutPort),
-            Part::Text("(%START_TIME%)"),
-            Part::Placeholder(Placeholder::Mesh),
-            Part::Text(""),
-            Part::Placeholder(Placeholder::Zone),
-            Part::Text(""),
+            LogFormatPart::Text(""),
+            LogFormatPart::Placeholder(LogPlaceholder::SourceAddressWithoutPort),
+            LogFormatPart::Text("(%START_TIME%)"),
+            LogFormatPart::Placeholder(LogPlaceholder::Mesh),
+            LogFormatPart::Text(""),
+            LogFormatPart::Placeholder(LogPlaceholder::Zone),
+            LogFormatPart::Text(""),
         ];
         assert_eq!(parts(text), want);
         let refused = |text: &str| {
-            let mut out = Violations::default();
+            let mut out = FieldViolations::default();
             validate("a", text, &mut out);
             !out.is_empty()
         };

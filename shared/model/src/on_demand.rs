@@ -21,7 +21,8 @@ pub const FIRST_CALL: Duration = Duration::from_secs(15);
 /// The services that one proxy has loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Loaded {
+#[schemars(rename = "Loaded")]
+pub struct LoadedServices {
     /// Whether the proxy loads services on demand. If not, it has all services that it may call, and `items` is empty.
     pub on_demand: bool,
     pub items: Vec<LoadedService>,
@@ -32,21 +33,20 @@ pub struct Loaded {
 pub struct LoadedService {
     /// The service's KRI, without a section.
     pub kri: String,
-    pub cause: Cause,
+    pub cause: LoadCause,
 }
 
 /// Why a proxy has loaded a service. If several causes apply, the one that is declared first in this enum is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "LoadCause")]
-pub enum Cause {
+pub enum LoadCause {
     Called,
     Remembered,
     Permitted,
     Kept,
 }
 
-impl Cause {
+impl LoadCause {
     /// Describes the cause for display.
     pub fn text(self) -> &'static str {
         match self {

@@ -96,7 +96,7 @@ const MAX_COUNTS: usize = 20;
 
 /// Why RE2 rejects a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidRegex {
     #[error("no argument for repetition operator")]
     NothingToRepeat,
     #[error("bad repetition operator: one follows another")]
@@ -122,7 +122,7 @@ pub enum Invalid {
 }
 
 /// Checks a pattern.
-pub fn check(pattern: &str) -> Result<(), Invalid> {
+pub fn check(pattern: &str) -> Result<(), InvalidRegex> {
     let mut parser = Parser {
         rest: pattern,
         names: BTreeSet::new(),
@@ -130,10 +130,10 @@ pub fn check(pattern: &str) -> Result<(), Invalid> {
     };
     let node = parser.alternatives(0)?;
     if !parser.rest.is_empty() {
-        return Err(Invalid::Parenthesis);
+        return Err(InvalidRegex::Parenthesis);
     }
     if node.cost > MAX_COST {
-        return Err(Invalid::Size);
+        return Err(InvalidRegex::Size);
     }
     Ok(())
 }
@@ -159,14 +159,14 @@ impl Node {
         }
     }
 
-    fn repeated(self, min: u64, max: Option<u64>) -> Result<Self, Invalid> {
+    fn repeated(self, min: u64, max: Option<u64>) -> Result<Self, InvalidRegex> {
         let times = max.unwrap_or(min);
         if min > MAX_REPEAT || times > MAX_REPEAT || times < min {
-            return Err(Invalid::RepetitionSize);
+            return Err(InvalidRegex::RepetitionSize);
         }
         let repeats = self.repeats.saturating_mul(times.max(1));
         if (min >= 2 || times >= 2) && repeats > MAX_REPEAT {
-            return Err(Invalid::RepetitionSize);
+            return Err(InvalidRegex::RepetitionSize);
         }
         Ok(Self {
             cost: self.cost.saturating_add(1).saturating_mul(times.max(1)),
@@ -207,9 +207,9 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses up to the end of the pattern, or up to a `)`, which is left for the caller.
-    fn alternatives(&mut self, depth: usize) -> Result<Node, Invalid> {
+    fn alternatives(&mut self, depth: usize) -> Result<Node, InvalidRegex> {
         if depth > MAX_DEPTH {
-            return Err(Invalid::Nesting);
+            return Err(InvalidRegex::Nesting);
         }
         let mut all = Node::default();
         loop {
@@ -220,7 +220,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn sequence(&mut self, depth: usize) -> Result<Node, Invalid> {
+    fn sequence(&mut self, depth: usize) -> Result<Node, InvalidRegex> {
         let mut done = Node::default();
         let mut last: Option<Node> = None;
         let mut last_is_repeated = false;
@@ -238,9 +238,9 @@ impl<'a> Parser<'a> {
             if let Some((min, max)) = repetition {
                 self.skip("?");
                 if last_is_repeated {
-                    return Err(Invalid::StackedRepetition);
+                    return Err(InvalidRegex::StackedRepetition);
                 }
-                last = Some(last.ok_or(Invalid::NothingToRepeat)?.repeated(min, max)?);
+                last = Some(last.ok_or(InvalidRegex::NothingToRepeat)?.repeated(min, max)?);
                 last_is_repeated = true;
                 continue;
             }
@@ -284,7 +284,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a group, after its `(`. Returns `None` for a group that only sets flags, such as `(?i)`.
-    fn group(&mut self, depth: usize) -> Result<Option<Node>, Invalid> {
+    fn group(&mut self, depth: usize) -> Result<Option<Node>, InvalidRegex> {
         if self.skip("?") && !self.name()? && self.flags()? {
             return Ok(None);
         }
@@ -292,39 +292,39 @@ impl<'a> Parser<'a> {
         if self.skip(")") {
             Ok(Some(inside.and(Node::of(2))))
         } else {
-            Err(Invalid::Parenthesis)
+            Err(InvalidRegex::Parenthesis)
         }
     }
 
     /// Parses the name of a group: `P<name>` or `<name>`.
-    fn name(&mut self) -> Result<bool, Invalid> {
+    fn name(&mut self) -> Result<bool, InvalidRegex> {
         if !self.skip("P<") && !self.skip("<") {
             return Ok(false);
         }
-        let (name, rest) = self.rest.split_once('>').ok_or(Invalid::Group)?;
+        let (name, rest) = self.rest.split_once('>').ok_or(InvalidRegex::Group)?;
         let good = !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_');
         if !good || !self.names.insert(name) {
-            return Err(Invalid::Group);
+            return Err(InvalidRegex::Group);
         }
         self.rest = rest;
         Ok(true)
     }
 
     /// Parses flags up to `)` or `:`. Returns `true` if they end with `)`.
-    fn flags(&mut self) -> Result<bool, Invalid> {
+    fn flags(&mut self) -> Result<bool, InvalidRegex> {
         let (mut negated, mut any) = (false, true);
         loop {
             match self.take() {
                 Some('i' | 'm' | 's' | 'U') => any = true,
                 Some('-') if !negated => (negated, any) = (true, false),
                 Some(end @ (')' | ':')) if any => return Ok(end == ')'),
-                _ => return Err(Invalid::Group),
+                _ => return Err(InvalidRegex::Group),
             }
         }
     }
 
     /// Parses an escape outside of a class, after its `\`. Returns `None` for an empty `\Q\E`.
-    fn escaped(&mut self) -> Result<Option<Node>, Invalid> {
+    fn escaped(&mut self) -> Result<Option<Node>, InvalidRegex> {
         if self.skip("Q") {
             let (text, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
             self.rest = rest;
@@ -344,7 +344,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a class such as `\d`, `\pN` or `\p{Name}`, after its backslash.
-    fn named_class(&mut self) -> Result<Option<Node>, Invalid> {
+    fn named_class(&mut self) -> Result<Option<Node>, InvalidRegex> {
         if ["d", "s", "w", "D", "S", "W"].iter().any(|class| self.skip(class)) {
             return Ok(Some(Node::of(NAMED_CLASS)));
         }
@@ -352,24 +352,24 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         let name: &'a str = if self.skip("{") {
-            let (name, rest) = self.rest.split_once('}').ok_or(Invalid::Class)?;
+            let (name, rest) = self.rest.split_once('}').ok_or(InvalidRegex::Class)?;
             self.rest = rest;
             name.strip_prefix('^').unwrap_or(name)
         } else {
             let letter = self.rest;
-            let c = self.take().ok_or(Invalid::Class)?;
+            let c = self.take().ok_or(InvalidRegex::Class)?;
             &letter[..c.len_utf8()]
         };
         if UNICODE.contains(&name) {
             Ok(Some(Node::of(NAMED_CLASS)))
         } else {
-            Err(Invalid::Class)
+            Err(InvalidRegex::Class)
         }
     }
 
     /// Parses a single escaped character, after its backslash.
-    fn escaped_character(&mut self) -> Result<char, Invalid> {
-        let c = self.take().ok_or(Invalid::TrailingBackslash)?;
+    fn escaped_character(&mut self) -> Result<char, InvalidRegex> {
+        let c = self.take().ok_or(InvalidRegex::TrailingBackslash)?;
         let octal = |c: char| ('0'..='7').contains(&c);
         match c {
             'n' => Ok('\n'),
@@ -380,7 +380,7 @@ impl<'a> Parser<'a> {
             'v' => Ok('\x0b'),
             'x' => self.hexadecimal(),
             // A single digit would be a backreference.
-            '1'..='7' if !self.rest.starts_with(octal) => Err(Invalid::Escape),
+            '1'..='7' if !self.rest.starts_with(octal) => Err(InvalidRegex::Escape),
             '0'..='7' => {
                 let mut value = u32::from(c) - u32::from('0');
                 for _ in 0..2 {
@@ -388,44 +388,44 @@ impl<'a> Parser<'a> {
                         value = value * 8 + self.take().map_or(0, |d| u32::from(d) - u32::from('0'));
                     }
                 }
-                char::from_u32(value).ok_or(Invalid::Escape)
+                char::from_u32(value).ok_or(InvalidRegex::Escape)
             }
             '_' => Ok(c),
             _ if c.is_ascii() && !c.is_ascii_alphanumeric() => Ok(c),
-            _ => Err(Invalid::Escape),
+            _ => Err(InvalidRegex::Escape),
         }
     }
 
-    fn hexadecimal(&mut self) -> Result<char, Invalid> {
+    fn hexadecimal(&mut self) -> Result<char, InvalidRegex> {
         let digits = if self.skip("{") {
-            let (digits, rest) = self.rest.split_once('}').ok_or(Invalid::Escape)?;
+            let (digits, rest) = self.rest.split_once('}').ok_or(InvalidRegex::Escape)?;
             self.rest = rest;
             digits
         } else {
-            let digits = self.rest.get(..2).ok_or(Invalid::Escape)?;
+            let digits = self.rest.get(..2).ok_or(InvalidRegex::Escape)?;
             self.rest = &self.rest[2..];
             digits
         };
         let good = !digits.is_empty() && digits.bytes().all(|c| c.is_ascii_hexdigit());
-        let value = u8::from_str_radix(digits, 16).ok().filter(|_| good).ok_or(Invalid::Escape)?;
+        let value = u8::from_str_radix(digits, 16).ok().filter(|_| good).ok_or(InvalidRegex::Escape)?;
         Ok(char::from(value))
     }
 
     /// Parses a character class, after its `[`.
-    fn class(&mut self) -> Result<Node, Invalid> {
+    fn class(&mut self) -> Result<Node, InvalidRegex> {
         let mut cost = if self.skip("^") { RANGE } else { BYTE };
         let mut first = true;
         while first || !self.rest.starts_with(']') {
             first = false;
             if self.rest.is_empty() {
-                return Err(Invalid::Bracket);
+                return Err(InvalidRegex::Bracket);
             }
             if let Some(inside) = self.rest.strip_prefix("[:")
                 && inside.len() >= self.last_class_end
                 && let Some((name, rest)) = inside.split_once(":]")
             {
                 if !POSIX.contains(&name.strip_prefix('^').unwrap_or(name)) {
-                    return Err(Invalid::Class);
+                    return Err(InvalidRegex::Class);
                 }
                 self.rest = rest;
                 cost += NAMED_CLASS;
@@ -447,7 +447,7 @@ impl<'a> Parser<'a> {
             if ends {
                 self.skip("-");
                 if self.member()? < low {
-                    return Err(Invalid::Class);
+                    return Err(InvalidRegex::Class);
                 }
             }
             cost += if ends { RANGE } else { bytes(low) };
@@ -456,11 +456,11 @@ impl<'a> Parser<'a> {
         Ok(Node::of(cost))
     }
 
-    fn member(&mut self) -> Result<char, Invalid> {
+    fn member(&mut self) -> Result<char, InvalidRegex> {
         if self.skip("\\") {
             return self.escaped_character();
         }
-        self.take().ok_or(Invalid::Bracket)
+        self.take().ok_or(InvalidRegex::Bracket)
     }
 }
 
@@ -471,8 +471,8 @@ mod tests {
     /// The check must take linear time, because an API request may contain a pattern of up to 2 MiB.
     #[test]
     fn pattern_check_takes_linear_time() {
-        assert_eq!(check(&"[:a".repeat(600_000)), Err(Invalid::Bracket));
-        assert_eq!(check(&"a{".repeat(900_000)), Err(Invalid::Size));
+        assert_eq!(check(&"[:a".repeat(600_000)), Err(InvalidRegex::Bracket));
+        assert_eq!(check(&"a{".repeat(900_000)), Err(InvalidRegex::Size));
     }
 
     #[test]
@@ -509,36 +509,36 @@ mod tests {
     #[test]
     fn invalid_re2_patterns_are_rejected_with_a_reason() {
         for (bad, why) in [
-            ("*", Invalid::NothingToRepeat),
-            ("a|*", Invalid::NothingToRepeat),
-            ("(+)", Invalid::NothingToRepeat),
-            ("a**", Invalid::StackedRepetition),
-            ("a++", Invalid::StackedRepetition),
-            ("a{2}{3}", Invalid::StackedRepetition),
-            ("a{1001}", Invalid::RepetitionSize),
-            ("a{3,2}", Invalid::RepetitionSize),
-            ("(a{100}){11}", Invalid::RepetitionSize),
-            ("(a", Invalid::Parenthesis),
-            ("a)", Invalid::Parenthesis),
-            ("(?=a)", Invalid::Group),
-            ("(?<!a)b", Invalid::Group),
-            ("(?x)a", Invalid::Group),
-            ("(?P<n>a)(?P<n>b)", Invalid::Group),
-            ("(?i-)", Invalid::Group),
-            ("(a)\\1", Invalid::Escape),
-            ("\\u0041", Invalid::Escape),
-            ("[\\b]", Invalid::Escape),
-            ("\\x{100}", Invalid::Escape),
-            ("a\\", Invalid::TrailingBackslash),
-            ("[a", Invalid::Bracket),
-            ("[]", Invalid::Bracket),
-            ("[z-a]", Invalid::Class),
-            ("[[:foo:]]", Invalid::Class),
-            ("\\p{Alphabetic}", Invalid::Class),
-            ("(ab\\pL){1000}|[a-z0-9]{1000}", Invalid::Size),
+            ("*", InvalidRegex::NothingToRepeat),
+            ("a|*", InvalidRegex::NothingToRepeat),
+            ("(+)", InvalidRegex::NothingToRepeat),
+            ("a**", InvalidRegex::StackedRepetition),
+            ("a++", InvalidRegex::StackedRepetition),
+            ("a{2}{3}", InvalidRegex::StackedRepetition),
+            ("a{1001}", InvalidRegex::RepetitionSize),
+            ("a{3,2}", InvalidRegex::RepetitionSize),
+            ("(a{100}){11}", InvalidRegex::RepetitionSize),
+            ("(a", InvalidRegex::Parenthesis),
+            ("a)", InvalidRegex::Parenthesis),
+            ("(?=a)", InvalidRegex::Group),
+            ("(?<!a)b", InvalidRegex::Group),
+            ("(?x)a", InvalidRegex::Group),
+            ("(?P<n>a)(?P<n>b)", InvalidRegex::Group),
+            ("(?i-)", InvalidRegex::Group),
+            ("(a)\\1", InvalidRegex::Escape),
+            ("\\u0041", InvalidRegex::Escape),
+            ("[\\b]", InvalidRegex::Escape),
+            ("\\x{100}", InvalidRegex::Escape),
+            ("a\\", InvalidRegex::TrailingBackslash),
+            ("[a", InvalidRegex::Bracket),
+            ("[]", InvalidRegex::Bracket),
+            ("[z-a]", InvalidRegex::Class),
+            ("[[:foo:]]", InvalidRegex::Class),
+            ("\\p{Alphabetic}", InvalidRegex::Class),
+            ("(ab\\pL){1000}|[a-z0-9]{1000}", InvalidRegex::Size),
         ] {
             assert_eq!(check(bad), Err(why), "{bad}");
         }
-        assert_eq!(check(&"(".repeat(500)), Err(Invalid::Nesting));
+        assert_eq!(check(&"(".repeat(500)), Err(InvalidRegex::Nesting));
     }
 }

@@ -4,7 +4,7 @@
 //! whole document parses. Then the kind's validation runs, and violations caused only by blanks are dropped.
 //!
 //! User input is read strictly ([`Kind::written`]): an unknown field is rejected. Otherwise a typo in a selector would make a policy apply to everything.
-//! Stored resources and those from peers are read leniently ([`crate::kind::Descriptor::canonical`]), so that nothing once accepted is lost.
+//! Stored resources and those from peers are read leniently ([`crate::kind::KindDescriptor::canonical`]), so that nothing once accepted is lost.
 
 use std::cell::RefCell;
 
@@ -12,9 +12,9 @@ use serde::de;
 use serde_json::{Map, Value};
 
 use crate::{
-    kind::{Encoding, Kind, Spec},
+    kind::{Kind, ResourceSpec, SpecEncoding},
     schema::Tracer,
-    validate::{MAX_UNREAD, Violation, Violations},
+    validate::{FieldViolation, FieldViolations, MAX_UNREAD},
 };
 
 mod field_path;
@@ -61,9 +61,9 @@ pub struct ParsedSpec {
     pub spec: Value,
     /// Warnings about accepted fields that have no effect or a surprising one.
     pub warnings: Vec<String>,
-    /// Validation errors from [`Spec::validate_new`], and protecting fields that only Kuma 2 has. A new write with such errors is rejected,
+    /// Validation errors from [`ResourceSpec::validate_new`], and protecting fields that only Kuma 2 has. A new write with such errors is rejected,
     /// but a resource that already exists stays in use.
-    pub harmful: Violations,
+    pub harmful: FieldViolations,
 }
 
 /// The options and the collected state of one parse.
@@ -82,11 +82,11 @@ struct ParseContext<'de> {
 /// The fields that were skipped during a strict read.
 #[derive(Default)]
 struct SkippedFields {
-    refused: Violations,
+    refused: FieldViolations,
     /// The ignored Kuma 2 fields, each with the path of its first occurrence.
     ignored: Vec<(&'static RemovedFields, String)>,
     /// The ignored fields that protected something.
-    protecting: Violations,
+    protecting: FieldViolations,
 }
 
 impl<'de> ParseContext<'de> {
@@ -182,18 +182,18 @@ fn is_snake_case_of(snake: &str, camel: &str) -> bool {
     rest == Some("")
 }
 
-/// Parses a stored spec or one from a peer. See [`crate::kind::Descriptor::canonical`].
-pub(crate) fn canonical<T: Spec>(kind: Kind, spec: &Value) -> Result<Value, Violations> {
+/// Parses a stored spec or one from a peer. See [`crate::kind::KindDescriptor::canonical`].
+pub(crate) fn canonical<T: ResourceSpec>(kind: Kind, spec: &Value) -> Result<Value, FieldViolations> {
     read::<T>(kind, spec, false).map(|read| read.spec)
 }
 
 /// Parses a spec that a user wrote. See [`Kind::written`].
-pub(crate) fn written<T: Spec>(kind: Kind, spec: &Value) -> Result<ParsedSpec, Violations> {
+pub(crate) fn written<T: ResourceSpec>(kind: Kind, spec: &Value) -> Result<ParsedSpec, FieldViolations> {
     read::<T>(kind, spec, true).map_err(|found| unknown::name_converter(found, spec))
 }
 
 /// Parses a stored spec, without validation.
-pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
+pub(crate) fn stored<T: ResourceSpec>(spec: &Value) -> Result<T, serde_json::Error> {
     let (document, notes) = (FieldPath::default(), ParseContext::new(false, false));
     let read = T::deserialize(Reader {
         value: Some(spec),
@@ -207,7 +207,7 @@ pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
 }
 
 /// Runs `T`'s `Deserialize` implementation, so that `tracer` can record which kind of value `T` asks for.
-pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
+pub(crate) fn ask<T: ResourceSpec>(tracer: &Tracer<'_>) {
     let (document, mut notes) = (FieldPath::default(), ParseContext::new(false, false));
     notes.tracer = Some(tracer);
     // Ignore the error. The tracer always aborts deserialization with an error after it has recorded the expected kind of value.
@@ -218,7 +218,7 @@ pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
     });
 }
 
-fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<ParsedSpec, Violations> {
+fn read<T: ResourceSpec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<ParsedSpec, FieldViolations> {
     let mut reading = ParseAttempt::new(kind, is_strict);
     let document = FieldPath::default();
     loop {
@@ -231,7 +231,7 @@ fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<ParsedSpec
             Ok(typed) => {
                 let unread = reading.found.0.len();
                 typed.validate(&mut reading.found);
-                let mut harmful = Violations::default();
+                let mut harmful = FieldViolations::default();
                 if is_strict {
                     typed.validate_written(spec, &mut reading.found);
                     typed.validate_new(&mut harmful);
@@ -255,7 +255,7 @@ fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<ParsedSpec
 /// The state of parsing one document, across repeated attempts.
 struct ParseAttempt<'de> {
     notes: ParseContext<'de>,
-    found: Violations,
+    found: FieldViolations,
     /// The paths at which validation results are unreliable, because invalid values there were replaced by defaults.
     unvalidated_paths: Vec<String>,
 }
@@ -263,8 +263,8 @@ struct ParseAttempt<'de> {
 impl<'de> ParseAttempt<'de> {
     fn new(kind: Kind, is_strict: bool) -> Self {
         Self {
-            notes: ParseContext::new(matches!(kind.descriptor().encoding, Encoding::Proto(_)), is_strict),
-            found: Violations::default(),
+            notes: ParseContext::new(matches!(kind.descriptor().encoding, SpecEncoding::Proto(_)), is_strict),
+            found: FieldViolations::default(),
             unvalidated_paths: Vec::new(),
         }
     }
@@ -290,7 +290,7 @@ impl<'de> ParseAttempt<'de> {
         self.add_judged(judged);
     }
 
-    fn add_judged(&mut self, judged: Vec<Violation>) {
+    fn add_judged(&mut self, judged: Vec<FieldViolation>) {
         let is_judged = |field: &str| {
             !self
                 .unvalidated_paths
@@ -301,7 +301,7 @@ impl<'de> ParseAttempt<'de> {
         self.found.0.extend(judged);
     }
 
-    fn end(mut self, mut harmful: Violations, spec: &dyn Fn() -> serde_json::Result<Value>) -> Result<ParsedSpec, Violations> {
+    fn end(mut self, mut harmful: FieldViolations, spec: &dyn Fn() -> serde_json::Result<Value>) -> Result<ParsedSpec, FieldViolations> {
         let SkippedFields {
             refused,
             ignored,

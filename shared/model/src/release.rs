@@ -7,9 +7,9 @@ const OWN_NUMBER: &str = ".ursa.";
 
 /// A release of Ursa, such as 0.4. Releases that differ only in the third number know the same resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Release(u16, u16);
+pub struct UrsaRelease(u16, u16);
 
-impl Release {
+impl UrsaRelease {
     pub const V0_1: Self = Self(0, 1);
     pub const V0_2: Self = Self(0, 2);
     pub const V0_3: Self = Self(0, 3);
@@ -52,7 +52,7 @@ impl Release {
         own.parse().ok().filter(|release| *release >= Self::V0_5)
     }
 
-    /// Like [`Release::of_version`], for the version of a control plane. Returns `None` for Kuma.
+    /// Like [`UrsaRelease::of_version`], for the version of a control plane. Returns `None` for Kuma.
     pub fn of_control_plane(version: &str) -> Option<Self> {
         Self::of_version(version).filter(|_| version.contains(OWN_NUMBER))
     }
@@ -63,7 +63,7 @@ impl Release {
 #[error("must be a version such as 0.4")]
 pub struct InvalidRelease;
 
-impl FromStr for Release {
+impl FromStr for UrsaRelease {
     type Err = InvalidRelease;
 
     fn from_str(text: &str) -> Result<Self, InvalidRelease> {
@@ -73,7 +73,7 @@ impl FromStr for Release {
     }
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for UrsaRelease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
     }

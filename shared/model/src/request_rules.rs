@@ -8,9 +8,9 @@ use crate::{
     Kind,
     kind::{
         caller::{SpiffeIdMatch, SpiffeIdMatchType},
-        mesh_http_route::{MeshHTTPRoute, RuleConf},
+        mesh_http_route::{HttpRouteConf, MeshHTTPRoute},
         mesh_jwt::MeshJwt,
-        mesh_traffic_permission::{Access, MeshTrafficPermission, Rule, RuleConf as Lists},
+        mesh_traffic_permission::{MeshTrafficPermission, PermissionConf, PermissionMatch, PermissionRule},
     },
 };
 
@@ -22,7 +22,7 @@ pub(crate) const NO_AUDIENCE: &str = "ursa:this-zone-cannot-check-claims";
 
 /// The form in which KDS sends a policy to a zone that cannot authorize single requests.
 #[derive(Debug, PartialEq)]
-pub enum Fallback {
+pub enum OldZoneFallback {
     /// The policy is sent unchanged, because it has no rules for individual requests.
     Unchanged,
     Stricter(Value),
@@ -31,64 +31,64 @@ pub enum Fallback {
 }
 
 /// Returns the form in which a policy is sent to a zone that cannot authorize individual requests.
-pub fn fallback(kind: Kind, spec: &Value) -> Fallback {
+pub fn fallback(kind: Kind, spec: &Value) -> OldZoneFallback {
     let stricter = match kind {
         Kind::MeshTrafficPermission => serde::Deserialize::deserialize(spec).ok().and_then(permission),
         Kind::MeshHTTPRoute => serde::Deserialize::deserialize(spec).ok().and_then(route),
         Kind::MeshJWT => serde::Deserialize::deserialize(spec).ok().and_then(tokens),
         _ => None,
     };
-    stricter.unwrap_or(Fallback::Unchanged)
+    stricter.unwrap_or(OldZoneFallback::Unchanged)
 }
 
-fn stricter(spec: &impl serde::Serialize) -> Fallback {
-    serde_json::to_value(spec).map_or(Fallback::Withheld, Fallback::Stricter)
+fn stricter(spec: &impl serde::Serialize) -> OldZoneFallback {
+    serde_json::to_value(spec).map_or(OldZoneFallback::Withheld, OldZoneFallback::Stricter)
 }
 
 /// Builds the stricter form of a permission. Entries that allow only specific requests are removed. A caller that is denied some requests
 /// is denied all requests. A rule with external authorization denies every caller.
-fn permission(mut policy: MeshTrafficPermission) -> Option<Fallback> {
+fn permission(mut policy: MeshTrafficPermission) -> Option<OldZoneFallback> {
     policy.rules.iter().find(|rule| rule.default.decides_requests())?;
     let mut denies_everybody = false;
-    for Rule { default: lists } in &mut policy.rules {
+    for PermissionRule { default: lists } in &mut policy.rules {
         denies_everybody |= lists.external_auth.take().is_some();
         denies_everybody |= lists.deny.iter().any(|entry| entry.names_requests() && !entry.names_callers());
         lists.allow.retain(|entry| !entry.names_requests());
         lists.allow_with_shadow_deny.retain(|entry| !entry.names_requests());
-        lists.deny.retain(Access::names_callers);
+        lists.deny.retain(PermissionMatch::names_callers);
         for entry in &mut lists.deny {
             (entry.method, entry.path, entry.grpc) = (None, None, None);
         }
     }
     if denies_everybody {
-        let default = Lists {
+        let default = PermissionConf {
             deny: everybody(),
-            ..Lists::default()
+            ..PermissionConf::default()
         };
-        policy.rules = vec![Rule { default }];
+        policy.rules = vec![PermissionRule { default }];
     }
-    policy.rules.retain(|rule| rule.default != Lists::default());
+    policy.rules.retain(|rule| rule.default != PermissionConf::default());
     Some(if policy.rules.is_empty() {
-        Fallback::Withheld
+        OldZoneFallback::Withheld
     } else {
         stricter(&policy)
     })
 }
 
 /// Prefixes that together match every SPIFFE ID. Kuma refuses the prefix `spiffe://` alone.
-fn everybody() -> Vec<Access> {
-    let entry = |first| Access {
+fn everybody() -> Vec<PermissionMatch> {
+    let entry = |first| PermissionMatch {
         spiffe_id: Some(SpiffeIdMatch {
             kind: SpiffeIdMatchType::Prefix,
             value: format!("spiffe://{first}"),
         }),
-        ..Access::default()
+        ..PermissionMatch::default()
     };
     FIRST_CHARACTERS.chars().map(entry).collect()
 }
 
 /// Makes each provider that requires claims refuse every token.
-fn tokens(mut policy: MeshJwt) -> Option<Fallback> {
+fn tokens(mut policy: MeshJwt) -> Option<OldZoneFallback> {
     let mut is_changed = false;
     let providers = policy.rules.iter_mut().flat_map(|rule| rule.default.providers.iter_mut().flatten());
     for provider in providers.filter(|provider| !provider.claims.is_empty()) {
@@ -100,15 +100,15 @@ fn tokens(mut policy: MeshJwt) -> Option<Fallback> {
 }
 
 /// Removes the backends of each rule that has external authorization. The rule keeps its matches, so the gateway responds to those requests with 500.
-fn route(mut policy: MeshHTTPRoute) -> Option<Fallback> {
+fn route(mut policy: MeshHTTPRoute) -> Option<OldZoneFallback> {
     let mut is_changed = false;
     let rules = policy.to.iter_mut().flat_map(|to| &mut to.rules);
     for rule in rules.filter(|rule| rule.default.external_auth().next().is_some()) {
         is_changed = true;
-        rule.default = RuleConf {
+        rule.default = HttpRouteConf {
             filters: Some(Vec::new()),
             backend_refs: Some(Vec::new()),
-            ..RuleConf::default()
+            ..HttpRouteConf::default()
         };
     }
     is_changed.then(|| stricter(&policy))
@@ -124,7 +124,7 @@ mod tests {
         json!({"type": "Exact", "value": format!("spiffe://td/{name}")})
     }
 
-    fn of(lists: Value) -> Fallback {
+    fn of(lists: Value) -> OldZoneFallback {
         fallback(Kind::MeshTrafficPermission, &json!({"rules": [{"default": lists}]}))
     }
 
@@ -134,15 +134,18 @@ mod tests {
 
     #[test]
     fn fallback_permission_allows_less_and_denies_more() {
-        assert_eq!(of(json!({"allow": [{"spiffeID": id("a")}]})), Fallback::Unchanged);
-        assert_eq!(of(json!({"allow": [{"spiffeID": id("a"), "method": "GET"}]})), Fallback::Withheld);
+        assert_eq!(of(json!({"allow": [{"spiffeID": id("a")}]})), OldZoneFallback::Unchanged);
+        assert_eq!(
+            of(json!({"allow": [{"spiffeID": id("a"), "method": "GET"}]})),
+            OldZoneFallback::Withheld
+        );
         let mixed = of(json!({
             "allow": [{"spiffeID": id("a")}, {"spiffeID": id("b"), "grpc": {"service": "a.B"}}],
             "allowWithShadowDeny": [{"method": "GET"}],
             "deny": [{"spiffeID": id("c"), "method": "POST"}],
         }));
         let wanted = json!({"allow": [{"spiffeID": id("a")}], "deny": [{"spiffeID": id("c")}]});
-        assert_eq!(mixed, Fallback::Stricter(json!({"rules": [{"default": wanted}]})));
+        assert_eq!(mixed, OldZoneFallback::Stricter(json!({"rules": [{"default": wanted}]})));
     }
 
     #[test]
@@ -151,7 +154,7 @@ mod tests {
             json!({"externalAuth": auth(), "allow": [{"spiffeID": id("a")}]}),
             json!({"deny": [{"method": "DELETE"}]}),
         ] {
-            let Fallback::Stricter(spec) = of(lists) else {
+            let OldZoneFallback::Stricter(spec) = of(lists) else {
                 panic!("it is sent")
             };
             assert_eq!(spec["rules"][0]["default"]["deny"].as_array().unwrap().len(), 39);
@@ -165,7 +168,7 @@ mod tests {
         let rule = |filters: Value| json!({"matches": [{}], "default": {"filters": filters, "backendRefs": [auth()["backendRef"]]}});
         let rules = [rule(json!([{"type": "ExternalAuth", "externalAuth": auth()}])), rule(json!([]))];
         let spec = json!({"to": [{"targetRef": {"kind": "MeshGateway", "labels": {"a": "b"}}, "rules": rules}]});
-        let Fallback::Stricter(spec) = fallback(Kind::MeshHTTPRoute, &spec) else {
+        let OldZoneFallback::Stricter(spec) = fallback(Kind::MeshHTTPRoute, &spec) else {
             panic!("it is sent")
         };
         assert_eq!(spec["to"][0]["rules"][0]["default"], json!({"filters": [], "backendRefs": []}));

@@ -8,9 +8,9 @@ use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
-    json::Json,
-    kind::{Kind, Scope, Spec},
-    labels::{self, Labels, Origin},
+    json::CompactJson,
+    kind::{Kind, KindScope, ResourceSpec},
+    labels::{self, Labels, ResourceOrigin},
     name::{self, InvalidName},
     read,
 };
@@ -51,9 +51,9 @@ impl ResourceKey {
     pub fn new(kind: Kind, mesh: &str, name: &str) -> Result<Self, InvalidKey> {
         name::check_stored_name(name).map_err(InvalidKey::Name)?;
         match kind.descriptor().scope {
-            Scope::Mesh => name::check_stored_name(mesh).map_err(InvalidKey::Mesh)?,
-            Scope::Global if mesh.is_empty() => {}
-            Scope::Global => return Err(InvalidKey::NotInMesh(kind)),
+            KindScope::Mesh => name::check_stored_name(mesh).map_err(InvalidKey::Mesh)?,
+            KindScope::Global if mesh.is_empty() => {}
+            KindScope::Global => return Err(InvalidKey::NotInMesh(kind)),
         }
         Ok(Self {
             kind,
@@ -169,9 +169,9 @@ pub struct Resource {
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
     /// Canonical JSON of the kind's spec, always an object.
-    pub spec: Json,
+    pub spec: CompactJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub status: Option<Json>,
+    pub status: Option<CompactJson>,
     /// The owner. Deleting the owner also deletes this resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
@@ -247,8 +247,8 @@ impl Resource {
         self.label(labels::ZONE)
     }
 
-    pub fn origin(&self) -> Option<Origin> {
-        Origin::of(&self.labels)
+    pub fn origin(&self) -> Option<ResourceOrigin> {
+        ResourceOrigin::of(&self.labels)
     }
 
     /// Whether the resource has all `wanted` labels. `kuma.io/display-name` is compared with the display name, even if the resource lacks that label.
@@ -257,18 +257,18 @@ impl Resource {
     }
 
     /// Parses the spec into its type. An error means that the stored spec does not match the kind's schema, because of a bug or a damaged store.
-    pub fn spec<T: Spec>(&self) -> Result<T, serde_json::Error> {
+    pub fn spec<T: ResourceSpec>(&self) -> Result<T, serde_json::Error> {
         read::stored(&self.spec.value())
     }
 
     /// Parses the status into its type. Returns the default if the resource has no status.
     pub fn status<T: serde::de::DeserializeOwned + Default>(&self) -> Result<T, serde_json::Error> {
-        self.status.as_ref().map_or_else(|| Ok(T::default()), Json::read)
+        self.status.as_ref().map_or_else(|| Ok(T::default()), CompactJson::read)
     }
 
     /// Returns a copy of the status as a tree.
     pub fn status_value(&self) -> Option<Value> {
-        self.status.as_ref().map(Json::to_value)
+        self.status.as_ref().map(CompactJson::to_value)
     }
 
     /// Whether labels, spec and status are equal. Ignores versions and times.

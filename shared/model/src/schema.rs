@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     duration,
-    kind::{Encoding, Kind, Scope, Spec},
+    kind::{Kind, KindScope, ResourceSpec, SpecEncoding},
     read,
 };
 
@@ -117,7 +117,7 @@ fn choice(path: &'static str, names: &[&str]) -> Value {
 }
 
 /// The schema of a type.
-pub(crate) fn of<T: Spec>() -> Value {
+pub(crate) fn of<T: ResourceSpec>() -> Value {
     below(read::ask::<T>, &mut Vec::new()).unwrap_or_else(|| json!({"type": "object"}))
 }
 
@@ -171,8 +171,8 @@ impl Kind {
         let mut spec = self.schema();
         let description = std::mem::replace(&mut spec["description"], format!("The settings of the {self}.").into());
         let mut fields = match about.encoding {
-            Encoding::Json => json!({"spec": spec}),
-            Encoding::Proto(_) => spec["properties"].take(),
+            SpecEncoding::Json => json!({"spec": spec}),
+            SpecEncoding::Proto(_) => spec["properties"].take(),
         };
         fields["type"] = json!({"type": "string", "const": about.name, "description": format!("The kind of the resource: `{self}`.")});
         fields["name"] = text("The name of the resource.");
@@ -180,7 +180,7 @@ impl Kind {
             "description": "Labels by which the resource is selected. The control plane adds its own, such as `kuma.io/display-name`."});
         fields["creationTime"] = time("When the resource was created.");
         fields["modificationTime"] = time("When the resource last changed.");
-        if about.scope == Scope::Mesh {
+        if about.scope == KindScope::Mesh {
             fields["mesh"] = text("The mesh that the resource belongs to.");
         }
         if about.has_status {

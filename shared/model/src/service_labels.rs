@@ -49,12 +49,12 @@ const BEFORE_HASH: usize = 46;
 
 /// Identifies a multi-zone service by name and namespace. The MeshServices with this name and namespace, in all zones, form one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Group<'a> {
+pub struct MultiZoneServiceKey<'a> {
     pub name: &'a str,
     pub namespace: &'a str,
 }
 
-impl<'a> Group<'a> {
+impl<'a> MultiZoneServiceKey<'a> {
     /// Returns the multi-zone group that a MeshService belongs to, if any. A Kubernetes service can belong only to a group in its own
     /// namespace.
     pub fn of_service(service: &'a Resource) -> Option<Self> {
@@ -97,7 +97,7 @@ pub fn export<T: DeserializeOwned>(labels: &Labels) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
 }
 
-/// Returns the sort key that decides conflicts within a [`Group`]: the first service wins. An exported service is as old as its
+/// Returns the sort key that decides conflicts within a [`MultiZoneServiceKey`]: the first service wins. An exported service is as old as its
 /// ServiceExport, so zones and the global control plane agree on the order of exports. Source: KEP-1645, "Conflict Resolution".
 pub fn conflict_order(service: &Resource) -> (Timestamp, Option<&str>) {
     #[derive(Deserialize)]
@@ -192,7 +192,7 @@ mod tests {
     fn multi_zone_service_names_are_distinct_dns_labels() {
         let long = "a".repeat(45);
         let groups = [("a-b", "c"), ("a", "b-c"), (&long, "one"), (&long, "two")];
-        let names = groups.map(|(name, namespace)| Group { name, namespace }.resource_name());
+        let names = groups.map(|(name, namespace)| MultiZoneServiceKey { name, namespace }.resource_name());
         assert!(names.iter().all(|name| is_dns1035_label(name)), "{names:?}");
         assert_eq!(std::collections::BTreeSet::from(names).len(), 4);
     }

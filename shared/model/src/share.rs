@@ -16,12 +16,12 @@ pub const LABEL: &str = "ursa.io/rollout-share";
 
 /// The value of [`LABEL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Share {
+pub enum RolloutShare {
     In(u8),
     Out(u8),
 }
 
-impl Share {
+impl RolloutShare {
     /// The share of proxies that a policy applies to. `None` means all proxies.
     pub fn of(policy: &Resource) -> Option<Self> {
         policy.label(LABEL)?.parse().ok()
@@ -48,7 +48,7 @@ fn number(dataplane: &Resource) -> u8 {
     u8::try_from(u32::from_be_bytes([a, b, c, d]) % u32::from(WHOLE)).unwrap_or(0)
 }
 
-impl fmt::Display for Share {
+impl fmt::Display for RolloutShare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::In(percent) => write!(f, "in-{percent}"),
@@ -57,7 +57,7 @@ impl fmt::Display for Share {
     }
 }
 
-impl FromStr for Share {
+impl FromStr for RolloutShare {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -86,11 +86,11 @@ mod tests {
         let mut inside = 0;
         for name in (0..1000).map(|n| format!("web-{n}")) {
             let (in_zone, at_global) = (dataplane(&name, &name), dataplane(&format!("{name}-suffix"), &name));
-            let is_in = Share::In(10).contains(&in_zone);
-            assert_eq!(Share::In(10).contains(&at_global), is_in);
-            assert_eq!(Share::Out(10).contains(&in_zone), !is_in);
-            assert!(!is_in || Share::In(50).contains(&in_zone));
-            assert!(Share::In(WHOLE).contains(&in_zone) && !Share::In(0).contains(&in_zone));
+            let is_in = RolloutShare::In(10).contains(&in_zone);
+            assert_eq!(RolloutShare::In(10).contains(&at_global), is_in);
+            assert_eq!(RolloutShare::Out(10).contains(&in_zone), !is_in);
+            assert!(!is_in || RolloutShare::In(50).contains(&in_zone));
+            assert!(RolloutShare::In(WHOLE).contains(&in_zone) && !RolloutShare::In(0).contains(&in_zone));
             inside += usize::from(is_in);
         }
         assert!((70..130).contains(&inside), "{inside}");
@@ -98,9 +98,13 @@ mod tests {
 
     #[test]
     fn share_label_round_trips() {
-        for share in [Share::In(1), Share::Out(99)] {
+        for share in [RolloutShare::In(1), RolloutShare::Out(99)] {
             assert_eq!(share.to_string().parse(), Ok(share));
         }
-        assert!(["", "in", "in-x", "half-50"].iter().all(|text| text.parse::<Share>().is_err()));
+        assert!(
+            ["", "in", "in-x", "half-50"]
+                .iter()
+                .all(|text| text.parse::<RolloutShare>().is_err())
+        );
     }
 }

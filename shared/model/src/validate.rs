@@ -5,7 +5,7 @@ use std::fmt;
 
 /// One field and what is wrong with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct FieldViolation {
     /// Path of the field, such as `spec.rules[0].default`.
     pub field: String,
     pub reason: String,
@@ -16,11 +16,11 @@ pub(crate) const MAX_UNREAD: usize = 20;
 
 /// All violations found; empty means valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Violations(pub Vec<Violation>);
+pub struct FieldViolations(pub Vec<FieldViolation>);
 
-impl Violations {
+impl FieldViolations {
     pub fn add(&mut self, field: impl Into<String>, reason: impl Into<String>) {
-        self.0.push(Violation {
+        self.0.push(FieldViolation {
             field: field.into(),
             reason: reason.into(),
         });
@@ -28,7 +28,7 @@ impl Violations {
 
     /// Returns the parse error for `field`, if there is one. Parse errors come first in the list and their number is limited, so only the
     /// start of the list is searched.
-    pub(crate) fn unread_at(&mut self, field: &str) -> Option<&mut Violation> {
+    pub(crate) fn unread_at(&mut self, field: &str) -> Option<&mut FieldViolation> {
         self.0.iter_mut().take(MAX_UNREAD).find(|violation| violation.field == field)
     }
 
@@ -48,7 +48,7 @@ pub fn one_of(allowed: impl IntoIterator<Item = &'static str>) -> String {
     format!("must be one of: {}", allowed.join(", "))
 }
 
-impl fmt::Display for Violations {
+impl fmt::Display for FieldViolations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, v) in self.0.iter().enumerate() {
             if i > 0 {
@@ -60,4 +60,4 @@ impl fmt::Display for Violations {
     }
 }
 
-impl std::error::Error for Violations {}
+impl std::error::Error for FieldViolations {}

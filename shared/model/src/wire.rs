@@ -9,10 +9,10 @@ use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageD
 use serde_json::Value;
 
 use crate::{
-    kind::{Encoding, Kind},
+    kind::{Kind, SpecEncoding},
     labels::{Labels, MAX_LABELS},
     resource::{InvalidKey, ResourceKey},
-    validate::Violations,
+    validate::FieldViolations,
 };
 use ursa_proto::kds::{KumaResource, kuma_resource::Meta};
 
@@ -39,7 +39,7 @@ pub enum Error {
     #[error(transparent)]
     Key(#[from] InvalidKey),
     #[error("{key}: {source}")]
-    Invalid { key: ResourceKey, source: Violations },
+    Invalid { key: ResourceKey, source: FieldViolations },
 }
 
 fn message(full_name: &str) -> MessageDescriptor {
@@ -62,7 +62,7 @@ pub fn proto_to_json(full_name: &str, bytes: &[u8]) -> Result<Value, Error> {
 
 /// A resource that was received over KDS. Its spec is validated and in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Incoming {
+pub struct IncomingResource {
     pub key: ResourceKey,
     pub labels: Labels,
     pub spec: Value,
@@ -80,11 +80,11 @@ pub fn encode(
 ) -> Result<Bytes, serde_json::Error> {
     let any = |value: &Value| -> Result<ursa_proto::Any, serde_json::Error> {
         Ok(match kind.descriptor().encoding {
-            Encoding::Json => ursa_proto::Any {
+            SpecEncoding::Json => ursa_proto::Any {
                 type_url: String::new(),
                 value: serde_json::to_vec(value)?.into(),
             },
-            Encoding::Proto(name) => ursa_proto::Any {
+            SpecEncoding::Proto(name) => ursa_proto::Any {
                 type_url: format!("{TYPE_PREFIX}{name}"),
                 value: json_to_proto(name, value)?.into(),
             },
@@ -105,7 +105,7 @@ pub fn encode(
 
 /// Decodes and checks one resource of `kind`. [`Error::Invalid`] concerns this resource alone; the other errors mean that
 /// the peer does not speak the protocol.
-pub fn decode(kind: Kind, type_url: &str, bytes: &[u8]) -> Result<Incoming, Error> {
+pub fn decode(kind: Kind, type_url: &str, bytes: &[u8]) -> Result<IncomingResource, Error> {
     if type_url != RESOURCE_TYPE_URL {
         return Err(Error::TypeUrl {
             got: type_url.chars().take(200).collect(),
@@ -124,7 +124,7 @@ pub fn decode(kind: Kind, type_url: &str, bytes: &[u8]) -> Result<Incoming, Erro
         _ => None,
     };
     let spec = (kind.descriptor().canonical)(spec).map_err(|source| Error::Invalid { key: key.clone(), source })?;
-    Ok(Incoming {
+    Ok(IncomingResource {
         key,
         labels: meta.labels.into_iter().collect(),
         spec,
@@ -134,8 +134,8 @@ pub fn decode(kind: Kind, type_url: &str, bytes: &[u8]) -> Result<Incoming, Erro
 
 fn any_to_json(kind: Kind, any: &ursa_proto::Any) -> Result<Value, Error> {
     match kind.descriptor().encoding {
-        Encoding::Json => Ok(serde_json::from_slice(&any.value)?),
-        Encoding::Proto(name) => {
+        SpecEncoding::Json => Ok(serde_json::from_slice(&any.value)?),
+        SpecEncoding::Proto(name) => {
             let want = format!("{TYPE_PREFIX}{name}");
             if any.type_url != want {
                 return Err(Error::TypeUrl {

@@ -17,8 +17,8 @@ mod tests;
 
 use std::io;
 
-pub use keys::{Identity, Recipient};
-pub use stream::{Reader, Writer};
+pub use keys::{AgeIdentity, AgeRecipient};
+pub use stream::{DecryptingReader, EncryptingWriter};
 
 /// Maximum number of recipients of one file.
 pub const MAX_RECIPIENTS: usize = 64;

@@ -19,7 +19,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::path;
 use crate::spiffe::{SpiffeId, TrustDomain};
 use crate::text;
-use crate::trust::{Bundle, Fingerprint, TrustedCa};
+use crate::trust::{CertFingerprint, TrustBundle, TrustedCa};
 
 mod reissue;
 mod request;
@@ -260,7 +260,7 @@ impl CertificateAuthority {
     }
 
     /// Whether a verifier that trusts `bundle` accepts the certificates that this CA issues.
-    pub fn is_trusted_by(&self, bundle: &Bundle) -> bool {
+    pub fn is_trusted_by(&self, bundle: &TrustBundle) -> bool {
         let Some(own) = self.way.first() else { return false };
         let served = self.way.iter().filter(|ca| !ca.is_root());
         let among: Vec<TrustedCa> = bundle.certificates().iter().chain(served).cloned().collect();
@@ -269,8 +269,8 @@ impl CertificateAuthority {
     }
 
     /// Returns a fingerprint of this CA's certificate and those of its issuers.
-    pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of_all(&self.way)
+    pub fn fingerprint(&self) -> CertFingerprint {
+        CertFingerprint::of_all(&self.way)
     }
 
     /// Returns the trust domain in the CA's certificate, if there is one.

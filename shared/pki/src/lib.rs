@@ -21,4 +21,4 @@ mod text;
 
 pub use ca::{CaMaterial, CertificateAuthority, KeyType, Svid, renew_at};
 pub use spiffe::{SpiffeId, TrustDomain};
-pub use trust::{Bundle, TrustBundles, TrustedCa};
+pub use trust::{TrustBundle, TrustBundles, TrustedCa};

@@ -29,11 +29,11 @@ mod summary;
 mod tests;
 mod verifier;
 
-pub use claims::{Claims, DataplaneClaims, UserClaims, ZoneClaims};
+pub use claims::{DataplaneClaims, TokenClaims, UserClaims, ZoneClaims};
 pub use key::{KeyError, SigningKey, VerifyingKey};
-pub use stored::{Family, KeysAndRevocations};
-pub use summary::Summary;
-pub use verifier::{Verifier, Verifiers, Version};
+pub use stored::{KeysAndRevocations, TokenSecretFamily};
+pub use summary::TokenSummary;
+pub use verifier::{SecretsVersion, TokenVerifier, VerifierCache};
 
 /// Maximum token size. A token with every tag of a large workload is far smaller.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
@@ -48,7 +48,7 @@ pub const LEEWAY: Duration = Duration::minutes(5);
 
 /// The kind of a token's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum TokenHolderKind {
     /// A proxy.
     Dataplane,
     /// A zone.
@@ -57,7 +57,7 @@ pub enum Kind {
     User,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for TokenHolderKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Dataplane => "dataplane",
@@ -87,7 +87,7 @@ pub enum Error {
     #[error("token {jti} is revoked")]
     Revoked { jti: String },
     #[error("this is not a {expected} token")]
-    WrongKind { expected: Kind },
+    WrongKind { expected: TokenHolderKind },
     #[error("token was not signed by the identity provider, with a key that it has now")]
     NotOfProvider,
     #[error("token of the identity provider is not for {0:?}")]
@@ -130,7 +130,7 @@ struct Payload<'a, C> {
 
 /// A new token, with the details for the audit log.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedToken {
     /// The token. It is a secret.
     pub token: String,
     /// The token's id, by which it can be revoked.
@@ -139,9 +139,9 @@ pub struct Issued {
     pub expires_at: OffsetDateTime,
 }
 
-impl fmt::Debug for Issued {
+impl fmt::Debug for IssuedToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued")
+        f.debug_struct("IssuedToken")
             .field("jti", &self.jti)
             .field("expires_at", &self.expires_at)
             .finish_non_exhaustive()
@@ -152,13 +152,13 @@ impl fmt::Debug for Issued {
 ///
 /// # Errors
 /// `valid_for` is below a second or too large, the token would be too long, or signing fails.
-pub fn issue<C: Claims>(
+pub fn issue<C: TokenClaims>(
     key: &SigningKey,
     key_id: &str,
     claims: &C,
     valid_for: std::time::Duration,
     now: OffsetDateTime,
-) -> Result<Issued, IssueError> {
+) -> Result<IssuedToken, IssueError> {
     issue_with_id(key, key_id, claims, valid_for, now, None)
 }
 
@@ -166,14 +166,14 @@ pub fn issue<C: Claims>(
 ///
 /// # Errors
 /// Fails as [`issue`] does.
-pub fn issue_with_id<C: Claims>(
+pub fn issue_with_id<C: TokenClaims>(
     key: &SigningKey,
     key_id: &str,
     claims: &C,
     valid_for: std::time::Duration,
     now: OffsetDateTime,
     jti: Option<String>,
-) -> Result<Issued, IssueError> {
+) -> Result<IssuedToken, IssueError> {
     if key_id.is_empty() || key_id.len() > MAX_KEY_ID_BYTES {
         return Err(IssueError::KeyId(key_id.chars().take(32).collect()));
     }
@@ -199,12 +199,12 @@ pub fn issue_with_id<C: Claims>(
     if token.len() > MAX_TOKEN_BYTES {
         return Err(IssueError::TooLong);
     }
-    Ok(Issued { token, jti, expires_at })
+    Ok(IssuedToken { token, jti, expires_at })
 }
 
 /// An accepted token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Validated<C> {
+pub struct ValidatedToken<C> {
     /// The token's claims.
     pub claims: C,
     /// The token's id, by which it can be revoked.
@@ -219,7 +219,12 @@ pub struct Validated<C> {
 ///
 /// # Errors
 /// Returns the first failed check. The order of checks is: format, algorithm, key, signature, time, revocation, kind.
-pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, now: OffsetDateTime) -> Result<Validated<C>, Error> {
+pub fn validate<C: TokenClaims>(
+    token: &str,
+    keys: &KeySet,
+    revoked: &Revocations,
+    now: OffsetDateTime,
+) -> Result<ValidatedToken<C>, Error> {
     if token.len() > MAX_TOKEN_BYTES {
         return Err(Error::TooLong);
     }
@@ -238,7 +243,7 @@ pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, no
     if revoked.contains(&jti) {
         return Err(Error::Revoked { jti });
     }
-    Ok(Validated {
+    Ok(ValidatedToken {
         claims: C::from_claims(&claims)?,
         jti,
         key_id,
@@ -248,7 +253,7 @@ pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, no
 
 /// Returns a problem that can be detected in a token without the signing keys. Use it only to explain why a token was rejected. Never use
 /// it to accept a token, because anybody can forge one that passes these checks.
-pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Error> {
+pub fn visible_fault<C: TokenClaims>(token: &str, now: OffsetDateTime) -> Option<Error> {
     let read = || {
         key_id(token)?;
         let payload = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
@@ -263,7 +268,7 @@ pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Erro
 /// The unverified claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnverifiedClaims {
-    pub kind: Kind,
+    pub kind: TokenHolderKind,
     /// The mesh, if it is a dataplane token.
     pub mesh: String,
     /// The token's total lifetime.
@@ -277,8 +282,8 @@ impl UnverifiedClaims {
         let claims = LowercaseClaims::new(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?).ok()?;
         let (begin, end) = (claims.time("iat").ok()?.or(claims.time("nbf").ok()?)?, claims.time("exp").ok()??);
         let kind = match (ZoneClaims::from_claims(&claims), DataplaneClaims::from_claims(&claims)) {
-            (Ok(_), _) => Kind::Zone,
-            (_, Ok(_)) => Kind::Dataplane,
+            (Ok(_), _) => TokenHolderKind::Zone,
+            (_, Ok(_)) => TokenHolderKind::Dataplane,
             _ => return None,
         };
         Some(Self {

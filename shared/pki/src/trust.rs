@@ -50,16 +50,16 @@ pub enum Error {
 pub fn check<'a>(pems: impl IntoIterator<Item = &'a str>) -> Result<(), Error> {
     let mut has_root = false;
     for pem in pems {
-        has_root |= Bundle::parse(pem)?.has_root();
+        has_root |= TrustBundle::parse(pem)?.has_root();
     }
     if has_root { Ok(()) } else { Err(Error::NoRoot) }
 }
 
 /// The SHA-256 of a certificate's DER, which identifies the certificate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Fingerprint(pub [u8; 32]);
+pub struct CertFingerprint(pub [u8; 32]);
 
-impl Fingerprint {
+impl CertFingerprint {
     fn of(der: &[u8]) -> Self {
         Self(Sha256::digest(der).into())
     }
@@ -74,13 +74,13 @@ impl Fingerprint {
     }
 }
 
-impl fmt::Display for Fingerprint {
+impl fmt::Display for CertFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for Fingerprint {
+impl fmt::Debug for CertFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -90,7 +90,7 @@ impl fmt::Debug for Fingerprint {
 #[derive(Clone, PartialEq, Eq)]
 pub struct TrustedCa {
     der: Arc<[u8]>,
-    fingerprint: Fingerprint,
+    fingerprint: CertFingerprint,
     is_ca: bool,
     is_root: bool,
     most_below: Option<u32>,
@@ -106,7 +106,7 @@ impl TrustedCa {
         }
         let time = |unix: i64| OffsetDateTime::from_unix_timestamp(unix).map_err(|_| "its validity period is not a valid date".to_owned());
         Ok(Self {
-            fingerprint: Fingerprint::of(der),
+            fingerprint: CertFingerprint::of(der),
             is_ca: parsed.is_ca(),
             is_root: is_self_signed(&parsed),
             most_below: parsed
@@ -131,7 +131,7 @@ impl TrustedCa {
     }
 
     /// SHA-256 of the DER.
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub fn fingerprint(&self) -> CertFingerprint {
         self.fingerprint
     }
 
@@ -181,9 +181,9 @@ impl fmt::Debug for TrustedCa {
 
 /// CA certificates without duplicates, in the order in which they were added.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bundle(Vec<TrustedCa>);
+pub struct TrustBundle(Vec<TrustedCa>);
 
-impl Bundle {
+impl TrustBundle {
     /// Reads one or more certificates. Text around them is allowed, other sections are not.
     ///
     /// # Errors
@@ -230,7 +230,7 @@ impl Bundle {
     }
 
     /// Whether the bundle contains this certificate.
-    pub fn contains(&self, fingerprint: Fingerprint) -> bool {
+    pub fn contains(&self, fingerprint: CertFingerprint) -> bool {
         self.0.iter().any(|ca| ca.fingerprint == fingerprint)
     }
 
@@ -250,8 +250,8 @@ impl Bundle {
     }
 
     /// Identifies the set of certificates, regardless of their order.
-    pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of_all(&self.0)
+    pub fn fingerprint(&self) -> CertFingerprint {
+        CertFingerprint::of_all(&self.0)
     }
 
     /// Returns all certificates as one PEM text, for the `trust_bundle` of Envoy's SPIFFE validator.
@@ -262,7 +262,7 @@ impl Bundle {
 
 /// Bundles of all trust domains that a proxy accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TrustBundles(BTreeMap<TrustDomain, Bundle>);
+pub struct TrustBundles(BTreeMap<TrustDomain, TrustBundle>);
 
 impl TrustBundles {
     /// Creates an empty collection.
@@ -274,7 +274,7 @@ impl TrustBundles {
     ///
     /// # Errors
     /// [`Error::TooMany`].
-    pub fn add(&mut self, domain: TrustDomain, bundle: &Bundle) -> Result<(), Error> {
+    pub fn add(&mut self, domain: TrustDomain, bundle: &TrustBundle) -> Result<(), Error> {
         match self.0.entry(domain) {
             Entry::Vacant(entry) => {
                 entry.insert(bundle.clone());
@@ -285,12 +285,12 @@ impl TrustBundles {
     }
 
     /// The bundle of `domain`.
-    pub fn get(&self, domain: &TrustDomain) -> Option<&Bundle> {
+    pub fn get(&self, domain: &TrustDomain) -> Option<&TrustBundle> {
         self.0.get(domain)
     }
 
     /// Iterates over the bundles, sorted by trust domain.
-    pub fn iter(&self) -> impl Iterator<Item = (&TrustDomain, &Bundle)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&TrustDomain, &TrustBundle)> {
         self.0.iter()
     }
 
@@ -317,20 +317,20 @@ mod tests {
     #[test]
     fn bundle_parsing_drops_duplicate_certificates() {
         let (a, b) = (ca("a").cert_pem, ca("b").cert_pem);
-        let bundle = Bundle::parse(&format!("# first\n{a}\n{b}{a}")).unwrap();
+        let bundle = TrustBundle::parse(&format!("# first\n{a}\n{b}{a}")).unwrap();
         assert_eq!(bundle.certificates().len(), 2);
         assert_eq!(bundle.to_pem(), format!("{a}{b}"));
         assert!(bundle.certificates().iter().all(TrustedCa::is_ca));
-        let swapped = Bundle::parse(&format!("{b}{a}")).unwrap();
+        let swapped = TrustBundle::parse(&format!("{b}{a}")).unwrap();
         assert_ne!(bundle, swapped);
         assert_eq!(bundle.fingerprint(), swapped.fingerprint());
-        assert_ne!(bundle.fingerprint(), Bundle::parse(&a).unwrap().fingerprint());
+        assert_ne!(bundle.fingerprint(), TrustBundle::parse(&a).unwrap().fingerprint());
     }
 
     #[test]
     fn only_a_self_signed_certificate_is_a_root() {
         let company = Company::new();
-        let has_root = |pem: &str| Bundle::parse(pem).unwrap().has_root();
+        let has_root = |pem: &str| TrustBundle::parse(pem).unwrap().has_root();
         assert!(has_root(&company.root) && has_root(&format!("{}{}", company.issuing, company.root)));
         assert!(!has_root(&company.issuing) && !has_root(&format!("{}{}", company.mesh.cert_pem, company.issuing)));
         // The rollover certificate has equal subject and issuer names, but it is not self-signed: the root's old key signed the new key.
@@ -343,27 +343,27 @@ mod tests {
     #[test]
     fn invalid_trust_bundle_is_rejected() {
         let made = ca("a");
-        assert_eq!(Bundle::parse(""), Err(Error::Empty));
-        assert_eq!(Bundle::parse("just words"), Err(Error::Empty));
+        assert_eq!(TrustBundle::parse(""), Err(Error::Empty));
+        assert_eq!(TrustBundle::parse("just words"), Err(Error::Empty));
         let with_key = format!("{}{}", made.cert_pem, made.key_pem);
-        assert_eq!(Bundle::parse(&with_key), Err(Error::PrivateKey { index: 1 }));
+        assert_eq!(TrustBundle::parse(&with_key), Err(Error::PrivateKey { index: 1 }));
         for label in ["RSA PRIVATE KEY", "EC PRIVATE KEY", "ENCRYPTED PRIVATE KEY", "OPENSSH PRIVATE KEY"] {
             assert_eq!(
-                Bundle::parse(&text::encode(label, b"x")),
+                TrustBundle::parse(&text::encode(label, b"x")),
                 Err(Error::PrivateKey { index: 0 }),
                 "{label}"
             );
         }
-        assert!(matches!(Bundle::parse(&made.cert_pem[..100]), Err(Error::Pem { .. })));
+        assert!(matches!(TrustBundle::parse(&made.cert_pem[..100]), Err(Error::Pem { .. })));
         let rubbish = text::encode(text::CERTIFICATE, b"rubbish");
-        assert!(matches!(Bundle::parse(&rubbish), Err(Error::Certificate { index: 0, .. })));
+        assert!(matches!(TrustBundle::parse(&rubbish), Err(Error::Certificate { index: 0, .. })));
         let request = text::encode("CERTIFICATE REQUEST", b"x");
         let mixed = format!("{}{request}", made.cert_pem);
-        assert!(matches!(Bundle::parse(&mixed), Err(Error::Certificate { index: 1, .. })));
+        assert!(matches!(TrustBundle::parse(&mixed), Err(Error::Certificate { index: 1, .. })));
         let mut longer = pem::parse(&made.cert_pem).unwrap().into_contents();
         longer.push(0);
         assert!(matches!(
-            Bundle::parse(&text::encode(text::CERTIFICATE, &longer)),
+            TrustBundle::parse(&text::encode(text::CERTIFICATE, &longer)),
             Err(Error::Certificate { .. })
         ));
     }
@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn bundles_of_one_domain_are_joined() {
         let (a, b): (TrustDomain, TrustDomain) = ("a".parse().unwrap(), "b".parse().unwrap());
-        let parse = |domain| Bundle::parse(&ca(domain).cert_pem).unwrap();
+        let parse = |domain| TrustBundle::parse(&ca(domain).cert_pem).unwrap();
         let (old, new, other) = (parse("a"), parse("a"), parse("b"));
         let mut all = TrustBundles::new();
         for (domain, bundle) in [(&a, &old), (&a, &new), (&b, &other), (&a, &old)] {

@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use tokio::sync::watch;
 use tracing::{error, info};
 use ursa_backend::bootstrap;
-use ursa_runtime::{CancellationToken, error::Chain, fs};
-use ursa_state::View;
+use ursa_runtime::{CancellationToken, error::ErrorChain, fs};
+use ursa_state::StoreView;
 
 /// The file `admin-user-token`, which is rewritten when the stored token changes.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl TokenFile {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn write(&mut self, view: &View) -> Result<()> {
+    pub(crate) fn write(&mut self, view: &StoreView) -> Result<()> {
         let token = bootstrap::admin_token_in(view);
         if let Some(token) = token.filter(|token| Some(token) != self.written.as_ref()) {
             fs::write_atomic(&self.path, token.as_bytes(), 0o600).with_context(|| format!("writing {}", self.path.display()))?;
@@ -42,11 +42,11 @@ impl TokenFile {
     }
 
     /// Rewrites the file whenever the token changes, until cancelled.
-    pub(crate) async fn follow(mut self, mut views: watch::Receiver<View>, cancel: CancellationToken) {
+    pub(crate) async fn follow(mut self, mut views: watch::Receiver<StoreView>, cancel: CancellationToken) {
         loop {
             let view = views.borrow_and_update().clone();
             if let Err(why) = self.write(&view) {
-                error!(error = %Chain(why.as_ref()), "cannot write the administrator's new token to its file");
+                error!(error = %ErrorChain(why.as_ref()), "cannot write the administrator's new token to its file");
             }
             drop(view);
             tokio::select! {
@@ -62,7 +62,7 @@ impl TokenFile {
 mod tests {
     use serde_json::json;
     use ursa_model::{Kind, ResourceKey, Timestamp};
-    use ursa_state::{Changeset, Command, HistoryId, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp};
 
     use super::*;
 
@@ -70,12 +70,12 @@ mod tests {
     fn admin_token_file_mirrors_the_stored_token() {
         let folder = tempfile::tempdir().unwrap();
         let mut file = TokenFile::in_folder(folder.path());
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(1) });
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         file.write(state.view()).unwrap();
         assert!(!file.path.exists(), "there is none yet");
         for (index, token, encoded) in [(2_u64, "first", "Zmlyc3Q="), (3, "second", "c2Vjb25k")] {
-            let put = Put {
+            let put = PutOp {
                 key: ResourceKey::new(Kind::GlobalSecret, "", "admin-user-token").unwrap(),
                 labels: Default::default(),
                 spec: json!({"data": encoded}),
@@ -83,8 +83,8 @@ mod tests {
                 owner: None,
                 expect: Default::default(),
             };
-            let set = Changeset::atomic(RequestId(index.into()), Timestamp(1), vec![Op::Put(put)]);
-            state.apply(index, &Command::Change(set));
+            let set = Changeset::atomic(RequestId(index.into()), Timestamp(1), vec![WriteOp::Put(put)]);
+            state.apply(index, &StoreCommand::Change(set));
             file.write(state.view()).unwrap();
             assert_eq!(std::fs::read_to_string(&file.path).unwrap(), token);
         }

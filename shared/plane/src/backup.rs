@@ -23,18 +23,18 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{info, warn};
-use ursa_backend::Site;
+use ursa_backend::ControlPlaneMode;
 use ursa_model::Timestamp;
-use ursa_pki::age::{MAX_RECIPIENTS, Recipient};
-use ursa_rest::{Call, Error, Input, RawAnswer, Route, routes};
-use ursa_runtime::{config, error::Chain, lease::within, tls::ServerCa};
+use ursa_pki::age::{AgeRecipient, MAX_RECIPIENTS};
+use ursa_rest::{ApiRoute, Error, RawHandlerResult, RequestContext, TypedBody, routes};
+use ursa_runtime::{config, error::ErrorChain, lease::within, tls::ServerCa};
 use ursa_state::{
-    Changeset, Op, RequestId, View,
+    Changeset, RequestId, StoreView, WriteOp,
     records::{self, RecordKind},
 };
-use ursa_store::backup::Export;
+use ursa_store::backup::StateExport;
 
-use crate::Plane;
+use crate::ControlPlane;
 
 const ACCESS: &str = "a backup of the control plane";
 /// Maximum size of the request. It is enough for the largest allowed number of recipients.
@@ -62,20 +62,20 @@ struct BackupRequest {
 
 #[derive(Clone)]
 struct Parts {
-    plane: Plane,
-    site: Site,
+    plane: ControlPlane,
+    site: ControlPlaneMode,
     server_ca: Option<ServerCa>,
     turn: Arc<Semaphore>,
 }
 
 /// Returns the time of the last complete backup.
-pub(crate) fn last(view: &View) -> Option<Timestamp> {
+pub(crate) fn last(view: &StoreView) -> Option<Timestamp> {
     Some(records::get(view, LAST)?.modified)
 }
 
-async fn record(plane: &Plane, site: &Site, user: String) {
+async fn record(plane: &ControlPlane, site: &ControlPlaneMode, user: String) {
     let now = Timestamp::now();
-    let ops = Vec::from_iter(records::put(site.labels(), LAST, &now.rfc3339()).map(Op::Put));
+    let ops = Vec::from_iter(records::put(site.labels(), LAST, &now.rfc3339()).map(WriteOp::Put));
     let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), now, ops);
     set.actor = user;
     if !matches!(within(RECORDING, plane.propose(set)).await, Ok(Ok(_))) {
@@ -83,7 +83,7 @@ async fn record(plane: &Plane, site: &Site, user: String) {
     }
 }
 
-pub(crate) fn routes(plane: &Plane, site: &Site, server_ca: Option<ServerCa>) -> Vec<Route> {
+pub(crate) fn routes(plane: &ControlPlane, site: &ControlPlaneMode, server_ca: Option<ServerCa>) -> Vec<ApiRoute> {
     let parts = Parts {
         plane: plane.clone(),
         site: site.clone(),
@@ -97,7 +97,7 @@ pub(crate) fn routes(plane: &Plane, site: &Site, server_ca: Option<ServerCa>) ->
     }
 }
 
-fn recipients(body: &[u8]) -> Result<Vec<Recipient>, Error> {
+fn recipients(body: &[u8]) -> Result<Vec<AgeRecipient>, Error> {
     let wanted: BackupRequest = config::from_json(body).map_err(|error| Error::bad_request(format_args!("the body: {error}")))?;
     let count = wanted.recipients.len();
     if count == 0 || count > MAX_RECIPIENTS {
@@ -105,13 +105,13 @@ fn recipients(body: &[u8]) -> Result<Vec<Recipient>, Error> {
             "recipients: between 1 and {MAX_RECIPIENTS} are needed, not {count}; a backup is always encrypted"
         )));
     }
-    let parsed = wanted.recipients.iter().map(|text| text.parse::<Recipient>());
+    let parsed = wanted.recipients.iter().map(|text| text.parse::<AgeRecipient>());
     parsed
         .collect::<Result<_, _>>()
         .map_err(|error| Error::bad_request(format_args!("recipients: {error}")))
 }
 
-async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnswer {
+async fn backup(parts: Parts, call: RequestContext, body: TypedBody<BackupRequest>) -> RawHandlerResult {
     let body = body.bytes(&call).await?;
     if body.len() > MAX_BODY {
         return Err(Error::too_large(MAX_BODY));
@@ -126,7 +126,7 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
         .await
         .map_err(|error| {
             warn!(%error, "cannot create a backup");
-            Error::unavailable(&ursa_backend::Unavailable {
+            Error::unavailable(&ursa_backend::StoreUnavailable {
                 reason: "the store has stopped",
                 leader: None,
             })
@@ -156,7 +156,7 @@ async fn backup(parts: Parts, call: Call, body: Input<BackupRequest>) -> RawAnsw
 }
 
 /// Writes the backup into the response body, and returns whether it is complete. This function blocks.
-fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) -> bool {
+fn make(export: &StateExport, recipients: &[AgeRecipient], pieces: Pieces) -> bool {
     let mut broken = BrokenOff(Some(pieces.clone()));
     let mut out = BufWriter::with_capacity(PIECE, pieces);
     let written = export.write(recipients, &mut out).and_then(|()| Ok(out.flush()?));
@@ -169,7 +169,7 @@ fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) -> bool {
             info!(target: "audit", event = "backup_done", revision);
         }
         Err(error) => {
-            let error = Chain(&error).to_string();
+            let error = ErrorChain(&error).to_string();
             warn!(target: "audit", event = "backup_broke_off", revision, error);
         }
     }

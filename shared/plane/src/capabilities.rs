@@ -3,54 +3,54 @@
 
 use ursa_model::{
     Kind, Labels, Resource,
-    capabilities::{Capability, Part, Release, unknown_to},
+    capabilities::{CapabilityScope, ReleaseCapability, UrsaRelease, unknown_to},
     kind::{mesh::complete_labels, zone_insight::ZoneInsight},
 };
-use ursa_state::{Catalog, Op, Put, Role, View};
+use ursa_state::{ControlPlaneRole, PutOp, ResourceCatalog, StoreView, WriteOp};
 use ursa_store::Store;
 
 /// Returns what a control plane of this role would misread, if its program knows only this feature level.
-fn above(level: u32, role: Role) -> impl Iterator<Item = &'static Capability> {
-    unknown_to(Release::of_level(level)).filter(move |capability| match role {
-        Role::Global => !capability.is_only_for_zones(),
-        Role::Zone => !capability.is_only_for_the_global(),
+fn above(level: u32, role: ControlPlaneRole) -> impl Iterator<Item = &'static ReleaseCapability> {
+    unknown_to(UrsaRelease::of_level(level)).filter(move |capability| match role {
+        ControlPlaneRole::Global => !capability.is_only_for_zones(),
+        ControlPlaneRole::Zone => !capability.is_only_for_the_global(),
     })
 }
 
-fn is_used(capability: &Capability, resource: &Resource) -> bool {
+fn is_used(capability: &ReleaseCapability, resource: &Resource) -> bool {
     match capability.part {
-        Part::Field(..) => capability.is_used(&resource.labels, &resource.spec.value()),
-        Part::Kind | Part::Label(..) => capability.is_used(&resource.labels, &serde_json::Value::Null),
+        CapabilityScope::Field(..) => capability.is_used(&resource.labels, &resource.spec.value()),
+        CapabilityScope::Kind | CapabilityScope::Label(..) => capability.is_used(&resource.labels, &serde_json::Value::Null),
     }
 }
 
 /// Returns the function that finds the feature level which the stored resources of a control plane need.
-pub(crate) fn needed_level(role: Role) -> fn(&View) -> u32 {
-    fn of(view: &View, role: Role) -> u32 {
+pub(crate) fn needed_level(role: ControlPlaneRole) -> fn(&StoreView) -> u32 {
+    fn of(view: &StoreView, role: ControlPlaneRole) -> u32 {
         let used = above(1, role).filter(|capability| view.list(capability.kind).any(|stored| is_used(capability, stored)));
         used.map(|capability| capability.since.level()).max().unwrap_or(1)
     }
     match role {
-        Role::Global => |view| of(view, Role::Global),
-        Role::Zone => |view| of(view, Role::Zone),
+        ControlPlaneRole::Global => |view| of(view, ControlPlaneRole::Global),
+        ControlPlaneRole::Zone => |view| of(view, ControlPlaneRole::Zone),
     }
 }
 
 /// Returns the writes in `ops` that use the capability.
-fn writes<'a>(ops: &'a [Op], capability: &'a Capability) -> impl Iterator<Item = &'a Put> {
+fn writes<'a>(ops: &'a [WriteOp], capability: &'a ReleaseCapability) -> impl Iterator<Item = &'a PutOp> {
     ops.iter().filter_map(|op| match op {
-        Op::Put(put) if put.key.kind() == capability.kind && capability.is_used(&put.labels, &put.spec) => Some(put),
+        WriteOp::Put(put) if put.key.kind() == capability.kind && capability.is_used(&put.labels, &put.spec) => Some(put),
         _ => None,
     })
 }
 
 /// Returns the writes in `ops` that add the capability to a resource.
-fn additions<'a>(ops: &'a [Op], capability: &'a Capability, view: &'a View) -> impl Iterator<Item = &'a Put> {
+fn additions<'a>(ops: &'a [WriteOp], capability: &'a ReleaseCapability, view: &'a StoreView) -> impl Iterator<Item = &'a PutOp> {
     writes(ops, capability).filter(|put| !view.get(&put.key).is_some_and(|stored| is_used(capability, stored)))
 }
 
 /// Returns what `ops` use that the store's feature level lacks.
-pub(crate) fn new_to(store: &Store, role: Role, ops: &[Op]) -> Vec<&'static Capability> {
+pub(crate) fn new_to(store: &Store, role: ControlPlaneRole, ops: &[WriteOp]) -> Vec<&'static ReleaseCapability> {
     let view = store.view();
     above(store.feature_level(), role)
         .filter(|capability| additions(ops, capability, &view).next().is_some())
@@ -58,10 +58,10 @@ pub(crate) fn new_to(store: &Store, role: Role, ops: &[Op]) -> Vec<&'static Capa
 }
 
 /// Returns the reason if one of these nodes cannot take a capability. Each node comes with the highest feature level that it has announced.
-pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &Capability) -> Option<String> {
+pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &ReleaseCapability) -> Option<String> {
     let since = capability.since;
     let (node, level) = nodes.iter().find(|(_, level)| level.is_none_or(|level| level < since.level()))?;
-    let harm = if capability.part == Part::Kind {
+    let harm = if capability.part == CapabilityScope::Kind {
         "cannot store"
     } else if capability.is_unreadable_before() {
         "cannot read"
@@ -78,11 +78,11 @@ pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &Capabil
 
 /// Returns the reason if a zone would ignore a protecting label that `ops` add. A zone gets a stricter form of a protecting field, but a
 /// label has none. The labels that every new Mesh gets are accepted, and `ursactl check` names the zones that ignore them.
-pub(crate) fn refused_by_zone(catalog: &Catalog, ops: &[Op]) -> Option<String> {
+pub(crate) fn refused_by_zone(catalog: &ResourceCatalog, ops: &[WriteOp]) -> Option<String> {
     let view = &catalog.durable;
-    let mut labels = unknown_to(Release::V0_1).filter(|capability| capability.is_only_for_zones());
+    let mut labels = unknown_to(UrsaRelease::V0_1).filter(|capability| capability.is_only_for_zones());
     labels.find_map(|capability| {
-        let is_default = |put: &Put| {
+        let is_default = |put: &PutOp| {
             let mut defaults = Labels::new();
             complete_labels(&mut defaults, None);
             view.get(&put.key).is_none() && capability.is_used(&defaults, &put.spec)
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn new_feature_is_rejected_while_a_node_is_older_or_unresponsive() {
-        let guards = above(1, Role::Zone).next().unwrap();
+        let guards = above(1, ControlPlaneRole::Zone).next().unwrap();
         assert_eq!(refused_by_node(&[(2, Some(2)), (3, Some(2))], guards), None);
         assert_eq!(
             refused_by_node(&[(2, Some(2)), (3, Some(1))], guards).unwrap(),
@@ -123,8 +123,8 @@ mod tests {
                 .unwrap()
                 .starts_with("node 2 has not told its version")
         );
-        let kind = Capability {
-            part: Part::Kind,
+        let kind = ReleaseCapability {
+            part: CapabilityScope::Kind,
             ..*guards
         };
         assert!(
@@ -132,8 +132,8 @@ mod tests {
                 .unwrap()
                 .contains("cannot store the type Mesh")
         );
-        assert!(above(1, Role::Global).all(|capability| !capability.is_only_for_zones()));
-        assert_eq!(above(Release::CURRENT.level(), Role::Zone).count(), 0);
+        assert!(above(1, ControlPlaneRole::Global).all(|capability| !capability.is_only_for_zones()));
+        assert_eq!(above(UrsaRelease::CURRENT.level(), ControlPlaneRole::Zone).count(), 0);
     }
 
     #[test]
@@ -147,20 +147,20 @@ mod tests {
             (Kind::Mesh, "", "ursa.io/token-binding", "strict", [1, 3]),
         ] {
             let put = |kind, mesh, name, labels| {
-                Op::Put(Put {
+                WriteOp::Put(PutOp {
                     key: ursa_model::ResourceKey::new(kind, mesh, name).unwrap(),
                     labels,
                     spec: serde_json::json!({}),
                     status: None,
                     owner: None,
-                    expect: ursa_state::Expect::Any,
+                    expect: ursa_state::WritePrecondition::Any,
                 })
             };
             let labels = Labels::from_iter([(label.to_owned(), value.to_owned())]);
             let ops = vec![put(Kind::Mesh, "", "m", Labels::new()), put(kind, mesh, "a", labels)];
-            let (view, _) = ursa_state::State::default().view().preview(ops).unwrap();
+            let (view, _) = ursa_state::StoreState::default().view().preview(ops).unwrap();
             assert_eq!(
-                [Role::Global, Role::Zone].map(|role| needed_level(role)(&view)),
+                [ControlPlaneRole::Global, ControlPlaneRole::Zone].map(|role| needed_level(role)(&view)),
                 levels,
                 "{label}: {value}"
             );
@@ -170,16 +170,19 @@ mod tests {
     #[test]
     fn role_that_an_older_release_cannot_read_raises_the_level() {
         for (access, level) in [("CREATE", 1), ("TAP", 2)] {
-            let put = Put {
+            let put = PutOp {
                 key: ursa_model::ResourceKey::new(Kind::AccessRole, "", "team").unwrap(),
                 labels: Labels::new(),
                 spec: serde_json::json!({"rules": [{"access": ["UPDATE"]}, {"access": ["DELETE", access]}]}),
                 status: None,
                 owner: None,
-                expect: ursa_state::Expect::Any,
+                expect: ursa_state::WritePrecondition::Any,
             };
-            let (view, _) = ursa_state::State::default().view().preview(vec![Op::Put(put)]).unwrap();
-            assert_eq!([Role::Global, Role::Zone].map(|role| needed_level(role)(&view)), [level; 2]);
+            let (view, _) = ursa_state::StoreState::default().view().preview(vec![WriteOp::Put(put)]).unwrap();
+            assert_eq!(
+                [ControlPlaneRole::Global, ControlPlaneRole::Zone].map(|role| needed_level(role)(&view)),
+                [level; 2]
+            );
         }
         let tap = ursa_model::capabilities::find("AccessRole.rules.access=TAP").unwrap();
         assert!(

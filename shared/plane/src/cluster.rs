@@ -10,17 +10,17 @@ use tokio::sync::watch;
 use tracing::{error, info};
 use ursa_runtime::{
     CancellationToken, Readiness, ReadinessGuard,
-    config::Secret,
+    config::RedactedValue,
     heartbeat,
     lease::within,
-    tasks::{OnExit, Tasks},
+    tasks::{OnExit, TaskGroup},
     text,
     tls::read_pem,
 };
-use ursa_store::{ClusterConfig, NodeTls, PeerNode, QuorumContact, Role, Store};
-use ursa_sync::Quorum;
+use ursa_store::{ClusterConfig, NodeTls, PeerNode, QuorumContact, RaftRole, Store};
+use ursa_sync::QuorumMonitor;
 
-use crate::config::{Cluster, FirstStart};
+use crate::config::{ClusterSettings, FirstStartSetting};
 
 /// Maximum size of the join token file. A token has a few hundred bytes.
 const MAX_TOKEN: u64 = 64 * 1024;
@@ -44,7 +44,7 @@ pub(crate) fn contact(store: &Store) -> Duration {
 }
 
 /// Reads the node's certificate from its files.
-pub(crate) fn node_tls(cluster: &Cluster) -> Result<NodeTls> {
+pub(crate) fn node_tls(cluster: &ClusterSettings) -> Result<NodeTls> {
     Ok(NodeTls {
         ca_pem: read_pem(&cluster.ca_file)?,
         cert_pem: read_pem(&cluster.cert_file)?,
@@ -53,7 +53,7 @@ pub(crate) fn node_tls(cluster: &Cluster) -> Result<NodeTls> {
 }
 
 /// Reads this node's join token. Returns `None` if no token file is configured, or if the node has already joined and the file was deleted.
-pub(crate) fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Secret<String>>> {
+pub(crate) fn join_token(cluster: &ClusterSettings, data_dir: &Path) -> Result<Option<RedactedValue<String>>> {
     let Some(path) = &cluster.join_token_file else { return Ok(None) };
     if !path.exists() {
         ensure!(
@@ -67,19 +67,19 @@ pub(crate) fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Se
     }
     let text = text::read(path, MAX_TOKEN).with_context(|| format!("cannot read {}", path.display()))?;
     let token = text::token(&text).with_context(|| format!("the join token in {}", path.display()))?;
-    Ok(Some(Secret::new(token)))
+    Ok(Some(RedactedValue::new(token)))
 }
 
 /// Converts the configured action for an empty data folder to the store's type.
-pub(crate) fn first_start(cluster: &Cluster) -> ursa_store::FirstStart {
+pub(crate) fn first_start(cluster: &ClusterSettings) -> ursa_store::FirstStart {
     match cluster.first_start {
-        FirstStart::Found => ursa_store::FirstStart::Found,
-        FirstStart::Wait | FirstStart::Join => ursa_store::FirstStart::WaitToBeAdded,
+        FirstStartSetting::Found => ursa_store::FirstStart::Found,
+        FirstStartSetting::Wait | FirstStartSetting::Join => ursa_store::FirstStart::WaitToBeAdded,
     }
 }
 
 /// Builds the store's cluster configuration. Also spawns a task that reloads the certificate files when they change.
-pub(crate) fn store_config(cluster: &Cluster, data_dir: &Path, tasks: &Tasks) -> Result<ClusterConfig> {
+pub(crate) fn store_config(cluster: &ClusterSettings, data_dir: &Path, tasks: &TaskGroup) -> Result<ClusterConfig> {
     let (sender, tls) = watch::channel(Arc::new(node_tls(cluster)?));
     let files = cluster.clone();
     tasks.spawn("node-certificate", OnExit::Shutdown, |cancel| async move {
@@ -118,7 +118,7 @@ pub(crate) fn node_of(extensions: &tonic::Extensions) -> Option<u64> {
 /// Tells the KDS server whether this node has contact with a quorum.
 pub(crate) struct StoreQuorum(pub(crate) watch::Receiver<QuorumContact>);
 
-impl Quorum for StoreQuorum {
+impl QuorumMonitor for StoreQuorum {
     fn since_contact(&self) -> Duration {
         self.0.borrow().age()
     }
@@ -161,7 +161,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
                 },
             },
         };
-        let why = why.or_else(|| (needs_vote && store.status().role == Role::Learner).then_some(NO_VOTE));
+        let why = why.or_else(|| (needs_vote && store.status().role == RaftRole::Learner).then_some(NO_VOTE));
         if why != unready.as_ref().map(|(why, _)| *why) {
             match why {
                 Some(NO_QUORUM) => info!("no contact with a majority of the nodes: not ready"),
@@ -192,13 +192,13 @@ mod tests {
         let file = |name: &str| dir.path().join(name);
         let write = |text: &str| ["ca", "cert", "key"].map(|name| std::fs::write(file(name), format!("{text} {name}")).unwrap());
         write("old");
-        let cluster = Cluster {
+        let cluster = ClusterSettings {
             ca_file: file("ca"),
             cert_file: file("cert"),
             key_file: file("key"),
-            ..Cluster::default()
+            ..ClusterSettings::default()
         };
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let mut tls = store_config(&cluster, dir.path(), &tasks).unwrap().tls;
         assert_eq!(tls.borrow_and_update().cert_pem, "old cert\n");
         // While the key file is missing, reloading fails. A later reload must still pick up the new files.
@@ -214,7 +214,7 @@ mod tests {
     async fn node_is_unready_before_the_readiness_task_first_runs() {
         let dir = tempfile::tempdir().unwrap();
         let config = ursa_store::StoreConfig::new(dir.path(), 1);
-        let store = Store::open(config, Arc::new(ursa_store::disk::RealDisk), &Tasks::new())
+        let store = Store::open(config, Arc::new(ursa_store::disk::RealDisk), &TaskGroup::new())
             .await
             .unwrap();
         let readiness = Readiness::new();
@@ -227,9 +227,9 @@ mod tests {
     fn join_token_file_may_be_missing_only_after_joining() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
-        let cluster = Cluster {
+        let cluster = ClusterSettings {
             join_token_file: Some(file.clone()),
-            ..Cluster::default()
+            ..ClusterSettings::default()
         };
         let missing = join_token(&cluster, dir.path()).unwrap_err().to_string();
         assert!(missing.contains("member add") && missing.contains("token"), "{missing}");

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use ursa_runtime::{
     address::{self, host_port},
-    config::Problems,
+    config::ConfigProblems,
 };
 
 mod encryption;
@@ -20,22 +20,22 @@ mod login;
 mod store;
 mod timings;
 
-pub use encryption::Encryption;
-pub use events::Events;
-pub use history::History;
-pub use links::Links;
-pub use login::Login;
-pub use store::Store;
+pub use encryption::EncryptionConfig;
+pub use events::EventsConfig;
+pub use history::HistoryConfig;
+pub use links::LinksConfig;
+pub use login::AuthConfig;
+pub use store::StoreLimits;
 pub(crate) use timings::{Timing, apply};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listen {
+pub struct ListenConfig {
     /// Address and port to listen on. `0.0.0.0` is every address of the machine, of IPv4 and IPv6.
     pub address: SocketAddr,
 }
 
-impl Listen {
+impl ListenConfig {
     /// Listens on this port on every interface.
     pub fn everywhere(port: u16) -> Self {
         Self { address: everywhere(port) }
@@ -49,12 +49,12 @@ pub fn everywhere(port: u16) -> SocketAddr {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Node {
+pub struct NodeIdConfig {
     /// This node's id in its control plane, 1 or greater. It is tied to the data folder, and must never change. Default 1.
     pub id: u64,
 }
 
-impl Default for Node {
+impl Default for NodeIdConfig {
     fn default() -> Self {
         Self { id: 1 }
     }
@@ -63,7 +63,7 @@ impl Default for Node {
 /// The certificate for all servers of the process. If no files are set, a CA and a certificate are generated under `<data_dir>/tls`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Tls {
+pub struct ServerTlsConfig {
     /// Server certificate chain, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert_file: Option<PathBuf>,
@@ -77,8 +77,8 @@ pub struct Tls {
     pub extra_sans: Vec<String>,
 }
 
-impl Tls {
-    pub fn validate(&self, problems: &mut Problems) {
+impl ServerTlsConfig {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.cert_file.is_some() == self.key_file.is_some(), || {
             "tls.cert_file and tls.key_file go together".into()
         });
@@ -88,15 +88,15 @@ impl Tls {
 /// The cluster settings of a control plane with several nodes. All nodes must have the same list of members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Cluster {
+pub struct ClusterSettings {
     /// Address and port to listen on for the other nodes. Default `0.0.0.0:5683`, which is every address of the machine.
     pub listen: SocketAddr,
     /// All members, including this node, with the addresses at which the other nodes reach them. The list creates the Raft group on the first start. Use an
     /// odd number of three or more members: the cluster survives the loss of any minority.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberConfig>,
     /// Overrides the addresses at which this node connects to some members, for example to go through a forwarder. Default empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub dial: Vec<Member>,
+    pub dial: Vec<MemberConfig>,
     /// Interval of the leader's heartbeats. This interval and the two election timeouts must be the same on all nodes. If all three
     /// settings have their defaults, they grow automatically with the round-trip time between the nodes. Default 80ms.
     #[serde(with = "humantime_serde")]
@@ -113,7 +113,7 @@ pub struct Cluster {
     ///
     /// `found` creates a new Raft group with the other members. `join` joins a running group. `wait` waits until a node with data adds this node. To grow a
     /// single node into a cluster, use `found` on that node and `wait` on the new ones.
-    pub first_start: FirstStart,
+    pub first_start: FirstStartSetting,
     /// The file with this node's join token, for `first_start: join`. `POST /cluster/members` or `global-cp member add` creates the token. The file may be
     /// deleted once the node has joined.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,7 +132,7 @@ pub struct Cluster {
 /// How a node enters a cluster when it starts with an empty data folder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum FirstStart {
+pub enum FirstStartSetting {
     #[default]
     Found,
     Wait,
@@ -142,16 +142,16 @@ pub enum FirstStart {
 /// A node and where it is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Member {
+pub struct MemberConfig {
     /// The node's `node.id`.
     pub id: u64,
     /// The `host:port` at which the node's `cluster.listen` is reached.
     pub address: String,
 }
 
-impl Default for Cluster {
+impl Default for ClusterSettings {
     fn default() -> Self {
-        let timings = ursa_store::Timings::default();
+        let timings = ursa_store::RaftTimings::default();
         Self {
             listen: everywhere(5683),
             members: Vec::new(),
@@ -159,7 +159,7 @@ impl Default for Cluster {
             heartbeat: timings.heartbeat,
             election_timeout_min: timings.election_min,
             election_timeout_max: timings.election_max,
-            first_start: FirstStart::default(),
+            first_start: FirstStartSetting::default(),
             join_token_file: None,
             ready_with_vote_only: false,
             cert_file: PathBuf::new(),
@@ -169,8 +169,8 @@ impl Default for Cluster {
     }
 }
 
-impl Cluster {
-    pub fn validate(&self, node: u64, problems: &mut Problems) {
+impl ClusterSettings {
+    pub fn validate(&self, node: u64, problems: &mut ConfigProblems) {
         let members = self.addresses();
         problems.check(!self.members.is_empty(), || {
             "cluster.members must name every node, this one too".into()
@@ -197,11 +197,12 @@ impl Cluster {
             });
         }
         timings::check(self, problems);
-        problems.check((self.first_start == FirstStart::Join) == self.join_token_file.is_some(), || {
-            "cluster.join_token_file goes with cluster.first_start: join, and is needed for it".into()
-        });
         problems.check(
-            self.first_start == FirstStart::Found || members.len() > 1 || self.members.is_empty(),
+            (self.first_start == FirstStartSetting::Join) == self.join_token_file.is_some(),
+            || "cluster.join_token_file goes with cluster.first_start: join, and is needed for it".into(),
+        );
+        problems.check(
+            self.first_start == FirstStartSetting::Found || members.len() > 1 || self.members.is_empty(),
             || "cluster.members must name the nodes of the group that this one waits for or joins".into(),
         );
         for (name, file) in [
@@ -220,7 +221,7 @@ impl Cluster {
     pub fn advice(&self) -> Option<String> {
         let count = self.members.len();
         // A joining node may not list all members, so do not check its count.
-        (count.is_multiple_of(2) && self.first_start != FirstStart::Join).then(|| {
+        (count.is_multiple_of(2) && self.first_start != FirstStartSetting::Join).then(|| {
             format!(
                 "{count} members survive the loss of {} only, as {} do: an odd number is better",
                 count.saturating_sub(1) / 2,
@@ -238,8 +239,8 @@ impl Cluster {
     }
 }
 
-fn addresses(members: &[Member]) -> std::collections::BTreeMap<u64, String> {
-    let address = |m: &Member| host_port(&m.address).unwrap_or_else(|| m.address.clone());
+fn addresses(members: &[MemberConfig]) -> std::collections::BTreeMap<u64, String> {
+    let address = |m: &MemberConfig| host_port(&m.address).unwrap_or_else(|| m.address.clone());
     members.iter().map(|m| (m.id, address(m))).collect()
 }
 
@@ -247,15 +248,15 @@ fn addresses(members: &[Member]) -> std::collections::BTreeMap<u64, String> {
 mod tests {
     use super::*;
 
-    fn problems(cluster: &Cluster) -> String {
-        let mut problems = Problems::new();
+    fn problems(cluster: &ClusterSettings) -> String {
+        let mut problems = ConfigProblems::new();
         cluster.validate(1, &mut problems);
         problems.into_result().err().map(|e| e.to_string()).unwrap_or_default()
     }
 
-    fn member(id: u64, address: &str) -> Member {
+    fn member(id: u64, address: &str) -> MemberConfig {
         let address = address.to_owned();
-        Member { id, address }
+        MemberConfig { id, address }
     }
 
     #[test]
@@ -263,16 +264,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();
-        let good = Cluster {
+        let good = ClusterSettings {
             members: vec![member(1, "a:5683"), member(2, "b:5683"), member(3, "[::1]:5683")],
             cert_file: file.clone(),
             key_file: file.clone(),
             ca_file: file,
-            ..Cluster::default()
+            ..ClusterSettings::default()
         };
         assert_eq!(problems(&good), "");
         assert_eq!(good.advice(), None);
-        let with = |members: &[(u64, &str)]| Cluster {
+        let with = |members: &[(u64, &str)]| ClusterSettings {
             members: members.iter().map(|(id, address)| member(*id, address)).collect(),
             ..good.clone()
         };
@@ -295,29 +296,29 @@ mod tests {
         ] {
             assert!(problems(&with(members)).contains(wanted), "{}", problems(&with(members)));
         }
-        let waits = |first_start, token: Option<&str>, cluster: &Cluster| {
-            problems(&Cluster {
+        let waits = |first_start, token: Option<&str>, cluster: &ClusterSettings| {
+            problems(&ClusterSettings {
                 first_start,
                 join_token_file: token.map(PathBuf::from),
                 ..cluster.clone()
             })
         };
-        assert_eq!(waits(FirstStart::Wait, None, &good), "");
-        assert_eq!(waits(FirstStart::Join, Some("token"), &good), "", "it may be gone by now");
+        assert_eq!(waits(FirstStartSetting::Wait, None, &good), "");
+        assert_eq!(waits(FirstStartSetting::Join, Some("token"), &good), "", "it may be gone by now");
         for (first_start, token) in [
-            (FirstStart::Join, None),
-            (FirstStart::Wait, Some("token")),
-            (FirstStart::Found, Some("token")),
+            (FirstStartSetting::Join, None),
+            (FirstStartSetting::Wait, Some("token")),
+            (FirstStartSetting::Found, Some("token")),
         ] {
             assert!(waits(first_start, token, &good).contains("cluster.join_token_file goes with"));
         }
-        assert!(waits(FirstStart::Wait, None, &with(&[(1, "a:1")])).contains("that this one waits for or joins"));
-        let detour = Cluster {
+        assert!(waits(FirstStartSetting::Wait, None, &with(&[(1, "a:1")])).contains("that this one waits for or joins"));
+        let detour = ClusterSettings {
             dial: vec![member(9, "x:1")],
             ..good.clone()
         };
         assert!(problems(&detour).contains("cluster.dial: node 9"));
-        let no_files = problems(&Cluster {
+        let no_files = problems(&ClusterSettings {
             cert_file: "/nowhere/node.crt".into(),
             key_file: PathBuf::new(),
             ..good.clone()

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use humantime_serde::re::humantime::parse_duration;
 use tracing::info;
 use ursa_api::cluster::EncryptionView;
-use ursa_rest::{Answer, Call, Error, Route, ok, reply, routes};
+use ursa_rest::{ApiRoute, Error, HandlerResult, RequestContext, ok, reply, routes};
 use ursa_runtime::lease::within;
 use ursa_store::{EncryptionStatus, Store, seal};
 
@@ -28,7 +28,7 @@ pub(crate) fn view(status: EncryptionStatus) -> EncryptionView {
     }
 }
 
-pub(crate) fn routes(store: &Store) -> Vec<Route> {
+pub(crate) fn routes(store: &Store) -> Vec<ApiRoute> {
     routes! { [tag: "Nodes"]
         /// The state of encryption at rest
         GET "/encryption" => (store.clone(), show), Admin(ACCESS), authorizes_late: true, without_leader: true,
@@ -38,7 +38,7 @@ pub(crate) fn routes(store: &Store) -> Vec<Route> {
     }
 }
 
-async fn show(store: Store, call: Call) -> Answer<EncryptionView> {
+async fn show(store: Store, call: RequestContext) -> HandlerResult<EncryptionView> {
     let wait = match call.query.first("wait") {
         "" => Duration::ZERO,
         text => parse_duration(text).map_err(|why| Error::bad_request(format_args!("wait: {why}")))?,
@@ -51,7 +51,7 @@ async fn show(store: Store, call: Call) -> Answer<EncryptionView> {
     ok(&view(store.encryption()))
 }
 
-async fn rotate(store: Store, call: Call) -> Answer<EncryptionView> {
+async fn rotate(store: Store, call: RequestContext) -> HandlerResult<EncryptionView> {
     let made = store.rotate_key().await;
     let refused = made.as_ref().err().map(ToString::to_string).unwrap_or_default();
     info!(target: "audit", event = "data_key_rotated", user = %call.caller.user.name, refused);
@@ -59,8 +59,8 @@ async fn rotate(store: Store, call: Call) -> Answer<EncryptionView> {
         Ok(_) => reply(StatusCode::ACCEPTED, &view(store.encryption())),
         Err(error @ (seal::Error::Off | seal::Error::Busy { .. })) => Err(Error::conflict(error)),
         Err(error) => {
-            tracing::error!(error = %ursa_runtime::error::Chain(&error), "cannot generate a new data key");
-            Err(Error::unavailable(&ursa_backend::Unavailable {
+            tracing::error!(error = %ursa_runtime::error::ErrorChain(&error), "cannot generate a new data key");
+            Err(Error::unavailable(&ursa_backend::StoreUnavailable {
                 reason: "the new key could not be stored; nothing was changed, see the log of this node",
                 leader: None,
             }))

@@ -1,5 +1,5 @@
 //! Starts the parts that every control plane has: data folder, TLS, store, streams to the other nodes, first resources, diagnostics, the
-//! REST API. The programs add their own parts to the [`Host`].
+//! REST API. The programs add their own parts to the [`ControlPlaneProcess`].
 //!
 //! Every task that is started here belongs to one of the phases of [`crate::shutdown`]. At shutdown, the tasks stop phase by phase.
 
@@ -11,30 +11,30 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
-use ursa_backend::{Backend, Site, bootstrap};
+use ursa_backend::{ApiBackend, ControlPlaneMode, bootstrap};
 use ursa_diagnosis::check::production;
 use ursa_model::Kind;
-use ursa_rest::{Api, EnrolmentEndpoint, GuiFiles, Info, Route, oidc::Provider};
+use ursa_rest::{ApiContext, ApiRoute, EnrolmentEndpoint, GuiFiles, ServerInfo, oidc::OidcVerifier};
 use ursa_runtime::{
-    Backoff, CancellationToken, Readiness, ReadinessGuard, SharedRegistry, Stages, descriptors,
+    Backoff, CancellationToken, PropagationLog, Readiness, ReadinessGuard, SharedRegistry, descriptors,
     diagnostics::{self, new_registry_of},
-    error::Chain,
+    error::ErrorChain,
     fs,
-    serve::{self, Limits, Listeners},
-    tasks::{ExitStatus, OnExit, StopReason, Tasks},
-    tls::{self, ServerCa, ServerTls, Versions},
+    serve::{self, ListenerLimits, ListenerMetricFamilies},
+    tasks::{ExitStatus, OnExit, StopReason, TaskGroup},
+    tls::{self, ServerCa, ServerTls, TlsVersions},
 };
-use ursa_state::{HistoryId, Observed, Role, events::Recorder};
+use ursa_state::{ControlPlaneRole, HistoryId, ObservedTier, events::EventRecorder};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 
 use crate::{
-    Plane,
+    ControlPlane,
     admin_token::TokenFile,
     backup, capabilities, cluster,
-    config::{self, Cluster, Encryption, History, Timing, Tls},
+    config::{self, ClusterSettings, EncryptionConfig, HistoryConfig, ServerTlsConfig, Timing},
     encryption,
     events::{self, zones},
-    group::Group,
+    group::ObservedStateReplicator,
     members,
     metrics::ClusterMetrics,
     owner::Owner,
@@ -58,51 +58,51 @@ const BASED_ON_KUMA: &str = "3.0.0";
 
 /// Configuration of a host.
 #[derive(Clone, Debug)]
-pub struct HostConfig {
-    pub role: Role,
+pub struct ProcessConfig {
+    pub role: ControlPlaneRole,
     /// Name of the zone; `None` at the global.
     pub zone: Option<String>,
     pub data_dir: PathBuf,
     pub node_id: u64,
-    pub store: config::Store,
-    pub tls: Tls,
-    pub encryption: Encryption,
-    pub events: config::Events,
-    pub login: config::Login,
-    pub links: config::Links,
+    pub store: config::StoreLimits,
+    pub tls: ServerTlsConfig,
+    pub encryption: EncryptionConfig,
+    pub events: config::EventsConfig,
+    pub login: config::AuthConfig,
+    pub links: config::LinksConfig,
     /// The addresses at which clients reach this control plane. They are used for the server certificate.
     pub addresses: Vec<SocketAddr>,
     /// The metrics of all listeners, including those that the program opens before the host.
-    pub listeners: Listeners,
+    pub listeners: ListenerMetricFamilies,
 }
 
 /// The shared parts of a running control plane. The program adds its own servers to them.
-pub struct Host {
+pub struct ControlPlaneProcess {
     /// Task group for the servers and for everything that serves clients, zones and proxies. At shutdown, these tasks stop first.
-    pub tasks: Tasks,
+    pub tasks: TaskGroup,
     pub readiness: Readiness,
     pub registry: SharedRegistry,
-    pub stages: Stages,
+    pub stages: PropagationLog,
     pub tls: Arc<ServerTls>,
-    pub plane: Plane,
+    pub plane: ControlPlane,
     /// Records events.
-    pub events: Recorder,
+    pub events: EventRecorder,
     /// Identifies this process; it changes with every start.
     pub instance_id: String,
     /// The settings that `ursactl check --production` reads. The program completes them before it serves.
-    pub production: production::Settings,
+    pub production: production::ProductionSettings,
     data_dir: PathBuf,
-    login: config::Login,
-    links: config::Links,
+    login: config::AuthConfig,
+    links: config::LinksConfig,
     tokens: WatchedTokens,
     phases: ShutdownPhases,
-    group: Option<Group>,
+    group: Option<ObservedStateReplicator>,
     shown: StatusSource,
     pending_deletions: PendingDeletions,
     added_checks: checks::AddedChecks,
-    added_routes: Mutex<Vec<Route>>,
+    added_routes: Mutex<Vec<ApiRoute>>,
     quotas: LeadersQuotas,
-    listeners: Listeners,
+    listeners: ListenerMetricFamilies,
 }
 
 /// A guard that marks the process as not ready if startup fails. Startup holds other guards that block readiness, and a failure drops them
@@ -126,7 +126,7 @@ struct Opened {
     peers: Option<TcpListener>,
 }
 
-async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks) -> Result<Opened> {
+async fn open_store(config: &ProcessConfig, cluster: Option<&ClusterSettings>, back: &TaskGroup) -> Result<Opened> {
     fs::create_dir(&config.data_dir, 0o700).with_context(|| format!("data folder {}", config.data_dir.display()))?;
     let owner = Owner::new(config.role, config.zone.as_deref());
     let is_ours = owner.check(&config.data_dir)?;
@@ -167,11 +167,11 @@ async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks
 }
 
 /// Starts the diagnostics server, which is available while the process is still starting.
-async fn serve_diagnostics(address: SocketAddr, router: Router, tasks: &Tasks) -> Result<()> {
+async fn serve_diagnostics(address: SocketAddr, router: Router, tasks: &TaskGroup) -> Result<()> {
     let listener = bind(address, "diagnostics").await?;
     let serving = tasks.clone();
     tasks.spawn("diagnostics", OnExit::Shutdown, move |cancel| {
-        serve::http(listener, router, Limits::default(), serving, cancel)
+        serve::http(listener, router, ListenerLimits::default(), serving, cancel)
     });
     Ok(())
 }
@@ -188,25 +188,25 @@ fn register_product(registry: &SharedRegistry, instance_id: &str) {
 }
 
 /// Spawns the tasks that publish the observed state to readers such as the REST API, and that derive events from that state.
-fn follow_observed(plane: &Plane, events: &Recorder, tasks: &Tasks) {
+fn follow_observed(plane: &ControlPlane, events: &EventRecorder, tasks: &TaskGroup) {
     let showing = plane.clone();
     tasks.spawn("observed-shown", OnExit::Shutdown, |cancel| showing.run_shown(cancel));
     let (seen, to) = (plane.observed(), events.clone());
     tasks.spawn("events-of-certificates", OnExit::Ignore, |cancel| {
         zones::watch_certificates(seen, to, cancel)
     });
-    if plane.role == Role::Global {
+    if plane.role == ControlPlaneRole::Global {
         let (seen, to) = (plane.observed(), events.clone());
         tasks.spawn("events-of-zones", OnExit::Ignore, |cancel| zones::watch(seen, to, cancel));
     }
 }
 
-impl Host {
-    /// Opens a control plane that has a single node. See [`Host::open_in`].
+impl ControlPlaneProcess {
+    /// Opens a control plane that has a single node. See [`ControlPlaneProcess::open_in`].
     ///
     /// # Errors
-    /// As [`Host::open_in`].
-    pub fn open(config: HostConfig, diagnostics_address: SocketAddr) -> BoxFuture<'static, Result<(Self, ReadinessGuard)>> {
+    /// As [`ControlPlaneProcess::open_in`].
+    pub fn open(config: ProcessConfig, diagnostics_address: SocketAddr) -> BoxFuture<'static, Result<(Self, ReadinessGuard)>> {
         Box::pin(async move { Self::open_in(config, None, diagnostics_address).await })
     }
 
@@ -216,8 +216,8 @@ impl Host {
     /// # Errors
     /// A port is in use, a file cannot be created, or the store cannot be opened. The message says what to do.
     pub fn open_in(
-        config: HostConfig,
-        cluster: Option<Cluster>,
+        config: ProcessConfig,
+        cluster: Option<ClusterSettings>,
         diagnostics_address: SocketAddr,
     ) -> BoxFuture<'static, Result<(Self, ReadinessGuard)>> {
         Box::pin(async move {
@@ -225,7 +225,7 @@ impl Host {
             let phases = ShutdownPhases::new();
             let tasks = phases.front.clone();
             let readiness = Readiness::until(phases.process.cancel_token());
-            let (registry, stages) = (new_registry_of(config.zone.as_deref()), Stages::new(STAGES));
+            let (registry, stages) = (new_registry_of(config.zone.as_deref()), PropagationLog::new(STAGES));
             tasks.register_metrics(&mut registry.lock());
             phases.back.register_metrics(registry.lock().sub_registry_with_prefix("back"));
             let listeners = config.listeners.clone();
@@ -251,8 +251,8 @@ impl Host {
             let instance_id = uuid::Uuid::new_v4().to_string();
             register_product(&registry, &instance_id);
             let (observed, group) = match config.role {
-                Role::Zone => (Observed::default(), None),
-                Role::Global => {
+                ControlPlaneRole::Zone => (ObservedTier::default(), None),
+                ControlPlaneRole::Global => {
                     let (observed, group) = nodes::group_of(&config, &instance_id, timing, &store, &readiness, &phases.back).await;
                     group.register_metrics(&mut registry.lock());
                     (observed, Some(group))
@@ -276,8 +276,10 @@ impl Host {
             failing.0 = None;
             starting.ready();
             info!(revision = store.view().revision(), resources = store.view().len(), "store is open");
-            let kept = kept.map(|kept| kept as Arc<dyn ursa_backend::Events>);
-            let plane = Plane::new(config.role, store, observed).with_events(kept).with_clients(&tasks);
+            let kept = kept.map(|kept| kept as Arc<dyn ursa_backend::EventSource>);
+            let plane = ControlPlane::new(config.role, store, observed)
+                .with_events(kept)
+                .with_clients(&tasks);
             follow_observed(&plane, &events, &tasks);
             let pending_deletions = PendingDeletions::new(plane.clone(), config.node_id);
             if let Some(group) = &group {
@@ -312,7 +314,7 @@ impl Host {
     }
 
     /// Spawns the task that compacts history beyond the configured retention.
-    pub fn keep_history(&self, history: &History) {
+    pub fn keep_history(&self, history: &HistoryConfig) {
         let (store, keep) = (self.plane.store.clone(), history.retention());
         self.tasks
             .spawn("history", OnExit::Shutdown, move |cancel| retention::run(store, keep, cancel));
@@ -338,7 +340,7 @@ impl Host {
     ///
     /// # Errors
     /// The resources cannot be created, or the token file cannot be written.
-    pub fn ensure_defaults<'a>(&'a self, site: &'a Site) -> BoxFuture<'a, Result<()>> {
+    pub fn ensure_defaults<'a>(&'a self, site: &'a ControlPlaneMode) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (plane, site, dir) = (self.plane.clone(), site.clone(), self.data_dir.clone());
             let stored = plane.store.view();
@@ -364,7 +366,7 @@ impl Host {
     }
 
     /// Spawns a task that creates the token signing key and the default policies for meshes that were not created through the REST API.
-    pub fn complete_meshes(&self, site: Site) {
+    pub fn complete_meshes(&self, site: ControlPlaneMode) {
         let plane = self.plane.clone();
         self.tasks.spawn("meshes", OnExit::Ignore, |cancel| async move {
             let mut views = plane.store.subscribe_to(&[Kind::Mesh]);
@@ -378,7 +380,7 @@ impl Host {
                     .collect();
                 if !meshes.is_subset(&complete) {
                     if let Err(error) = bootstrap::complete_meshes(&plane, &site).await {
-                        warn!(error = %Chain(&error), "a new mesh has no token signing key and no default policies yet: trying again");
+                        warn!(error = %ErrorChain(&error), "a new mesh has no token signing key and no default policies yet: trying again");
                         if !backoff.wait(&cancel).await {
                             return;
                         }
@@ -396,8 +398,8 @@ impl Host {
         });
     }
 
-    /// Adds the program's own routes to the REST API. Call it before [`Host::serve_api`].
-    pub fn add_routes(&self, routes: Vec<Route>) {
+    /// Adds the program's own routes to the REST API. Call it before [`ControlPlaneProcess::serve_api`].
+    pub fn add_routes(&self, routes: Vec<ApiRoute>) {
         self.added_routes.lock().extend(routes);
     }
 
@@ -409,23 +411,23 @@ impl Host {
         &'a self,
         address: SocketAddr,
         entrance: u16,
-        site: Site,
+        site: ControlPlaneMode,
         version: &'a str,
         config: serde_json::Value,
         gui: GuiFiles,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let info = Info {
+            let info = ServerInfo {
                 hostname: hostname(),
                 version: if version.is_empty() {
-                    Info::DEFAULT_VERSION.to_owned()
+                    ServerInfo::DEFAULT_VERSION.to_owned()
                 } else {
                     version.to_owned()
                 },
                 instance_id: self.instance_id.clone(),
                 based_on_kuma: Some(BASED_ON_KUMA.to_owned()),
             };
-            let mut api = Api::new(site, Arc::new(self.plane.clone()), info, config, self.stages.clone());
+            let mut api = ApiContext::new(site, Arc::new(self.plane.clone()), info, config, self.stages.clone());
             api.entrance = Some(EnrolmentEndpoint {
                 ca_pem: self.tls.ca_pem().into(),
                 port: entrance,
@@ -435,7 +437,7 @@ impl Host {
             api.plane = Some(self.plane_source());
             api.events = self.events.clone();
             api.access.anonymous_reads = self.login.anonymous_reads;
-            api.provider = self.login.oidc.clone().map(Provider::new).transpose().context("login.oidc")?;
+            api.provider = self.login.oidc.clone().map(OidcVerifier::new).transpose().context("login.oidc")?;
             let mut others = crate::status::routes(&self.shown);
             others.extend(crate::pending_deletions::routes(&self.pending_deletions));
             for routes in [members::routes, encryption::routes] {
@@ -445,7 +447,7 @@ impl Host {
             others.append(&mut self.added_routes.lock());
             let requests = Requests::new(&mut self.registry.lock());
             let router = requests.measure(ursa_rest::router_with(api, others));
-            self.serve_https("api", address, router, &["h2", "http/1.1"], Versions::Tls12AndTls13)
+            self.serve_https("api", address, router, &["h2", "http/1.1"], TlsVersions::Tls12AndTls13)
                 .await
         })
     }
@@ -460,13 +462,13 @@ impl Host {
         address: SocketAddr,
         router: Router,
         alpn: &'a [&'a str],
-        versions: Versions,
+        versions: TlsVersions,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let listener = bind(address, name).await?;
-            let limits = Limits {
+            let limits = ListenerLimits {
                 metrics: self.listeners.metrics(name),
-                ..Limits::default()
+                ..ListenerLimits::default()
             };
             let (tls, serving) = (self.tls.server_config_for(alpn, versions), self.tasks.clone());
             info!(server = name, address = %listener.local_addr().unwrap_or(address), "listening");
@@ -482,7 +484,7 @@ impl Host {
         Box::pin(async move { self.phases.run(self.plane.store.clone(), grace).await })
     }
 
-    /// Like [`Host::run`], but first awaits `start`, the rest of the program's startup. Startup may wait a long time for the other nodes, so a signal also
+    /// Like [`ControlPlaneProcess::run`], but first awaits `start`, the rest of the program's startup. Startup may wait a long time for the other nodes, so a signal also
     /// interrupts it and shuts down gracefully.
     ///
     /// # Errors
@@ -507,11 +509,17 @@ impl Host {
     }
 }
 
-async fn ensure_defaults(tasks: &Tasks, plane: Plane, site: Site, dir: PathBuf, cancel: CancellationToken) -> Result<()> {
+async fn ensure_defaults(
+    tasks: &TaskGroup,
+    plane: ControlPlane,
+    site: ControlPlaneMode,
+    dir: PathBuf,
+    cancel: CancellationToken,
+) -> Result<()> {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     let mut told = false;
     loop {
-        let options = bootstrap::Options::default();
+        let options = bootstrap::BootstrapOptions::default();
         let attempt = tokio::select! {
             biased;
             () = cancel.cancelled() => anyhow::bail!("told to stop before the default resources were there"),
@@ -522,7 +530,7 @@ async fn ensure_defaults(tasks: &Tasks, plane: Plane, site: Site, dir: PathBuf, 
             Err(error) if error.is_retryable() => {
                 // Log the wait only once. The store itself logs why it is unavailable, each time that reason changes.
                 if !std::mem::replace(&mut told, true) {
-                    info!(error = %Chain(&error), "the default resources cannot be read yet: waiting");
+                    info!(error = %ErrorChain(&error), "the default resources cannot be read yet: waiting");
                 }
             }
             Err(error) => return Err(error).context("creating the default resources"),
@@ -542,7 +550,7 @@ async fn bind(address: SocketAddr, what: &str) -> Result<TcpListener> {
         .with_context(|| format!("cannot listen on {address} for {what}"))
 }
 
-fn sans(config: &HostConfig) -> Vec<String> {
+fn sans(config: &ProcessConfig) -> Vec<String> {
     let mut sans = tls::local_names();
     sans.extend(
         config

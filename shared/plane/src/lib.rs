@@ -37,6 +37,6 @@ const _: () = assert!(
     "no program is built with the feature `defects` of ursa-store: leave out --all-features"
 );
 
-pub use host::{Host, HostConfig, hostname};
-pub use plane::{Plane, SecondaryStore};
+pub use host::{ControlPlaneProcess, ProcessConfig, hostname};
+pub use plane::{ControlPlane, SecondaryStore};
 pub use shutdown::exit_code;

@@ -10,9 +10,9 @@ use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use tracing::info;
 use ursa_api::cluster::MemberResult;
-use ursa_rest::{Answer, Call, Error, Input, Route, reply, routes};
+use ursa_rest::{ApiRoute, Error, HandlerResult, RequestContext, TypedBody, reply, routes};
 use ursa_runtime::{address::host_port, config, lease::Deadline};
-use ursa_store::{MemberChange, MemberDone, MemberError, Objection, Store};
+use ursa_store::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError, Store};
 
 /// Maximum time that a request waits. A change can take longer, because a new node copies all data before it votes. The client can then repeat the request.
 const WAIT_LIMIT: Duration = Duration::from_secs(50);
@@ -53,7 +53,7 @@ struct LeaderRequest {
     id: Option<u64>,
 }
 
-pub(crate) fn routes(store: &Store) -> Vec<Route> {
+pub(crate) fn routes(store: &Store) -> Vec<ApiRoute> {
     routes! { [tag: "Nodes", lenient: true, authorizes_late: true]
         /// Allow a new node to join
         POST "/cluster/members" => (store.clone(), invite), Admin(ACCESS), status: [201],
@@ -70,7 +70,7 @@ pub(crate) fn routes(store: &Store) -> Vec<Route> {
 }
 
 /// Parses a JSON request body. An empty body gives the value `empty`, if that is set.
-async fn read<T: DeserializeOwned>(call: &Call, body: Input<T>, empty: Option<T>) -> Result<T, Error> {
+async fn read<T: DeserializeOwned>(call: &RequestContext, body: TypedBody<T>, empty: Option<T>) -> Result<T, Error> {
     let body = body.bytes(call).await?;
     if body.len() > MAX_BODY {
         return Err(Error::bad_request(format_args!("the body has more than {MAX_BODY} bytes")));
@@ -82,20 +82,20 @@ async fn read<T: DeserializeOwned>(call: &Call, body: Input<T>, empty: Option<T>
 }
 
 /// Reads the member's id from the path.
-fn member(call: &Call) -> Result<u64, Error> {
+fn member(call: &RequestContext) -> Result<u64, Error> {
     call.param("id").parse().map_err(|_| Error::bad_request("id: it is a whole number"))
 }
 
 fn refused(error: &MemberError) -> Error {
     match error {
         MemberError::Refused(objection) => match objection {
-            Objection::NoAddress { .. } | Objection::BadValidity => Error::bad_request(objection),
-            Objection::NoMember { .. } => Error::not_found("There is no such member: see GET /cluster"),
+            MemberChangeRefusal::NoAddress { .. } | MemberChangeRefusal::BadValidity => Error::bad_request(objection),
+            MemberChangeRefusal::NoMember { .. } => Error::not_found("There is no such member: see GET /cluster"),
             objection => Error::conflict(objection),
         },
         MemberError::Store(error) => {
             tracing::warn!(%error, "the members cannot be changed now");
-            Error::unavailable(&ursa_backend::Unavailable {
+            Error::unavailable(&ursa_backend::StoreUnavailable {
                 reason: "the store has no quorum or did not answer in time; ask again, a repeat does no harm",
                 leader: None,
             })
@@ -103,7 +103,7 @@ fn refused(error: &MemberError) -> Error {
     }
 }
 
-async fn change(store: &Store, call: &Call, id: u64, wanted: MemberChange) -> Answer<MemberResult> {
+async fn change(store: &Store, call: &RequestContext, id: u64, wanted: MemberChange) -> HandlerResult<MemberResult> {
     call.authorize()?;
     let text = format!("{wanted:?}");
     let done = store.change_members(wanted, Deadline::after(WAIT_LIMIT)).await;
@@ -116,7 +116,7 @@ async fn change(store: &Store, call: &Call, id: u64, wanted: MemberChange) -> An
         valid_until: None,
     };
     let (status, answer) = match done.map_err(|error| refused(&error))? {
-        MemberDone::Invited { node, token, until } => {
+        MemberChangeOutcome::Invited { node, token, until } => {
             let answer = MemberResult {
                 token: Some(token),
                 valid_until: Some(until.rfc3339()),
@@ -124,15 +124,15 @@ async fn change(store: &Store, call: &Call, id: u64, wanted: MemberChange) -> An
             };
             (StatusCode::CREATED, answer)
         }
-        MemberDone::Promoted => (StatusCode::OK, answer(id, "promoted")),
-        MemberDone::Removed => (StatusCode::OK, answer(id, "removed")),
-        MemberDone::Moved => (StatusCode::OK, answer(id, "moved")),
-        MemberDone::Leads { node } => (StatusCode::OK, answer(node, "leads")),
+        MemberChangeOutcome::Promoted => (StatusCode::OK, answer(id, "promoted")),
+        MemberChangeOutcome::Removed => (StatusCode::OK, answer(id, "removed")),
+        MemberChangeOutcome::Moved => (StatusCode::OK, answer(id, "moved")),
+        MemberChangeOutcome::Leads { node } => (StatusCode::OK, answer(node, "leads")),
     };
     reply(status, &answer)
 }
 
-async fn invite(store: Store, call: Call, body: Input<InviteRequest>) -> Answer<MemberResult> {
+async fn invite(store: Store, call: RequestContext, body: TypedBody<InviteRequest>) -> HandlerResult<MemberResult> {
     let InviteRequest { id, address, valid_for } = read(&call, body, None).await?;
     if id == Some(0) {
         return Err(Error::bad_request("id: it is 1 or greater"));
@@ -145,25 +145,25 @@ async fn invite(store: Store, call: Call, body: Input<InviteRequest>) -> Answer<
     change(&store, &call, id.unwrap_or_default(), wanted).await
 }
 
-async fn promote(store: Store, call: Call, body: Input<PromoteRequest>) -> Answer<MemberResult> {
+async fn promote(store: Store, call: RequestContext, body: TypedBody<PromoteRequest>) -> HandlerResult<MemberResult> {
     let id = member(&call)?;
     let PromoteRequest { instead_of } = read(&call, body, Some(PromoteRequest::default())).await?;
     change(&store, &call, id, MemberChange::Promote { node: id, instead_of }).await
 }
 
-async fn readdress(store: Store, call: Call, body: Input<AddressRequest>) -> Answer<MemberResult> {
+async fn readdress(store: Store, call: RequestContext, body: TypedBody<AddressRequest>) -> HandlerResult<MemberResult> {
     let id = member(&call)?;
     let AddressRequest { address } = read(&call, body, None).await?;
     let address = host_port(&address).unwrap_or(address);
     change(&store, &call, id, MemberChange::Move { node: id, address }).await
 }
 
-async fn remove(store: Store, call: Call) -> Answer<MemberResult> {
+async fn remove(store: Store, call: RequestContext) -> HandlerResult<MemberResult> {
     let id = member(&call)?;
     change(&store, &call, id, MemberChange::Remove { node: id }).await
 }
 
-async fn transfer(store: Store, call: Call, body: Input<LeaderRequest>) -> Answer<MemberResult> {
+async fn transfer(store: Store, call: RequestContext, body: TypedBody<LeaderRequest>) -> HandlerResult<MemberResult> {
     let LeaderRequest { id } = read(&call, body, Some(LeaderRequest::default())).await?;
     change(&store, &call, id.unwrap_or_default(), MemberChange::Transfer { to: id }).await
 }

@@ -8,10 +8,10 @@ use std::{fmt, io::ErrorKind, path::Path};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
-use ursa_model::{Kind, Origin};
-use ursa_pki::token::{Family, stored::Purpose};
+use ursa_model::{Kind, ResourceOrigin};
+use ursa_pki::token::{TokenSecretFamily, stored::SecretPurpose};
 use ursa_runtime::fs;
-use ursa_state::{Role, View};
+use ursa_state::{ControlPlaneRole, StoreView};
 
 /// The file that records the owner.
 const FILE: &str = "control-plane.json";
@@ -35,10 +35,10 @@ impl fmt::Display for Owner {
 }
 
 impl Owner {
-    pub(crate) fn new(role: Role, zone: Option<&str>) -> Self {
+    pub(crate) fn new(role: ControlPlaneRole, zone: Option<&str>) -> Self {
         match role {
-            Role::Global => Self::Global,
-            Role::Zone => Self::Zone(zone.unwrap_or_default().to_owned()),
+            ControlPlaneRole::Global => Self::Global,
+            ControlPlaneRole::Zone => Self::Zone(zone.unwrap_or_default().to_owned()),
         }
     }
 
@@ -61,7 +61,7 @@ impl Owner {
     ///
     /// # Errors
     /// The resources belong to another control plane, or the file cannot be written.
-    pub(crate) fn claim(&self, dir: &Path, view: &View) -> Result<()> {
+    pub(crate) fn claim(&self, dir: &Path, view: &StoreView) -> Result<()> {
         if let Some(found) = self.other_owner(view) {
             self.compare(found, dir)?;
         }
@@ -72,17 +72,19 @@ impl Owner {
 
     /// Returns the control plane that the stored resources belong to, or `None` if that is `self` or unknown. Two kinds of resource
     /// identify the owner: the Zone that a zone control plane creates for itself, and the user token keys, which are never synced.
-    pub(crate) fn other_owner(&self, view: &View) -> Option<Self> {
-        let zones = view.list(Kind::Zone).filter(|zone| Origin::of(&zone.labels) == Some(Origin::Zone));
+    pub(crate) fn other_owner(&self, view: &StoreView) -> Option<Self> {
+        let zones = view
+            .list(Kind::Zone)
+            .filter(|zone| ResourceOrigin::of(&zone.labels) == Some(ResourceOrigin::Zone));
         let zones: Vec<Self> = zones.map(|zone| Self::Zone(zone.name().to_owned())).collect();
         if zones.contains(self) {
             return None;
         }
-        let users = Family::user();
+        let users = TokenSecretFamily::user();
         let mut keys = view
             .list(Kind::GlobalSecret)
-            .filter(|secret| matches!(users.purpose(secret.name()), Some(Purpose::Key { .. })));
-        let by_global = keys.any(|key| Origin::of(&key.labels) == Some(Origin::Global));
+            .filter(|secret| matches!(users.purpose(secret.name()), Some(SecretPurpose::Key { .. })));
+        let by_global = keys.any(|key| ResourceOrigin::of(&key.labels) == Some(ResourceOrigin::Global));
         zones
             .into_iter()
             .next()
@@ -105,32 +107,32 @@ impl Owner {
 mod tests {
     use serde_json::json;
     use ursa_model::{Labels, ResourceKey, labels};
-    use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
     fn zone(name: &str) -> Owner {
-        Owner::new(Role::Zone, Some(name))
+        Owner::new(ControlPlaneRole::Zone, Some(name))
     }
 
     /// Builds the store content of the control plane `site` after its first start, with a Zone resource for each name in `zones`.
-    fn stored(site: labels::Site<'_>, zones: &[&str]) -> View {
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(1) });
+    fn stored(site: labels::WritingControlPlane<'_>, zones: &[&str]) -> StoreView {
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         let put = |kind: Kind, name: &str, spec: serde_json::Value| {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key: ResourceKey::new(kind, "", name).unwrap(),
                 labels: labels::computed(site, kind, "", name, Labels::new(), None),
                 spec,
                 status: None,
                 owner: None,
-                expect: Expect::Any,
+                expect: WritePrecondition::Any,
             })
         };
         let mut ops = vec![put(Kind::GlobalSecret, "user-token-signing-key-1", json!({ "data": "YQ==" }))];
         ops.extend(zones.iter().map(|name| put(Kind::Zone, name, json!({}))));
         let set = Changeset::atomic(RequestId(1), ursa_model::Timestamp(1), ops);
-        assert!(state.apply(2, &Command::Change(set)).rejected.is_none());
+        assert!(state.apply(2, &StoreCommand::Change(set)).rejected.is_none());
         state.view().clone()
     }
 
@@ -140,7 +142,7 @@ mod tests {
         let dir = dir.path();
         let alpha = zone("alpha");
         assert!(!alpha.check(dir).unwrap());
-        alpha.claim(dir, &View::default()).unwrap();
+        alpha.claim(dir, &StoreView::default()).unwrap();
         assert!(alpha.check(dir).unwrap());
         let told = zone("beta").check(dir).unwrap_err().to_string();
         for part in [
@@ -161,8 +163,8 @@ mod tests {
     #[test]
     fn owner_is_inferred_without_control_plane_json() {
         let (of_alpha, of_global) = (
-            stored(labels::Site::Zone("alpha"), &["alpha"]),
-            stored(labels::Site::Global, &["alpha"]),
+            stored(labels::WritingControlPlane::Zone("alpha"), &["alpha"]),
+            stored(labels::WritingControlPlane::Global, &["alpha"]),
         );
         for (owner, view, other_owner) in [
             (zone("alpha"), &of_alpha, None),
@@ -170,7 +172,7 @@ mod tests {
             (Owner::Global, &of_alpha, Some(zone("alpha"))),
             (Owner::Global, &of_global, None),
             (zone("alpha"), &of_global, Some(Owner::Global)),
-            (zone("alpha"), &View::default(), None),
+            (zone("alpha"), &StoreView::default(), None),
         ] {
             assert_eq!(owner.other_owner(view), other_owner, "{owner}");
             let dir = tempfile::tempdir().unwrap();
@@ -183,7 +185,7 @@ mod tests {
         }
         // A data folder that was used with two zone names can be opened with either name.
         assert_eq!(
-            zone("beta").other_owner(&stored(labels::Site::Zone("alpha"), &["alpha", "beta"])),
+            zone("beta").other_owner(&stored(labels::WritingControlPlane::Zone("alpha"), &["alpha", "beta"])),
             None
         );
     }

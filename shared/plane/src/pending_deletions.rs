@@ -12,19 +12,19 @@ use std::{
 
 use futures::future::join_all;
 use tracing::info;
-use ursa_api::deletions::{DeletionList, DeletionResult, DeletionsView};
+use ursa_api::deletions::{DeletionList, DeletionResult, PendingDeletionsView};
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_proto::peer::{HeldAnswer, HeldRequest, observed_client::ObservedClient};
-use ursa_rest::{Answer, Call, Caller, Error, Route, ok, routes};
+use ursa_rest::{ApiCaller, ApiRoute, Error, HandlerResult, RequestContext, ok, routes};
 use ursa_runtime::lease::within;
-use ursa_state::{Changeset, Expect, Op, Put, RequestId, Role};
+use ursa_state::{Changeset, ControlPlaneRole, PutOp, RequestId, WriteOp, WritePrecondition};
 use ursa_sync::{
-    Deletions,
+    DeletionRegistry,
     deletions::{self, GLOBAL, KEEP, KEEP_LABEL, PendingDeletionInfo},
-    receiver::Wait,
+    receiver::DeletionHoldReason,
 };
 
-use crate::Plane;
+use crate::ControlPlane;
 
 mod held;
 
@@ -36,13 +36,13 @@ const MAX_NAMES: usize = 100;
 const RACES: usize = 5;
 const ACCESS: &str = "pending deletions";
 
-fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> DeletionsView {
+fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> PendingDeletionsView {
     let kept = kept || listed.kept;
     let name = |key: &ResourceKey| match key.mesh() {
         "" => key.name().to_owned(),
         mesh => format!("{mesh}/{}", key.name()),
     };
-    DeletionsView {
+    PendingDeletionsView {
         peer: listed.peer.to_string(),
         kind: listed.kind.name().to_owned(),
         count: listed.keys.len(),
@@ -50,8 +50,8 @@ fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> DeletionsView {
         titles: Vec::new(),
         since: listed.since.rfc3339(),
         waits_for: match listed.wait {
-            Wait::Grace if !kept => "time",
-            Wait::Grace | Wait::Operator | Wait::OtherHistory => "operator",
+            DeletionHoldReason::Grace if !kept => "time",
+            DeletionHoldReason::Grace | DeletionHoldReason::Operator | DeletionHoldReason::OtherHistory => "operator",
         }
         .to_owned(),
         ends: listed.ends.filter(|_| !kept).map(|ends| ends.rfc3339()),
@@ -64,13 +64,13 @@ fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> DeletionsView {
 /// Shared state of the `/held-removals` handlers. Its field `deletions` is set when zone sync starts.
 #[derive(Clone)]
 pub(crate) struct PendingDeletions {
-    plane: Plane,
+    plane: ControlPlane,
     node: u64,
-    deletions: Arc<OnceLock<Deletions>>,
+    deletions: Arc<OnceLock<DeletionRegistry>>,
 }
 
 impl PendingDeletions {
-    pub(crate) fn new(plane: Plane, node: u64) -> Self {
+    pub(crate) fn new(plane: ControlPlane, node: u64) -> Self {
         Self {
             plane,
             node,
@@ -79,12 +79,12 @@ impl PendingDeletions {
     }
 
     /// Sets the source of the pending deletions. Call it when zone sync starts.
-    pub(crate) fn set(&self, deletions: Deletions) {
+    pub(crate) fn set(&self, deletions: DeletionRegistry) {
         let _ = self.deletions.set(deletions);
     }
 
     /// Lists this node's pending deletions, after confirming those that the request names. Also returns how many were confirmed.
-    pub(crate) fn answer(&self, request: &HeldRequest) -> Result<(Vec<DeletionsView>, u64), tonic::Status> {
+    pub(crate) fn answer(&self, request: &HeldRequest) -> Result<(Vec<PendingDeletionsView>, u64), tonic::Status> {
         let Some(deletions) = self.deletions.get() else {
             return Ok((Vec::new(), 0));
         };
@@ -95,14 +95,14 @@ impl PendingDeletions {
         };
         let is_kept = |peer: &str| self.zone(peer).is_some_and(|zone| deletions::is_kept(&zone));
         let views = deletions.list().into_iter().map(|listed| {
-            let kept = self.plane.role == Role::Global && is_kept(&listed.peer);
+            let kept = self.plane.role == ControlPlaneRole::Global && is_kept(&listed.peer);
             let stored = self.plane.store.view();
-            let limit = if self.plane.role == Role::Zone { MAX_NAMES } else { 0 };
+            let limit = if self.plane.role == ControlPlaneRole::Zone { MAX_NAMES } else { 0 };
             let titles = held::describe(&stored, std::slice::from_ref(&listed), limit)
                 .iter()
                 .map(|(item, _)| item.title())
                 .collect();
-            DeletionsView {
+            PendingDeletionsView {
                 titles,
                 ..view(listed, self.node, kept)
             }
@@ -126,10 +126,10 @@ impl PendingDeletions {
     }
 
     /// The pending deletions of all nodes, and the nodes that did not answer.
-    async fn all(&self, request: HeldRequest) -> Result<(Vec<DeletionsView>, u64, Vec<u64>), Error> {
+    async fn all(&self, request: HeldRequest) -> Result<(Vec<PendingDeletionsView>, u64, Vec<u64>), Error> {
         let (mut items, mut confirmed) = self.answer(&request).map_err(|status| Error::bad_request(status.message()))?;
         // Ask the other nodes only on a global control plane. The nodes of a zone do not serve this RPC.
-        let peers = self.plane.store.peers().filter(|_| self.plane.role == Role::Global);
+        let peers = self.plane.store.peers().filter(|_| self.plane.role == ControlPlaneRole::Global);
         let others = peers.map(|peers| peers.others().into_iter().map(|id| (id, peers.channel(id))).collect::<Vec<_>>());
         let calls = others.unwrap_or_default().into_iter().map(|(id, channel)| {
             let request = request.clone();
@@ -150,7 +150,11 @@ impl PendingDeletions {
                 held: views,
                 confirmed: there,
             } = answer.into_inner();
-            items.extend(views.iter().filter_map(|bytes| serde_json::from_slice::<DeletionsView>(bytes).ok()));
+            items.extend(
+                views
+                    .iter()
+                    .filter_map(|bytes| serde_json::from_slice::<PendingDeletionsView>(bytes).ok()),
+            );
             confirmed += there;
         }
         items.sort_by(|a, b| (&a.peer, &a.kind, a.node).cmp(&(&b.peer, &b.kind, b.node)));
@@ -159,8 +163,8 @@ impl PendingDeletions {
 
     /// Cancels the pending deletions for `peer` if `kept` is true, and clears that cancellation otherwise. The global control plane stores
     /// the flag as a label on the Zone, so it persists and all nodes see it. A zone keeps the flag only in memory.
-    async fn set_kept(&self, peer: &str, kept: bool, caller: &Caller) -> Result<(), Error> {
-        if self.plane.role == Role::Zone {
+    async fn set_kept(&self, peer: &str, kept: bool, caller: &ApiCaller) -> Result<(), Error> {
+        if self.plane.role == ControlPlaneRole::Zone {
             if peer != GLOBAL {
                 return Err(Error::not_found(
                     "A zone has pending deletions only for the global control plane, whose name here is \"global\"",
@@ -173,7 +177,7 @@ impl PendingDeletions {
         }
         for _ in 0..RACES {
             let unavailable = || {
-                Error::unavailable(&ursa_backend::Unavailable {
+                Error::unavailable(&ursa_backend::StoreUnavailable {
                     reason: "the store has no quorum or did not answer in time",
                     leader: None,
                 })
@@ -188,15 +192,15 @@ impl PendingDeletions {
                 true => labels.insert(KEEP_LABEL.to_owned(), KEEP.to_owned()),
                 false => labels.remove(KEEP_LABEL),
             };
-            let put = Put {
+            let put = PutOp {
                 key: zone.key.clone(),
                 labels,
                 spec: zone.spec.to_value(),
                 status: None,
                 owner: None,
-                expect: Expect::Version(zone.version),
+                expect: WritePrecondition::Version(zone.version),
             };
-            let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), vec![Op::Put(put)]);
+            let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), vec![WriteOp::Put(put)]);
             set.actor = caller.user.name.clone();
             let applied = self.plane.propose(set).await.map_err(|_| unavailable())?;
             if applied.rejected.is_none() {
@@ -215,7 +219,7 @@ fn parse_kind(text: &str) -> Option<Option<Kind>> {
     }
 }
 
-pub(crate) fn routes(pending: &PendingDeletions) -> Vec<Route> {
+pub(crate) fn routes(pending: &PendingDeletions) -> Vec<ApiRoute> {
     routes! { [tag: "Changes", lenient: true]
         /// Held removals: resources that a peer lacked when it reconnected, and that are not deleted yet
         GET "/held-removals" => (pending.clone(), list), Admin(ACCESS);
@@ -226,11 +230,11 @@ pub(crate) fn routes(pending: &PendingDeletions) -> Vec<Route> {
     }
 }
 
-async fn list(pending: PendingDeletions, _: Call) -> Answer<DeletionList> {
+async fn list(pending: PendingDeletions, _: RequestContext) -> HandlerResult<DeletionList> {
     ok(&pending.list().await?)
 }
 
-async fn confirm(pending: PendingDeletions, call: Call) -> Answer<DeletionResult> {
+async fn confirm(pending: PendingDeletions, call: RequestContext) -> HandlerResult<DeletionResult> {
     let (peer, kind) = (call.param("peer"), call.query.first("kind"));
     if parse_kind(kind).is_none() {
         return Err(Error::bad_request(format_args!("there is no kind {kind:?}")));
@@ -242,7 +246,7 @@ async fn confirm(pending: PendingDeletions, call: Call) -> Answer<DeletionResult
     let (items, confirmed, missing) = pending.all(request).await?;
     info!(target: "audit", event = "held_removals_confirmed", user = %call.caller.user.name, peer_name = peer, kind, confirmed);
     if confirmed > 0 {
-        if kind.is_empty() && pending.plane.role == Role::Global {
+        if kind.is_empty() && pending.plane.role == ControlPlaneRole::Global {
             pending.set_kept(peer, false, &call.caller).await?;
         }
         return ok(&DeletionResult { confirmed, kept: false });
@@ -263,7 +267,7 @@ async fn confirm(pending: PendingDeletions, call: Call) -> Answer<DeletionResult
     })
 }
 
-async fn keep(pending: PendingDeletions, call: Call) -> Answer<DeletionResult> {
+async fn keep(pending: PendingDeletions, call: RequestContext) -> HandlerResult<DeletionResult> {
     let peer = call.param("peer");
     pending.set_kept(peer, true, &call.caller).await?;
     info!(target: "audit", event = "held_removals_kept", user = %call.caller.user.name, peer_name = peer);

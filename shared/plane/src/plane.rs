@@ -5,19 +5,21 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
-use ursa_backend::{Backend, BoxFuture, CONTROL_PLANE, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
+use ursa_backend::{
+    ApiBackend, BoxFuture, CONTROL_PLANE, EventSource, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable,
+};
 use ursa_model::{
     Kind, Resource, ResourceKey, ZoneName,
-    capabilities::{Capability, Part},
+    capabilities::{CapabilityScope, ReleaseCapability},
 };
-use ursa_questions::question::Respondent;
-use ursa_runtime::{CancellationToken, Tasks};
+use ursa_questions::question::QueryHandler;
+use ursa_runtime::{CancellationToken, TaskGroup};
 use ursa_state::{
-    Applied, Basis, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,
-    observed::{Holder, ReaderViews},
+    ApplyOutcome, Changeset, CommitCondition, ControlPlaneRole, ObservedTier, ObservedView, ResourceCatalog, Revision, StoreView,
+    observed::{ReaderViews, ReplicaHolder},
 };
 use ursa_store::{Error, Store};
-use ursa_sync::{Sink, SinkError, Source};
+use ursa_sync::{ChangesetSink, ResourceSource, SinkError};
 
 use crate::capabilities;
 
@@ -32,23 +34,23 @@ pub trait SecondaryStore: Send + Sync + 'static {
 
 /// The store and the observed tier of a control plane. Clones share them.
 #[derive(Clone)]
-pub struct Plane {
-    pub role: Role,
+pub struct ControlPlane {
+    pub role: ControlPlaneRole,
     pub store: Store,
-    pub observed: Observed,
-    events: Option<Arc<dyn Events>>,
+    pub observed: ObservedTier,
+    events: Option<Arc<dyn EventSource>>,
     /// Owns the tasks of clients that watch lists.
-    clients: Option<Tasks>,
+    clients: Option<TaskGroup>,
     status: Arc<OnceLock<Box<Status>>>,
     copies: Arc<OnceLock<Box<dyn SecondaryStore>>>,
-    respondent: Arc<OnceLock<Arc<dyn Respondent>>>,
+    respondent: Arc<OnceLock<Arc<dyn QueryHandler>>>,
     /// The latest snapshot of the observed state, in the form that is served to readers such as the REST API.
     shown: Arc<Mutex<ReaderViews>>,
     shown_changes: Arc<watch::Sender<ObservedView>>,
 }
 
-impl Plane {
-    pub fn new(role: Role, store: Store, observed: Observed) -> Self {
+impl ControlPlane {
+    pub fn new(role: ControlPlaneRole, store: Store, observed: ObservedTier) -> Self {
         Self {
             role,
             store,
@@ -75,18 +77,18 @@ impl Plane {
     }
 
     /// Sets the component that answers queries about running proxies. Only the first call has an effect.
-    pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
+    pub fn answer_questions(&self, respondent: Arc<dyn QueryHandler>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
 
     /// Adds the events that `GET /events` reads.
-    pub(crate) fn with_events(mut self, events: Option<Arc<dyn Events>>) -> Self {
+    pub(crate) fn with_events(mut self, events: Option<Arc<dyn EventSource>>) -> Self {
         self.events = events;
         self
     }
 
     /// Enables watches on lists. The watches run in the task group `tasks`.
-    pub(crate) fn with_clients(mut self, tasks: &Tasks) -> Self {
+    pub(crate) fn with_clients(mut self, tasks: &TaskGroup) -> Self {
         self.clients = Some(tasks.clone());
         self
     }
@@ -98,8 +100,8 @@ impl Plane {
         self.shown.lock().of(&newest)
     }
 
-    fn with_observed(&self, durable: View) -> Catalog {
-        Catalog {
+    fn with_observed(&self, durable: StoreView) -> ResourceCatalog {
+        ResourceCatalog {
             role: self.role,
             durable,
             observed: self.shown(),
@@ -107,11 +109,11 @@ impl Plane {
     }
 
     /// If this node is the leader, returns its own view and its Raft term. Commit what was planned on that view with
-    /// [`Backend::propose_on`] and [`Basis::Leader`].
-    pub async fn lead(&self) -> Option<(Catalog, u64)> {
+    /// [`ApiBackend::propose_on`] and [`CommitCondition::Leader`].
+    pub async fn lead(&self) -> Option<(ResourceCatalog, u64)> {
         match self.provisional().await? {
-            (catalog, Basis::Leader { term }) => Some((catalog, term)),
-            (_, Basis::Follower { .. } | Basis::CaughtUp { .. }) => None,
+            (catalog, CommitCondition::Leader { term }) => Some((catalog, term)),
+            (_, CommitCondition::Follower { .. } | CommitCondition::CaughtUp { .. }) => None,
         }
     }
 
@@ -132,19 +134,19 @@ impl Plane {
     }
 
     /// Returns the source from which KDS reads the durable and the observed tier.
-    pub fn source(&self) -> Source {
-        Source::new(self.role, self.store.subscribe(), self.observed.clone())
+    pub fn source(&self) -> ResourceSource {
+        ResourceSource::new(self.role, self.store.subscribe(), self.observed.clone())
     }
 
-    /// Proposes a changeset. A failed precondition is not an error. It is returned in [`Applied::rejected`].
+    /// Proposes a changeset. A failed precondition is not an error. It is returned in [`ApplyOutcome::rejected`].
     ///
     /// # Errors
     /// Any store error except [`Error::Rejected`].
-    pub fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
+    pub fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
         Box::pin(async move {
             let new = capabilities::new_to(&self.store, self.role, &set.ops);
             // A node that cannot store a log entry would block all later writes.
-            if let Some(why) = self.refused_by_node(new.iter().copied().filter(|one| one.part == Part::Kind)) {
+            if let Some(why) = self.refused_by_node(new.iter().copied().filter(|one| one.part == CapabilityScope::Kind)) {
                 return Err(Error::Invalid(why));
             }
             let applied = self.store.propose(set).await.or_else(rejected)?;
@@ -154,7 +156,7 @@ impl Plane {
     }
 
     /// Returns the reason if another node cannot take one of these capabilities.
-    fn refused_by_node<'a>(&self, mut used: impl Iterator<Item = &'a Capability>) -> Option<String> {
+    fn refused_by_node<'a>(&self, mut used: impl Iterator<Item = &'a ReleaseCapability>) -> Option<String> {
         let peers = self.store.peers()?;
         used.find_map(|capability| {
             let status = peers.status();
@@ -173,10 +175,10 @@ impl Plane {
     }
 
     /// Refuses a user's change if a node or a zone would ignore a part that protects. Returns the parts that need a higher feature level.
-    fn check_capabilities(&self, set: &Changeset) -> Result<Vec<&'static Capability>, ProposeError> {
+    fn check_capabilities(&self, set: &Changeset) -> Result<Vec<&'static ReleaseCapability>, ProposeError> {
         let new = capabilities::new_to(&self.store, self.role, &set.ops);
         let by_zone = || {
-            let has_mesh = self.role == Role::Global && set.ops.iter().any(|op| op.key().kind() == Kind::Mesh);
+            let has_mesh = self.role == ControlPlaneRole::Global && set.ops.iter().any(|op| op.key().kind() == Kind::Mesh);
             has_mesh.then(|| capabilities::refused_by_zone(&self.source().peek(), &set.ops))?
         };
         // The default resources are written before all nodes may have started.
@@ -187,7 +189,7 @@ impl Plane {
     }
 
     /// Raises the feature level after a write that needs it. The leader of a group does that in the background.
-    async fn raise_level_for(&self, new: &[&Capability]) {
+    async fn raise_level_for(&self, new: &[&ReleaseCapability]) {
         if new.is_empty() {
             return;
         }
@@ -201,9 +203,9 @@ impl Plane {
     /// Proposes a changeset, and waits until the [`SecondaryStore`] has it too, if there is one.
     ///
     /// # Errors
-    /// Fails as [`Plane::propose`] does. Returns [`Error::Unknown`] if the write to the secondary store fails, although the change is
+    /// Fails as [`ControlPlane::propose`] does. Returns [`Error::Unknown`] if the write to the secondary store fails, although the change is
     /// already committed in the primary store.
-    pub fn propose_everywhere(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
+    pub fn propose_everywhere(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
         Box::pin(async move {
             let Some(copies) = self.copies.get() else {
                 return self.propose(set).await;
@@ -219,9 +221,9 @@ impl Plane {
 
     /// Converts a store error into the error for a failed read. If this node's disk rejects writes, the message tells the client to ask
     /// another node, because this node's data is out of date.
-    fn not_read(&self, error: Error) -> Unavailable {
+    fn not_read(&self, error: Error) -> StoreUnavailable {
         match error {
-            Error::Unavailable(_) if self.store.refusing().is_some() => Unavailable {
+            Error::Unavailable(_) if self.store.refusing().is_some() => StoreUnavailable {
                 reason: "the disk of this node refuses writes, so the node is behind: ask another node, and make room here",
                 leader: None,
             },
@@ -230,33 +232,35 @@ impl Plane {
     }
 }
 
-fn unavailable(error: Error) -> Unavailable {
+fn unavailable(error: Error) -> StoreUnavailable {
     match error {
-        Error::NotLeader { leader, .. } => Unavailable {
+        Error::NotLeader { leader, .. } => StoreUnavailable {
             reason: "this node is not the leader",
             leader: leader.map(|id| id.to_string()),
         },
-        Error::Stopped(_) => Unavailable {
+        Error::Stopped(_) => StoreUnavailable {
             reason: "the store has stopped",
             leader: None,
         },
-        Error::Full { .. } | Error::NoSpace(_) => Unavailable {
+        Error::Full { .. } | Error::NoSpace(_) => StoreUnavailable {
             reason: "a disk refuses writes: make room in its file system, or make it writable again",
             leader: None,
         },
-        Error::Unavailable(_) | Error::Unknown(_) | Error::Rejected { .. } | Error::TooLarge { .. } | Error::Invalid(_) => Unavailable {
-            reason: "the store has no quorum or did not answer in time",
-            leader: None,
-        },
+        Error::Unavailable(_) | Error::Unknown(_) | Error::Rejected { .. } | Error::TooLarge { .. } | Error::Invalid(_) => {
+            StoreUnavailable {
+                reason: "the store has no quorum or did not answer in time",
+                leader: None,
+            }
+        }
     }
 }
 
-impl Backend for Plane {
-    fn catalog(&self, freshness: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>> {
+impl ApiBackend for ControlPlane {
+    fn catalog(&self, freshness: ReadFreshness) -> BoxFuture<'_, Result<ResourceCatalog, StoreUnavailable>> {
         Box::pin(async move {
             let durable = match freshness {
-                Freshness::Linearizable => self.store.read().await.map_err(|error| self.not_read(error))?,
-                Freshness::Stale => self.store.view(),
+                ReadFreshness::Linearizable => self.store.read().await.map_err(|error| self.not_read(error))?,
+                ReadFreshness::Stale => self.store.view(),
             };
             Ok(self.with_observed(durable))
         })
@@ -266,35 +270,35 @@ impl Backend for Plane {
         self.status.get()?(resource)
     }
 
-    /// Subscribes to the observed state. On a global control plane, this is the view that [`Plane::run_shown`] publishes. In a zone, it is
+    /// Subscribes to the observed state. On a global control plane, this is the view that [`ControlPlane::run_shown`] publishes. In a zone, it is
     /// the observed tier itself.
     fn observed(&self) -> watch::Receiver<ObservedView> {
         match self.role {
-            Role::Global => self.shown_changes.subscribe(),
-            Role::Zone => self.observed.subscribe(),
+            ControlPlaneRole::Global => self.shown_changes.subscribe(),
+            ControlPlaneRole::Zone => self.observed.subscribe(),
         }
     }
 
-    fn views(&self) -> Option<(watch::Receiver<View>, Tasks)> {
+    fn views(&self) -> Option<(watch::Receiver<StoreView>, TaskGroup)> {
         Some((self.store.subscribe(), self.clients.clone()?))
     }
 
-    fn events(&self) -> Option<Arc<dyn Events>> {
+    fn events(&self) -> Option<Arc<dyn EventSource>> {
         self.events.clone()
     }
 
-    fn respondent(&self) -> Option<Arc<dyn Respondent>> {
+    fn respondent(&self) -> Option<Arc<dyn QueryHandler>> {
         self.respondent.get().cloned()
     }
 
     /// At the global control plane, returns the zones for which no node has up-to-date observed state. The Dataplanes of these zones may
     /// have changed unnoticed.
     fn unknown_zones(&self) -> Vec<ZoneName> {
-        if self.role != Role::Global {
+        if self.role != ControlPlaneRole::Global {
             return Vec::new();
         }
         let observed = self.observed.view();
-        let known = |zone: &str| observed.copy_of(zone).is_some_and(|copy| copy.holder != Holder::Nobody);
+        let known = |zone: &str| observed.copy_of(zone).is_some_and(|copy| copy.holder != ReplicaHolder::Nobody);
         self.store
             .view()
             .list(Kind::Zone)
@@ -303,7 +307,7 @@ impl Backend for Plane {
             .collect()
     }
 
-    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         Box::pin(async move {
             self.refresh_versions(&set).await;
             self.check_capabilities(&set)?;
@@ -311,7 +315,7 @@ impl Backend for Plane {
         })
     }
 
-    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, Basis)>> {
+    fn provisional(&self) -> BoxFuture<'_, Option<(ResourceCatalog, CommitCondition)>> {
         Box::pin(async move {
             // With a secondary store, do not offer this fast path. A write that uses the provisional view would not wait until the
             // secondary store has the change.
@@ -327,7 +331,7 @@ impl Backend for Plane {
         self.store.refusing().map(|why| Error::NoSpace(why).to_string())
     }
 
-    fn propose_on(&self, basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
+    fn propose_on(&self, basis: CommitCondition, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProvisionalProposeError>> {
         Box::pin(async move {
             self.refresh_versions(&set).await;
             let new = self.check_capabilities(&set)?;
@@ -348,9 +352,9 @@ impl Backend for Plane {
 }
 
 /// Converts the error for a failed precondition into an `Ok` result. Other errors stay errors.
-fn rejected(error: Error) -> Result<Applied, Error> {
+fn rejected(error: Error) -> Result<ApplyOutcome, Error> {
     match error {
-        Error::Rejected { op, reason, revision } => Ok(Applied {
+        Error::Rejected { op, reason, revision } => Ok(ApplyOutcome {
             revision,
             results: Vec::new(),
             rejected: Some((op, reason)),
@@ -380,8 +384,8 @@ fn not_stored(error: &Error, elsewhere: bool) -> SinkError {
     }
 }
 
-impl Sink for Plane {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+impl ChangesetSink for ControlPlane {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
         Box::pin(async move {
             Self::propose(self, set).await.map_err(|error| {
                 let elsewhere = self.store.peers().is_some() && self.store.refusing().is_some();

@@ -16,17 +16,19 @@ use tonic::Status;
 use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_questions::in_effect;
-use ursa_questions::question::{self, Answer, HeldAction, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Reply, Respondent, ZONE_TIMEOUT};
+use ursa_questions::question::{
+    self, DiagnosticQuery, HeldAction, MAX_ANSWER, MAX_QUESTIONS, QueryError, QueryHandler, QueryReply, ReplyFuture, ZONE_TIMEOUT,
+};
 use ursa_runtime::lease::within;
-use ursa_state::{Catalog, ObservedView, Role};
+use ursa_state::{ControlPlaneRole, ObservedView, ResourceCatalog};
 use ursa_store::Store;
 use ursa_sync::{
     mapping,
     server::{NameInZone, QuestionStreams},
 };
 use ursa_traffic::{
-    Query, Window,
-    picture::{Missing, MissingCause},
+    TrafficQuery, TrafficWindow,
+    picture::{MissingCause, MissingZone},
 };
 
 /// Extra bytes that a gRPC message may need in addition to the zone's response that it carries.
@@ -52,20 +54,20 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const SURVEYED: usize = 64;
 
 /// A traffic request to all zones, shared by everyone with the same query.
-type Asked = Shared<question::Traffic>;
+type Asked = Shared<question::TrafficFuture>;
 
 /// The answers of all zones to one question, shared by everyone who asks it.
-type SharedAnswers = Shared<question::Answers>;
+type SharedAnswers = Shared<question::ZoneRepliesFuture>;
 
 /// Forwards queries to zones, and limits how many run concurrently. Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct ZoneQuestions {
     /// Recent traffic queries, each with its start time and its shared result.
-    traffic: Arc<Mutex<Vec<(Instant, Query, Asked)>>>,
+    traffic: Arc<Mutex<Vec<(Instant, TrafficQuery, Asked)>>>,
     /// The zones that failed to return traffic data, each with the time and the reason of the failure.
-    silent: Arc<Mutex<BTreeMap<String, (Instant, Missing)>>>,
+    silent: Arc<Mutex<BTreeMap<String, (Instant, MissingZone)>>>,
     /// The running requests for the zones' checks, each with its start time.
-    checks: Arc<Mutex<Vec<(Instant, Question, SharedAnswers)>>>,
+    checks: Arc<Mutex<Vec<(Instant, DiagnosticQuery, SharedAnswers)>>>,
     lines: QuestionStreams,
     store: Store,
     places: Arc<Semaphore>,
@@ -95,7 +97,7 @@ impl ZoneQuestions {
         }
     }
 
-    async fn ask_zone(&self, zone: &ZoneName, proxy: NameInZone, question: Question) -> Result<Bytes, NoAnswer> {
+    async fn ask_zone(&self, zone: &ZoneName, proxy: NameInZone, question: DiagnosticQuery) -> Result<Bytes, QueryError> {
         if let Some(answer) = self.lines.ask(zone, proxy.clone(), question.clone()).await {
             return answer;
         }
@@ -103,7 +105,7 @@ impl ZoneQuestions {
             zone: zone.to_string(),
             mesh: proxy.mesh,
             name: proxy.name,
-            question: serde_json::to_string(&question).map_err(NoAnswer::unanswered)?,
+            question: serde_json::to_string(&question).map_err(QueryError::unanswered)?,
         };
         let peers = self.store.peers();
         let others = peers
@@ -120,22 +122,22 @@ impl ZoneQuestions {
         while let Some((id, answer)) = calls.next().await {
             match answer.map(|answer| answer.map(|answer| answer.into_inner().result)) {
                 Ok(Ok(Some(Outcome::Answer(answer)))) => return Ok(answer),
-                Ok(Ok(Some(Outcome::Error(why)))) => return Err(NoAnswer::Unanswered(why)),
-                Ok(Ok(Some(Outcome::Busy(_)))) => return Err(NoAnswer::Busy),
+                Ok(Ok(Some(Outcome::Error(why)))) => return Err(QueryError::Unanswered(why)),
+                Ok(Ok(Some(Outcome::Busy(_)))) => return Err(QueryError::Busy),
                 Ok(Ok(Some(Outcome::Elsewhere(_)) | None)) => {}
                 Ok(Err(_)) | Err(_) => silent.push(id),
             }
         }
         Err(match silent.as_slice() {
-            [] => NoAnswer::ZoneOffline(zone.to_string()),
-            silent => NoAnswer::unanswered(format_args!(
+            [] => QueryError::ZoneOffline(zone.to_string()),
+            silent => QueryError::unanswered(format_args!(
                 "zone {zone} is not connected to this node of the global control plane, and nodes {silent:?} did not answer"
             )),
         })
     }
 
     /// Asks these zones, or all zones if the list is empty, a small question. All are asked at once, so the answers take at most `timeout`.
-    fn ask_at_once(&self, only: &[String], question: &Question, timeout: Duration) -> question::Answers {
+    fn ask_at_once(&self, only: &[String], question: &DiagnosticQuery, timeout: Duration) -> question::ZoneRepliesFuture {
         let view = self.store.view();
         let names = view.list(Kind::Zone).map(|zone| zone.name());
         let zones = names.filter(|zone| only.is_empty() || only.iter().any(|wanted| wanted == zone));
@@ -143,11 +145,11 @@ impl ZoneQuestions {
             let (this, question) = (self.clone(), question.clone());
             async move {
                 // Whoever waits for the proxies of a slow zone must ask again, and not take it for a zone that cannot know.
-                let is_awaited = matches!(question, Question::InEffect(_));
+                let is_awaited = matches!(question, DiagnosticQuery::InEffect(_));
                 let answer = within(timeout, this.ask_zone(&zone, NOBODY, question)).await;
                 let late = || match is_awaited {
-                    true => NoAnswer::Busy,
-                    false => NoAnswer::unanswered(format_args!("zone {zone} did not answer within {timeout:?}")),
+                    true => QueryError::Busy,
+                    false => QueryError::unanswered(format_args!("zone {zone} did not answer within {timeout:?}")),
                 };
                 (zone.to_string(), answer.unwrap_or_else(|_| Err(late())))
             }
@@ -156,7 +158,7 @@ impl ZoneQuestions {
     }
 
     /// Asks all zones for their checks. Callers share a request while it runs, so that open pages cannot use up a zone's places for questions.
-    fn shared_checks(&self, question: Question) -> question::Answers {
+    fn shared_checks(&self, question: DiagnosticQuery) -> question::ZoneRepliesFuture {
         let mut running = self.checks.lock();
         running.retain(|(at, _, asked)| asked.peek().is_none() && at.elapsed() < STATE_TIMEOUT);
         if let Some((.., asked)) = running.iter().find(|(_, other, _)| *other == question) {
@@ -178,7 +180,7 @@ impl ZoneQuestions {
         let result = match self.lines.ask(&zone, proxy, question).await {
             None => Outcome::Elsewhere(true),
             Some(Ok(answer)) => Outcome::Answer(answer),
-            Some(Err(NoAnswer::Busy)) => Outcome::Busy(true),
+            Some(Err(QueryError::Busy)) => Outcome::Busy(true),
             Some(Err(why)) => Outcome::Error(why.to_string()),
         };
         Ok(ZoneAnswer { result: Some(result) })
@@ -186,7 +188,7 @@ impl ZoneQuestions {
 }
 
 /// The traffic of one zone, or why it is missing.
-async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Result<Window, Missing> {
+async fn traffic_of(questions: ZoneQuestions, zone: String, query: TrafficQuery) -> Result<TrafficWindow, MissingZone> {
     let before = questions.silent.lock().get(&zone).cloned();
     if let Some((_, why)) = before.filter(|(at, _)| at.elapsed() < RETRY_AFTER) {
         return Err(why);
@@ -211,50 +213,50 @@ const NOBODY: NameInZone = NameInZone {
     name: String::new(),
 };
 
-async fn ask_for_traffic(questions: ZoneQuestions, zone: &str, query: Query) -> Result<Window, NoAnswer> {
-    let name: ZoneName = zone.parse().map_err(|_| NoAnswer::unanswered("its name is invalid"))?;
+async fn ask_for_traffic(questions: ZoneQuestions, zone: &str, query: TrafficQuery) -> Result<TrafficWindow, QueryError> {
+    let name: ZoneName = zone.parse().map_err(|_| QueryError::unanswered("its name is invalid"))?;
     let patience = if query.needs_history() { HISTORY_TIMEOUT } else { TRAFFIC_TIMEOUT };
-    let answer = within(patience, questions.ask_zone(&name, NOBODY, Window::QUESTION(query))).await;
-    Window::from_reply(answer.map_err(|_| NoAnswer::unanswered(format_args!("it did not answer within {patience:?}")))?)
+    let answer = within(patience, questions.ask_zone(&name, NOBODY, TrafficWindow::QUESTION(query))).await;
+    TrafficWindow::from_reply(answer.map_err(|_| QueryError::unanswered(format_args!("it did not answer within {patience:?}")))?)
 }
 
-impl Respondent for ZoneQuestions {
-    fn ask(&self, dataplane: &Resource, question: Question) -> Answer {
+impl QueryHandler for ZoneQuestions {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
         let this = self.clone();
         let (zone, proxy) = (
             dataplane.zone().and_then(|zone| zone.parse::<ZoneName>().ok()),
             name_in_zone(dataplane),
         );
         Box::pin(async move {
-            let zone = zone.ok_or_else(|| NoAnswer::unanswered("the Dataplane belongs to no zone"))?;
-            let _place = this.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?;
+            let zone = zone.ok_or_else(|| QueryError::unanswered("the Dataplane belongs to no zone"))?;
+            let _place = this.places.clone().try_acquire_owned().map_err(|_| QueryError::Busy)?;
             this.ask_zone(&zone, proxy, question).await
         })
     }
 
-    fn survey(&self, mut question: Question) -> question::Answers {
+    fn survey(&self, mut question: DiagnosticQuery) -> question::ZoneRepliesFuture {
         match &question {
-            Question::Checks(_) | Question::Tokens(_) => return self.shared_checks(question),
-            Question::Tap(_) => return self.ask_at_once(&[], &question, TAP_TIMEOUT),
-            Question::InEffect(question::InEffect { wait_ms, .. }) => {
+            DiagnosticQuery::Checks(_) | DiagnosticQuery::Tokens(_) => return self.shared_checks(question),
+            DiagnosticQuery::Tap(_) => return self.ask_at_once(&[], &question, TAP_TIMEOUT),
+            DiagnosticQuery::InEffect(question::InEffectQuery { wait_ms, .. }) => {
                 let wait = Duration::from_millis(*wait_ms).min(in_effect::MAX_WAIT);
                 return self.ask_at_once(&[], &question, wait + STATE_TIMEOUT);
             }
-            Question::Upgrade(question::Upgrade { units, .. }) => {
+            DiagnosticQuery::Upgrade(question::UpgradeQuery { units, .. }) => {
                 return self.ask_at_once(&Vec::from_iter(units.keys().cloned()), &question, ZONE_TIMEOUT);
             }
-            Question::Held(question::HeldDeletions { zones, action }) => {
+            DiagnosticQuery::Held(question::HeldDeletionsQuery { zones, action }) => {
                 let timeout = if *action == HeldAction::List { STATE_TIMEOUT } else { ZONE_TIMEOUT };
                 return self.ask_at_once(zones, &question, timeout);
             }
             _ => {}
         }
-        let catalog = Catalog {
-            role: Role::Global,
+        let catalog = ResourceCatalog {
+            role: ControlPlaneRole::Global,
             durable: self.store.view(),
             observed: ObservedView::default(),
         };
-        if let Question::Plan(question::Plan { changes }) = &mut question {
+        if let DiagnosticQuery::Plan(question::PlanQuery { changes }) = &mut question {
             *changes = mapping::for_zones(&catalog, changes);
         }
         let zones = catalog
@@ -265,7 +267,7 @@ impl Respondent for ZoneQuestions {
         Box::pin(async move {
             let ask = async |zone: ZoneName| {
                 let mut question = question.clone();
-                if let Question::Plan(question::Plan { changes }) = &mut question {
+                if let DiagnosticQuery::Plan(question::PlanQuery { changes }) = &mut question {
                     mapping::withhold_from(zone.as_str(), changes);
                 }
                 (zone.to_string(), this.ask_zone(&zone, NOBODY, question).await)
@@ -274,7 +276,7 @@ impl Respondent for ZoneQuestions {
         })
     }
 
-    fn traffic(&self, query: Query) -> question::Traffic {
+    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
         let mut recent = self.traffic.lock();
         recent.retain(|(at, ..)| at.elapsed() < SHARED_FOR);
         if let Some((.., asked)) = recent.iter().find(|(_, other, _)| *other == query) {
@@ -283,7 +285,7 @@ impl Respondent for ZoneQuestions {
         let view = self.store.subscribe().borrow().clone();
         let zones = view.list(Kind::Zone).map(|zone| zone.name().to_owned());
         let asked: Vec<_> = zones.map(|zone| traffic_of(self.clone(), zone, query.clone())).collect();
-        let all: question::Traffic = Box::pin(join_all(asked));
+        let all: question::TrafficFuture = Box::pin(join_all(asked));
         let asked = all.shared();
         recent.push((Instant::now(), query, asked.clone()));
         Box::pin(asked)

@@ -14,15 +14,15 @@ use ursa_proto::peer::{
     quotas_server::{Quotas as Service, QuotasServer},
 };
 use ursa_store::Store;
-use ursa_sync::quotas::{Ledger, Quotas};
+use ursa_sync::quotas::{QuotaGrantor, QuotaLedger};
 
-use crate::group::NodeOf;
+use crate::group::PeerNodeIdFn;
 
 /// Grants shared quotas on the leader, and forwards requests to the leader on other nodes. Clones share the ledger.
 #[derive(Clone)]
 pub(crate) struct LeadersQuotas {
     store: Store,
-    ledger: Arc<Mutex<Ledger>>,
+    ledger: Arc<Mutex<QuotaLedger>>,
 }
 
 impl LeadersQuotas {
@@ -34,7 +34,7 @@ impl LeadersQuotas {
     }
 
     /// Builds the gRPC routes on which the leader receives quota requests from the other nodes.
-    pub(crate) fn routes(&self, node_of: NodeOf) -> Router {
+    pub(crate) fn routes(&self, node_of: PeerNodeIdFn) -> Router {
         let service = QuotasServer::new(ForNodes {
             quotas: self.clone(),
             node_of,
@@ -51,7 +51,7 @@ impl LeadersQuotas {
     }
 }
 
-impl Quotas for LeadersQuotas {
+impl QuotaGrantor for LeadersQuotas {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>> {
         let this = self.clone();
         Box::pin(async move {
@@ -68,7 +68,7 @@ impl Quotas for LeadersQuotas {
 
 struct ForNodes {
     quotas: LeadersQuotas,
-    node_of: NodeOf,
+    node_of: PeerNodeIdFn,
 }
 
 #[tonic::async_trait]

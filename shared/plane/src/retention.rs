@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tracing::{debug, info};
 use ursa_model::Timestamp;
-use ursa_runtime::{CancellationToken, error::Chain, heartbeat};
-use ursa_state::{Retention, View};
+use ursa_runtime::{CancellationToken, error::ErrorChain, heartbeat};
+use ursa_state::{HistoryRetention, StoreView};
 use ursa_store::Store;
 
 /// How often the history's age is checked. The number of revisions is checked on every write.
@@ -16,9 +16,9 @@ const PERIOD: Duration = Duration::from_secs(60);
 const MIN_SLACK: u64 = 65;
 
 /// Compacts the history whenever it exceeds `keep`, until cancelled.
-pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken) {
+pub(crate) async fn run(store: Store, keep: HistoryRetention, cancel: CancellationToken) {
     let slack = MIN_SLACK.max(keep.revisions / 100);
-    let is_long = move |view: &View| view.past().kept().revisions >= keep.revisions.saturating_add(slack);
+    let is_long = move |view: &StoreView| view.past().kept().revisions >= keep.revisions.saturating_add(slack);
     let mut views = store.subscribe_if(move |view, _| is_long(view));
     let mut ticker = heartbeat::every_spread(PERIOD, &cancel);
     loop {
@@ -50,7 +50,7 @@ pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken
             Ok(_) if by_age => info!(floor, "history up to this revision is compacted: it exceeds the age or size limit"),
             Ok(_) => debug!(floor, "history up to this revision is compacted: it exceeds the size limit"),
             // The compaction is retried at the next tick, or by the next leader.
-            Err(error) => debug!(error = %Chain(&error), floor, "history could not be compacted yet"),
+            Err(error) => debug!(error = %ErrorChain(&error), floor, "history could not be compacted yet"),
         }
     }
 }

@@ -10,9 +10,9 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 use ursa_runtime::{
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, within},
-    tasks::{ExitStatus, OnExit, StopReason, Tasks},
+    tasks::{ExitStatus, OnExit, StopReason, TaskGroup},
 };
 use ursa_store::Store;
 
@@ -35,7 +35,7 @@ pub fn exit_code(run: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("Error: {}", Chain(&*error));
+            eprintln!("Error: {}", ErrorChain(&*error));
             ExitCode::FAILURE
         }
     }
@@ -44,11 +44,11 @@ pub fn exit_code(run: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
 /// The tasks of a process, grouped by the phase of the shutdown in which they end.
 pub(crate) struct ShutdownPhases {
     /// The tasks that wait for signals. When a task of this group ends, the process ends.
-    pub(crate) process: Tasks,
+    pub(crate) process: TaskGroup,
     /// The servers, and all tasks that serve clients, zones and proxies. They end first.
-    pub(crate) front: Tasks,
+    pub(crate) front: TaskGroup,
     /// The store and the streams between the nodes. They end last.
-    pub(crate) back: Tasks,
+    pub(crate) back: TaskGroup,
     hooks: Arc<Mutex<Vec<Hook>>>,
     /// The writes that run after a signal, before anything else stops.
     pub(crate) last_writes: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
@@ -57,7 +57,7 @@ pub(crate) struct ShutdownPhases {
 impl ShutdownPhases {
     /// Creates the task groups. If `front` or `back` stops for any reason, the whole process shuts down.
     pub(crate) fn new() -> Self {
-        let (process, front, back) = (Tasks::new(), Tasks::new(), Tasks::new());
+        let (process, front, back) = (TaskGroup::new(), TaskGroup::new(), TaskGroup::new());
         for part in [front.clone(), back.clone()] {
             let stopping = process.clone();
             process.spawn("part-ended", OnExit::Ignore, move |cancel| async move {
@@ -107,7 +107,7 @@ impl ShutdownPhases {
             if !back.cancel_token().is_cancelled() && store.peers().is_some() {
                 match store.hand_over(Deadline::after(HAND_OVER)).await {
                     Ok(leader) => info!(leader, "this node is not the leader"),
-                    Err(error) => warn!(error = %Chain(&error), "leadership transfer failed; the other nodes will elect a leader"),
+                    Err(error) => warn!(error = %ErrorChain(&error), "leadership transfer failed; the other nodes will elect a leader"),
                 }
             }
             let hooks = std::mem::take(&mut *hooks.lock());
@@ -116,7 +116,7 @@ impl ShutdownPhases {
             back.shutdown(LAST).await;
             match within(CLOSE, store.shutdown()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => warn!(error = %Chain(&error), "the store was not closed cleanly; it will recover at the next start"),
+                Ok(Err(error)) => warn!(error = %ErrorChain(&error), "the store was not closed cleanly; it will recover at the next start"),
                 Err(late) => warn!(error = %late, "the store was not closed cleanly; it will recover at the next start"),
             }
         });

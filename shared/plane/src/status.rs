@@ -10,20 +10,20 @@ use std::{
 };
 
 use axum::{Json, Router, http::StatusCode, routing::get};
-use ursa_api::cluster::{ClusterView, FeatureLevels, Logs, MemberView};
+use ursa_api::cluster::{ClusterView, FeatureLevels, MemberView, RaftLogIndexes};
 use ursa_model::Kind;
-use ursa_rest::{Answer, Call, Error, Route, ok, routes};
+use ursa_rest::{ApiRoute, Error, HandlerResult, RequestContext, ok, routes};
 use ursa_runtime::Readiness;
-use ursa_store::{Peers, Role, Store, StoreStatus};
+use ursa_store::{RaftPeers, RaftRole, Store, StoreStatus};
 
-use crate::group::{Group, NodeStatus};
+use crate::group::{NodeSelfReport, ObservedStateReplicator};
 use crate::{cluster, encryption};
 
 /// The sources of the data in `GET /cluster`.
 pub(crate) struct Parts {
     pub(crate) store: Store,
     /// The streams to the other nodes. `None` in a zone.
-    pub(crate) group: Option<Group>,
+    pub(crate) group: Option<ObservedStateReplicator>,
     pub(crate) readiness: Readiness,
 }
 
@@ -52,14 +52,14 @@ impl StatusSource {
     }
 }
 
-pub(crate) fn routes(source: &StatusSource) -> Vec<Route> {
+pub(crate) fn routes(source: &StatusSource) -> Vec<ApiRoute> {
     routes! { [tag: "Nodes", lenient: true]
         /// The nodes of this control plane
         GET "/cluster" => (source.clone(), show), Reader, without_leader: true;
     }
 }
 
-async fn show(source: StatusSource, _: Call) -> Answer<ClusterView> {
+async fn show(source: StatusSource, _: RequestContext) -> HandlerResult<ClusterView> {
     ok(&source.view().ok_or_else(|| Error::try_later("the store is not open yet"))?)
 }
 
@@ -67,19 +67,19 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn role(role: Role) -> String {
+fn role(role: RaftRole) -> String {
     let name = match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
-        Role::Stopped => "stopped",
+        RaftRole::Leader => "leader",
+        RaftRole::Follower => "follower",
+        RaftRole::Candidate => "candidate",
+        RaftRole::Learner => "learner",
+        RaftRole::Stopped => "stopped",
     };
     name.to_owned()
 }
 
-fn logs(status: &NodeStatus) -> Logs {
-    Logs {
+fn logs(status: &NodeSelfReport) -> RaftLogIndexes {
+    RaftLogIndexes {
         last_log: status.last_log,
         applied: status.applied,
         snapshot: status.snapshot,
@@ -105,8 +105,8 @@ fn view(parts: &Parts) -> ClusterView {
     let Parts { store, group, readiness } = parts;
     let status = store.status();
     let not_ready = readiness.unready();
-    let mine = NodeStatus::of(&status, not_ready.is_empty());
-    let observed = group.as_ref().map(Group::peers).unwrap_or_default();
+    let mine = NodeSelfReport::of(&status, not_ready.is_empty());
+    let observed = group.as_ref().map(ObservedStateReplicator::peers).unwrap_or_default();
     let told = |id: u64| match observed.get(&id) {
         _ if id == status.node_id => Some(mine.clone()),
         Some(peer) if peer.connected || peer.through.is_some() => peer.status.clone(),
@@ -181,7 +181,7 @@ fn view(parts: &Parts) -> ClusterView {
         recovered: status.recovered,
         admitted: status.admitted,
         not_ready,
-        certificate_ends: store.peers().map(Peers::certificate_ends),
+        certificate_ends: store.peers().map(RaftPeers::certificate_ends),
         commit_wait_ms: millis(status.leader.and_then(told).map_or(Duration::ZERO, |leader| leader.commit_wait)),
         clock_ms: ursa_runtime::clock::now_ms(),
         longest_round_trip_ms: millis(status.longest_round_trip),

@@ -15,7 +15,7 @@ use time::OffsetDateTime;
 use ursa_api::tokens::{TokenInfo, TokenKind};
 use ursa_diagnosis::check::tokens::is_expiring;
 
-use crate::Plane;
+use crate::ControlPlane;
 
 /// A function that returns the tokens which a zone and its proxies use.
 type InUse = Box<dyn Fn() -> Vec<TokenInfo> + Send + Sync>;
@@ -23,7 +23,7 @@ type InUse = Box<dyn Fn() -> Vec<TokenInfo> + Send + Sync>;
 /// The tokens whose expiry would stop somebody. Clones share the source of the tokens in use.
 #[derive(Clone)]
 pub(crate) struct WatchedTokens {
-    pub(crate) plane: Plane,
+    pub(crate) plane: ControlPlane,
     pub(crate) in_use: Arc<OnceLock<InUse>>,
 }
 

@@ -122,7 +122,7 @@ mod tests {
             let got = matched(&initial.chain(own).collect());
             let wanted = |http: &Value| http["streamIdleTimeout"] == "1s" && http["requestTimeout"] == "0s";
             assert!(wanted(&got.outbound[&Kind::MeshTimeout].get(&west()).unwrap().conf["http"]));
-            let inbound: ursa_model::kind::mesh_timeout::Conf = got.inbound["http"][&Kind::MeshTimeout].for_all().unwrap();
+            let inbound: ursa_model::kind::mesh_timeout::MeshTimeoutConf = got.inbound["http"][&Kind::MeshTimeout].for_all().unwrap();
             assert!(wanted(&json!(inbound)["http"]));
         }
     }

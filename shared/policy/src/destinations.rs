@@ -1,60 +1,60 @@
-//! Indexes the services of a mesh as [`Destination`]s, by KRI, labels and name. Code that builds proxy configuration asks a destination for its ports,
+//! Indexes the services of a mesh as [`ServiceDestination`]s, by KRI, labels and name. Code that builds proxy configuration asks a destination for its ports,
 //! identities and members, and must not depend on its kind. Source: Kuma, `pkg/xds/context/destination_index.go`.
 
 use std::{borrow::Borrow, collections::BTreeSet, hash::Hash, slice, sync::Arc};
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use ursa_model::{
-    Kind, Kri, Labels, Origin, Resource, Timestamp,
+    Kind, Kri, Labels, Resource, ResourceOrigin, Timestamp,
     kind::{
         mesh_external_service::MeshExternalService,
         mesh_multi_zone_service::MeshMultiZoneService,
-        mesh_service::{IdentityType, MeshService, Port},
+        mesh_service::{IdentityType, MeshService, MeshServicePort},
     },
     labels,
-    service_labels::{Group, TOPOLOGY, preferred_topology},
+    service_labels::{MultiZoneServiceKey, TOPOLOGY, preferred_topology},
     sni::sni,
 };
 
 pub use self::{
-    guards::{Unresolved, guard_service, resolve_guard},
+    guards::{UnresolvedAuthService, guard_service, resolve_guard},
     references::{
         callable, labels_of_backend, name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_backend_near,
         resolve_outbound, unmatched_backends,
     },
 };
-use crate::parsed::Parsed;
+use crate::parsed::ParsedResource;
 
 mod guards;
 mod references;
 
 /// A destination of requests.
 #[derive(Clone, Debug)]
-pub enum Destination {
+pub enum ServiceDestination {
     /// A MeshService of one zone. The second field is set for a local service that is part of a multi-zone service. Calls then fail over to the other zones.
-    Service(Arc<Parsed<MeshService>>, Option<MultiZone>),
+    Service(Arc<ParsedResource<MeshService>>, Option<MultiZoneDestination>),
     /// A MeshMultiZoneService, which combines services of several zones.
-    MultiZone(MultiZone),
+    MultiZone(MultiZoneDestination),
     /// A server outside of the mesh.
-    External(External),
+    External(ExternalDestination),
 }
 
 /// A MeshMultiZoneService with the services that it selects.
 #[derive(Clone, Debug)]
-pub struct MultiZone {
+pub struct MultiZoneDestination {
     resource: Arc<Resource>,
-    ports: Vec<Port>,
-    members: Arc<[Arc<Parsed<MeshService>>]>,
+    ports: Vec<MeshServicePort>,
+    members: Arc<[Arc<ParsedResource<MeshService>>]>,
 }
 
 /// A MeshExternalService with its one port.
 #[derive(Clone, Debug)]
-pub struct External {
-    service: Arc<Parsed<MeshExternalService>>,
-    port: Port,
+pub struct ExternalDestination {
+    service: Arc<ParsedResource<MeshExternalService>>,
+    port: MeshServicePort,
 }
 
-impl Destination {
+impl ServiceDestination {
     /// The resource that defines the destination.
     pub fn resource(&self) -> &Arc<Resource> {
         match self {
@@ -69,7 +69,7 @@ impl Destination {
         Kri::of(self.resource()).unwrap_or_default()
     }
 
-    pub fn ports(&self) -> &[Port] {
+    pub fn ports(&self) -> &[MeshServicePort] {
         match self {
             Self::Service(service, _) => &service.spec.ports,
             Self::MultiZone(multi) => &multi.ports,
@@ -83,7 +83,7 @@ impl Destination {
     }
 
     /// The MeshService, if the destination is one.
-    pub fn service(&self) -> Option<&Arc<Parsed<MeshService>>> {
+    pub fn service(&self) -> Option<&Arc<ParsedResource<MeshService>>> {
         match self {
             Self::Service(service, _) => Some(service),
             Self::MultiZone(_) | Self::External(_) => None,
@@ -103,7 +103,7 @@ impl Destination {
     }
 
     /// Returns the MeshServices whose proxies serve the destination. Their ports are matched to the destination's ports by number.
-    pub fn members(&self) -> &[Arc<Parsed<MeshService>>] {
+    pub fn members(&self) -> &[Arc<ParsedResource<MeshService>>] {
         match self {
             Self::Service(service, None) => slice::from_ref(service),
             Self::MultiZone(multi) | Self::Service(_, Some(multi)) => &multi.members,
@@ -112,7 +112,7 @@ impl Destination {
     }
 
     /// The MeshExternalService, if the destination is outside the mesh. Such a destination has no members; a zone egress serves it.
-    pub fn outside(&self) -> Option<&Arc<Parsed<MeshExternalService>>> {
+    pub fn outside(&self) -> Option<&Arc<ParsedResource<MeshExternalService>>> {
         match self {
             Self::External(external) => Some(&external.service),
             Self::Service(..) | Self::MultiZone(_) => None,
@@ -121,7 +121,7 @@ impl Destination {
 
     /// Whether `section` selects this port of the destination, by name or by number. An empty `section` selects every port. As in Kuma, any
     /// `section` selects the single port of an external service.
-    fn is_called(&self, port: &Port, section: &str) -> bool {
+    fn is_called(&self, port: &MeshServicePort, section: &str) -> bool {
         section.is_empty() || self.outside().is_some() || port.name == section || port.port.to_string() == section
     }
 
@@ -157,7 +157,7 @@ impl SortKey {
 /// An index of destinations by a key. Each key's destinations are sorted oldest first. It is a hash map, because building a proxy's configuration needs
 /// several lookups per destination.
 #[derive(Clone, Debug)]
-struct Index<K: Hash + Eq>(HashTrieMapSync<K, Vec<Destination>>);
+struct Index<K: Hash + Eq>(HashTrieMapSync<K, Vec<ServiceDestination>>);
 
 impl<K: Hash + Eq> Default for Index<K> {
     fn default() -> Self {
@@ -166,7 +166,7 @@ impl<K: Hash + Eq> Default for Index<K> {
 }
 
 impl<K: Hash + Eq> Index<K> {
-    fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> &[Destination]
+    fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> &[ServiceDestination]
     where
         K: Borrow<Q>,
     {
@@ -174,7 +174,7 @@ impl<K: Hash + Eq> Index<K> {
     }
 
     /// Inserts, replaces or removes the destination with the sort key `place`.
-    fn set(&mut self, key: K, place: &SortKey, destination: Option<&Destination>) {
+    fn set(&mut self, key: K, place: &SortKey, destination: Option<&ServiceDestination>) {
         let mut all = self.get(&key).to_vec();
         let found = all.binary_search_by(|other| SortKey::of(other.resource()).cmp(place));
         let (Ok(at) | Err(at)) = found;
@@ -189,13 +189,13 @@ impl<K: Hash + Eq> Index<K> {
 
 /// The index of all destinations of one mesh, shared by its proxies. Cloning the index is cheap, and so is changing one destination.
 #[derive(Clone, Debug, Default)]
-pub struct Destinations {
-    all: RedBlackTreeMapSync<SortKey, Destination>,
+pub struct DestinationIndex {
+    all: RedBlackTreeMapSync<SortKey, ServiceDestination>,
     /// Indexed by KRI without section. If several destinations share a KRI, lookups return the oldest.
     by_kri: Index<Kri>,
     by_display_name: Index<String>,
     /// The MeshMultiZoneServices.
-    multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
+    multi_zone: Vec<Arc<ParsedResource<MeshMultiZoneService>>>,
     /// For each label of [`TOPOLOGY`], the number of services that use it for locality-aware routing. Such a service prefers instances that
     /// have the same value of the label as the caller.
     preferring: [usize; TOPOLOGY.len()],
@@ -203,12 +203,12 @@ pub struct Destinations {
 
 /// A destination's port.
 #[derive(Clone, Debug)]
-pub struct Backend<'a> {
-    pub destination: &'a Destination,
-    pub port: &'a Port,
+pub struct DestinationPort<'a> {
+    pub destination: &'a ServiceDestination,
+    pub port: &'a MeshServicePort,
 }
 
-impl Backend<'_> {
+impl DestinationPort<'_> {
     /// Returns the port's KRI, which is also the name of its Envoy cluster, endpoints and listener.
     pub fn kri(&self) -> Kri {
         self.destination.kri().with_section(self.port.section())
@@ -235,18 +235,18 @@ impl Backend<'_> {
         Some(Kri::of(multi)?.with_section(port.section()))
     }
 
-    fn joined_port(&self) -> Option<(&Resource, &Port)> {
-        let Destination::Service(_, Some(multi)) = self.destination else {
+    fn joined_port(&self) -> Option<(&Resource, &MeshServicePort)> {
+        let ServiceDestination::Service(_, Some(multi)) = self.destination else {
             return None;
         };
         Some((&multi.resource, multi.ports.iter().find(|port| port.port == self.port.port)?))
     }
 }
 
-impl Destinations {
+impl DestinationIndex {
     pub fn new(
-        services: impl IntoIterator<Item = Arc<Parsed<MeshService>>>,
-        multi_zone: impl IntoIterator<Item = Arc<Parsed<MeshMultiZoneService>>>,
+        services: impl IntoIterator<Item = Arc<ParsedResource<MeshService>>>,
+        multi_zone: impl IntoIterator<Item = Arc<ParsedResource<MeshMultiZoneService>>>,
     ) -> Self {
         let mut out = Self::default();
         for service in services {
@@ -257,22 +257,26 @@ impl Destinations {
     }
 
     /// Applies the creation, update or deletion of a service. Returns the display names of the destinations that changed.
-    pub fn change(&mut self, before: Option<&Arc<Parsed<MeshService>>>, after: Option<&Arc<Parsed<MeshService>>>) -> BTreeSet<String> {
+    pub fn change(
+        &mut self,
+        before: Option<&Arc<ParsedResource<MeshService>>>,
+        after: Option<&Arc<ParsedResource<MeshService>>>,
+    ) -> BTreeSet<String> {
         if let Some(before) = before {
             self.remove(&before.resource);
         }
         if let Some(after) = after {
-            self.add(Destination::Service(after.clone(), None));
+            self.add(ServiceDestination::Service(after.clone(), None));
         }
         for (label, count) in TOPOLOGY.iter().zip(&mut self.preferring) {
-            let prefers = |service: Option<&Arc<Parsed<MeshService>>>| {
+            let prefers = |service: Option<&Arc<ParsedResource<MeshService>>>| {
                 usize::from(service.is_some_and(|service| preferred_topology(&service.resource.labels).contains(label)))
             };
             *count = (*count + prefers(after)).saturating_sub(prefers(before));
         }
         let both = || before.into_iter().chain(after);
         let mut names: BTreeSet<String> = both().map(|service| service.resource.display_name().to_owned()).collect();
-        let is_member = |multi: &&Arc<Parsed<MeshMultiZoneService>>| {
+        let is_member = |multi: &&Arc<ParsedResource<MeshMultiZoneService>>| {
             let wanted = &multi.spec.selector.mesh_service.match_labels;
             both().any(|service| service.resource.matches_labels(wanted))
         };
@@ -286,7 +290,7 @@ impl Destinations {
 
     /// Adds external services.
     #[must_use]
-    pub fn with_external(mut self, services: impl IntoIterator<Item = Arc<Parsed<MeshExternalService>>>) -> Self {
+    pub fn with_external(mut self, services: impl IntoIterator<Item = Arc<ParsedResource<MeshExternalService>>>) -> Self {
         for service in services {
             self.change_external(None, Some(&service));
         }
@@ -294,12 +298,16 @@ impl Destinations {
     }
 
     /// Applies the creation, update or deletion of an external service.
-    pub fn change_external(&mut self, before: Option<&Arc<Parsed<MeshExternalService>>>, after: Option<&Arc<Parsed<MeshExternalService>>>) {
+    pub fn change_external(
+        &mut self,
+        before: Option<&Arc<ParsedResource<MeshExternalService>>>,
+        after: Option<&Arc<ParsedResource<MeshExternalService>>>,
+    ) {
         if let Some(before) = before {
             self.remove(&before.resource);
         }
         if let Some(after) = after {
-            self.add(Destination::External(External {
+            self.add(ServiceDestination::External(ExternalDestination {
                 service: after.clone(),
                 port: after.spec.port(),
             }));
@@ -309,22 +317,22 @@ impl Destinations {
     /// Removes and adds MeshMultiZoneServices. Returns the display names of the destinations that changed.
     pub fn change_multi_zone(
         &mut self,
-        gone: &[Arc<Parsed<MeshMultiZoneService>>],
-        new: &[Arc<Parsed<MeshMultiZoneService>>],
+        gone: &[Arc<ParsedResource<MeshMultiZoneService>>],
+        new: &[Arc<ParsedResource<MeshMultiZoneService>>],
     ) -> BTreeSet<String> {
         for multi in gone {
             self.remove(&multi.resource);
             self.multi_zone.retain(|kept| kept.resource.key != multi.resource.key);
-            let Some(group) = Group::of_generated(&multi.resource) else {
+            let Some(group) = MultiZoneServiceKey::of_generated(&multi.resource) else {
                 continue;
             };
-            let joined = self.named(group.name).iter().filter_map(Destination::service);
+            let joined = self.named(group.name).iter().filter_map(ServiceDestination::service);
             for service in Vec::from_iter(
                 joined
-                    .filter(|service| Group::of_service(&service.resource) == Some(group))
+                    .filter(|service| MultiZoneServiceKey::of_service(&service.resource) == Some(group))
                     .cloned(),
             ) {
-                self.add(Destination::Service(service, None));
+                self.add(ServiceDestination::Service(service, None));
             }
         }
         for multi in new {
@@ -332,36 +340,44 @@ impl Destinations {
             self.multi_zone.push(multi.clone());
         }
         let resources = gone.iter().chain(new).map(|multi| &multi.resource);
-        let names = resources.flat_map(|resource| [Some(resource.display_name()), Group::of_generated(resource).map(|group| group.name)]);
+        let names = resources.flat_map(|resource| {
+            [
+                Some(resource.display_name()),
+                MultiZoneServiceKey::of_generated(resource).map(|group| group.name),
+            ]
+        });
         names.flatten().map(str::to_owned).collect()
     }
 
     /// Finds the member services of a MeshMultiZoneService. If the control plane generated that resource, also enables failover to the
     /// other zones for its members in this zone.
-    fn join_zones(&mut self, multi: &Parsed<MeshMultiZoneService>) {
-        let (wanted, group) = (&multi.spec.selector.mesh_service.match_labels, Group::of_generated(&multi.resource));
-        let ports: Vec<Port> = multi.spec.ports.iter().map(Port::from).collect();
-        let has_joined = |service: &&Arc<Parsed<MeshService>>| {
-            let is_shared = |own: &Port| {
+    fn join_zones(&mut self, multi: &ParsedResource<MeshMultiZoneService>) {
+        let (wanted, group) = (
+            &multi.spec.selector.mesh_service.match_labels,
+            MultiZoneServiceKey::of_generated(&multi.resource),
+        );
+        let ports: Vec<MeshServicePort> = multi.spec.ports.iter().map(MeshServicePort::from).collect();
+        let has_joined = |service: &&Arc<ParsedResource<MeshService>>| {
+            let is_shared = |own: &MeshServicePort| {
                 ports
                     .iter()
                     .any(|port| port.port == own.port && port.app_protocol == own.app_protocol)
             };
-            Group::of_service(&service.resource) == group && service.spec.ports.iter().all(is_shared)
+            MultiZoneServiceKey::of_service(&service.resource) == group && service.spec.ports.iter().all(is_shared)
         };
         let selected = self.with_labels(Kind::MeshService, wanted).filter(|_| !wanted.is_empty());
-        let selected = selected.filter_map(Destination::service);
-        let all = MultiZone {
+        let selected = selected.filter_map(ServiceDestination::service);
+        let all = MultiZoneDestination {
             resource: multi.resource.clone(),
             members: selected.filter(|service| group.is_none() || has_joined(service)).cloned().collect(),
             ports,
         };
         for service in all.members.iter().filter(|_| group.is_some()) {
-            if service.resource.origin() != Some(Origin::Global) {
-                self.add(Destination::Service(service.clone(), Some(all.clone())));
+            if service.resource.origin() != Some(ResourceOrigin::Global) {
+                self.add(ServiceDestination::Service(service.clone(), Some(all.clone())));
             }
         }
-        self.add(Destination::MultiZone(all));
+        self.add(ServiceDestination::MultiZone(all));
     }
 
     /// Returns the labels of [`TOPOLOGY`] that at least one service uses to prefer nearby instances.
@@ -375,7 +391,7 @@ impl Destinations {
     /// has a resource of that kind and name.
     fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
         let is_at_home =
-            |other: &Destination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);
+            |other: &ServiceDestination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);
         if kind == Kind::MeshService || self.named(name).iter().any(is_at_home) {
             home
         } else {
@@ -383,7 +399,7 @@ impl Destinations {
         }
     }
 
-    fn add(&mut self, destination: Destination) {
+    fn add(&mut self, destination: ServiceDestination) {
         let resource = destination.resource();
         let place = SortKey::of(resource);
         self.by_kri.set(destination.kri(), &place, Some(&destination));
@@ -402,12 +418,12 @@ impl Destinations {
     }
 
     /// All destinations, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Destination> {
+    pub fn iter(&self) -> impl Iterator<Item = &ServiceDestination> {
         self.all.values()
     }
 
     /// The destination with this KRI. The KRI's section is ignored.
-    pub fn get(&self, kri: &Kri) -> Option<&Destination> {
+    pub fn get(&self, kri: &Kri) -> Option<&ServiceDestination> {
         let all = if kri.section.is_empty() {
             self.by_kri.get(kri)
         } else {
@@ -417,21 +433,21 @@ impl Destinations {
     }
 
     /// The destinations with this display name, oldest first.
-    pub fn named(&self, name: &str) -> &[Destination] {
+    pub fn named(&self, name: &str) -> &[ServiceDestination] {
         self.by_display_name.get(name)
     }
 
     /// Looks up a port by its KRI. The section is the port's name or number. A KRI without a section finds the port only if the destination has exactly one.
-    pub fn port(&self, kri: &Kri) -> Option<Backend<'_>> {
+    pub fn port(&self, kri: &Kri) -> Option<DestinationPort<'_>> {
         let destination = self.get(kri)?;
-        Some(Backend {
+        Some(DestinationPort {
             destination,
             port: find_port(destination, &kri.section)?,
         })
     }
 
     /// Destinations of a kind that have all these labels, oldest first. Empty labels match all destinations of the kind.
-    pub fn with_labels<'s, 'w>(&'s self, kind: Kind, wanted: &'w Labels) -> impl Iterator<Item = &'s Destination> + use<'s, 'w> {
+    pub fn with_labels<'s, 'w>(&'s self, kind: Kind, wanted: &'w Labels) -> impl Iterator<Item = &'s ServiceDestination> + use<'s, 'w> {
         let name = wanted.get(labels::DISPLAY_NAME);
         let all = name.is_none().then(|| self.all.values());
         let named = name.map_or(&[][..], |name| self.named(name));
@@ -444,14 +460,14 @@ impl Destinations {
     /// Finds the oldest destination that has the labels `wanted`, and returns its port `section`. Destinations in the namespace `near` come
     /// first, so that a service of the same name in another namespace takes no calls. Empty labels select nothing. If that destination
     /// lacks the port, returns `None`, even if a newer destination has the port.
-    fn resolve(&self, kind: Kind, wanted: &Labels, section: &str, near: &str) -> Option<Backend<'_>> {
+    fn resolve(&self, kind: Kind, wanted: &Labels, section: &str, near: &str) -> Option<DestinationPort<'_>> {
         if wanted.is_empty() {
             return None;
         }
-        let is_near = |found: &&Destination| found.resource().label(labels::K8S_NAMESPACE).unwrap_or_default() == near;
+        let is_near = |found: &&ServiceDestination| found.resource().label(labels::K8S_NAMESPACE).unwrap_or_default() == near;
         let all = || self.with_labels(kind, wanted);
         let destination = all().find(is_near).or_else(|| all().next())?;
-        Some(Backend {
+        Some(DestinationPort {
             destination,
             port: find_port(destination, section)?,
         })
@@ -459,7 +475,7 @@ impl Destinations {
 }
 
 /// Returns the first port whose name or number is `section`. If `section` is empty, the destination must have exactly one port.
-fn find_port<'a>(destination: &'a Destination, section: &str) -> Option<&'a Port> {
+fn find_port<'a>(destination: &'a ServiceDestination, section: &str) -> Option<&'a MeshServicePort> {
     if section.is_empty() {
         return match destination.ports() {
             [only] => Some(only),

@@ -11,11 +11,13 @@ use serde::Deserialize;
 use serde_json::Value;
 use ursa_model::{
     Kri,
-    kind::mesh_http_route::{BackendRef, Filter, FilterType, Match, NO_MATCHING_RULE, PathMatch, PathMatchType, Rule, UNRESOLVED},
+    kind::mesh_http_route::{
+        BackendRef, FilterType, HttpRouteFilter, HttpRouteMatch, HttpRouteRule, NO_MATCHING_RULE, PathMatch, PathMatchType, UNRESOLVED,
+    },
     labels,
 };
 
-use crate::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_backend_near};
+use crate::{DestinationIndex, DestinationPort, ResourceRules, RuleOrigin, resolve_backend_near};
 
 /// Name of the default catch-all route. As in Kuma, it is the hash of the route's matches.
 pub const DEFAULT_ROUTE: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
@@ -25,14 +27,14 @@ const WHOLE: u32 = 100;
 /// One HTTP route. A prefix match other than `/` becomes two Envoy routes: one for the path itself,
 /// and one for the paths below it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct ResolvedHttpRoute {
     /// `<KRI of the policy>_rule_<index of its to item>`, or [`DEFAULT_ROUTE`]. Several routes may share a name.
     pub name: String,
     /// The KRI of the MeshHTTPRoute, without section, by which other policies refer to it. `None` for the default route.
     pub policy: Option<Kri>,
     /// The route's match. Its path is always set.
-    pub matching: Match,
-    pub filters: Vec<Filter>,
+    pub matching: HttpRouteMatch,
+    pub filters: Vec<HttpRouteFilter>,
     /// The backends that get the requests. No backend has weight 0. The list is empty only if `all_unresolved` is set.
     pub backends: Vec<RouteBackend>,
     /// Total weight of the rule's backends that cannot be resolved to an existing port. Their share of the requests gets an error.
@@ -56,7 +58,7 @@ pub struct RouteBackend {
     pub weight: u32,
 }
 
-impl Route {
+impl ResolvedHttpRoute {
     /// Whether a filter answers with a redirect, so that no backend is called.
     pub fn redirects(&self) -> bool {
         self.filters.iter().any(|f| f.kind == FilterType::RequestRedirect)
@@ -78,11 +80,11 @@ impl Route {
 
 /// Returns the routes to a port in the order in which they are tried, ending with a catch-all.
 /// A port that is not HTTP gets routes only if a rule names backends. Otherwise it is proxied as TCP.
-pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &Destinations) -> Vec<Route> {
+pub fn routes(rules: Option<&ResourceRules>, to: &DestinationPort<'_>, destinations: &DestinationIndex) -> Vec<ResolvedHttpRoute> {
     /// The merged rules of a policy's `to` item, without its `targetRef`.
     #[derive(Clone, Deserialize)]
     struct Merged {
-        rules: Vec<Rule>,
+        rules: Vec<HttpRouteRule>,
     }
     let own = to.kri();
     let merged = rules.and_then(|rules| rules.exactly(&own));
@@ -96,7 +98,7 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
         weight: WHOLE,
     };
     let origins = merged.map_or(&[][..], |merged| merged.of_rules.as_slice());
-    let mut routes: Vec<Route> = rules
+    let mut routes: Vec<ResolvedHttpRoute> = rules
         .iter()
         .zip(origins)
         .flat_map(|(rule, origin)| {
@@ -107,12 +109,12 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
         })
         .collect();
     routes.sort_by_key(|r| precedence(&r.matching));
-    let catch_all = Match {
+    let catch_all = HttpRouteMatch {
         path: Some(root()),
-        ..Match::default()
+        ..HttpRouteMatch::default()
     };
     if !routes.iter().any(|r| r.matching == catch_all) {
-        routes.push(Route {
+        routes.push(ResolvedHttpRoute {
             name: DEFAULT_ROUTE.into(),
             policy: None,
             matching: catch_all,
@@ -135,7 +137,7 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
 }
 
 /// Whether a rule has backends of its own. Callers then speak HTTP to its port, whatever the port declares.
-pub fn names_backends(rule: &Rule) -> bool {
+pub fn names_backends(rule: &HttpRouteRule) -> bool {
     rule.default.backend_refs.as_ref().is_some_and(|backends| !backends.is_empty())
 }
 
@@ -164,7 +166,7 @@ fn root() -> PathMatch {
 /// Builds one route for each match of a rule, with its backends and mirrors resolved. `origin` is
 /// the policy with the highest precedence that has a rule with these matches. `resolve` returns the
 /// cluster of a backend.
-pub fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<Route> {
+pub fn routes_of(rule: &HttpRouteRule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<ResolvedHttpRoute> {
     let policy = &origin.policy;
     let mut cluster = |backend: &BackendRef| if backend.weight > 0 { resolve(backend) } else { None };
     let named = rule.default.backend_refs.as_deref().unwrap_or_default();
@@ -186,10 +188,10 @@ pub fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&Back
         .filter(|(_, f)| f.kind == FilterType::RequestMirror)
         .filter_map(|(i, f)| Some((i, cluster(&f.request_mirror.as_ref()?.backend_ref)?)))
         .collect();
-    let route = Route {
+    let route = ResolvedHttpRoute {
         name: policy.clone().with_section(format!("rule_{}", origin.rule_index)).to_string(),
         policy: Some(policy.clone()),
-        matching: Match::default(),
+        matching: HttpRouteMatch::default(),
         filters,
         all_unresolved: !named.is_empty() && backends.is_empty(),
         backends,
@@ -198,7 +200,7 @@ pub fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&Back
         mirrors,
         timeout: rule.default.request_timeout.map(|timeout| timeout.0),
     };
-    let for_match = |m: &Match| Route {
+    let for_match = |m: &HttpRouteMatch| ResolvedHttpRoute {
         matching: m.clone(),
         ..route.clone()
     };
@@ -226,12 +228,12 @@ fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
 }
 
 /// The sort key of a match. [`precedence`] computes it.
-pub type Precedence = (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>);
+pub type MatchPrecedence = (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>);
 
 /// Returns the sort key for the Gateway API's precedence; a smaller key is tried first. The order is: exact paths, prefixes, regular expressions,
 /// no path. Among prefixes and expressions, the longer comes first. Ties go to the match with a method, then with more headers, then with more
 /// query parameters.
-pub fn precedence(m: &Match) -> Precedence {
+pub fn precedence(m: &HttpRouteMatch) -> MatchPrecedence {
     let (kind, len) = match &m.path {
         Some(p) if p.kind == PathMatchType::Exact => (0, 0),
         Some(p) if p.kind == PathMatchType::PathPrefix => (1, p.value.len()),
@@ -249,8 +251,8 @@ pub fn precedence(m: &Match) -> Precedence {
 }
 
 /// The clusters that routes send requests to, mirrored ones included.
-pub fn clusters<'a>(routes: impl IntoIterator<Item = &'a Route>) -> BTreeSet<Kri> {
-    let of = |r: &'a Route| r.backends.iter().map(|b| &b.destination).chain(r.mirrors.values()).cloned();
+pub fn clusters<'a>(routes: impl IntoIterator<Item = &'a ResolvedHttpRoute>) -> BTreeSet<Kri> {
+    let of = |r: &'a ResolvedHttpRoute| r.backends.iter().map(|b| &b.destination).chain(r.mirrors.values()).cloned();
     routes.into_iter().flat_map(of).collect()
 }
 

@@ -12,7 +12,7 @@ use ursa_model::{
     kuma_tags, labels, template,
 };
 
-use crate::parsed::Parsed;
+use crate::parsed::ParsedResource;
 
 const DEFAULT_TRUST_DOMAIN: &str = "{{ .Mesh }}.{{ .Zone }}.mesh.local";
 const DEFAULT_PATH: &str = "/workload/{{ .Workload }}";
@@ -27,14 +27,14 @@ fn wanted(identity: &MeshIdentity) -> Option<&Labels> {
 
 /// All identities that select a proxy, best first: most labels in the selector, then smallest name. The first one issues the certificate.
 pub fn selecting<'a>(
-    identities: impl IntoIterator<Item = &'a Arc<Parsed<MeshIdentity>>>,
-    dataplane: &Parsed<Dataplane>,
-) -> Vec<&'a Arc<Parsed<MeshIdentity>>> {
+    identities: impl IntoIterator<Item = &'a Arc<ParsedResource<MeshIdentity>>>,
+    dataplane: &ParsedResource<Dataplane>,
+) -> Vec<&'a Arc<ParsedResource<MeshIdentity>>> {
     let mut found: Vec<_> = identities
         .into_iter()
         .filter(|i| wanted(&i.spec).is_some_and(|labels| dataplane.resource.matches_labels(labels)))
         .collect();
-    let specificity = |i: &Parsed<MeshIdentity>| wanted(&i.spec).map_or(0, Labels::len);
+    let specificity = |i: &ParsedResource<MeshIdentity>| wanted(&i.spec).map_or(0, Labels::len);
     found.sort_by(|a, b| {
         let most_labels = specificity(b).cmp(&specificity(a));
         most_labels.then_with(|| a.resource.name().cmp(b.resource.name()))
@@ -44,7 +44,7 @@ pub fn selecting<'a>(
 
 /// Renders the SPIFFE trust domain of a MeshIdentity for the proxies in `zone`. If the MeshIdentity was created in a zone, the name of that
 /// zone is used instead of `zone`.
-pub fn trust_domain(identity: &Parsed<MeshIdentity>, zone: &str) -> Result<String, template::Error> {
+pub fn trust_domain(identity: &ParsedResource<MeshIdentity>, zone: &str) -> Result<String, template::Error> {
     let resource = &identity.resource;
     let written = identity.spec.spiffe_id.as_ref().and_then(|s| s.trust_domain.as_deref());
     let zone = resource.zone().unwrap_or(zone);
@@ -63,7 +63,11 @@ pub fn path_template(identity: &MeshIdentity) -> Option<&str> {
 }
 
 /// The SPIFFE id that an identity gives a proxy of `zone`.
-pub fn spiffe_id(identity: &Parsed<MeshIdentity>, zone: &str, dataplane: &Parsed<Dataplane>) -> Result<String, template::Error> {
+pub fn spiffe_id(
+    identity: &ParsedResource<MeshIdentity>,
+    zone: &str,
+    dataplane: &ParsedResource<Dataplane>,
+) -> Result<String, template::Error> {
     let domain = trust_domain(identity, zone)?;
     let label = |key: &str| dataplane.resource.label(key).map(str::to_owned);
     let value = |name: &str| match name {

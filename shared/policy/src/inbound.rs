@@ -14,14 +14,14 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use ursa_model::{
     Kri,
-    kind::caller::{Match, SpiffeIdMatchType},
+    kind::caller::{CallerMatch, SpiffeIdMatchType},
 };
 
 use crate::{
     merge::merge_confs,
     outbound::RuleOrigin,
-    policy::Policy,
-    typed::{self, Conf, ParsedConfCache},
+    policy::ParsedPolicy,
+    typed::{self, ParsedConfCache, TypedPolicyConf},
 };
 
 /// An inbound rule with at most one match. An item of a policy's `rules` that has several `matches` becomes one `InboundRule` per match.
@@ -29,7 +29,7 @@ use crate::{
 pub struct InboundRule {
     /// The callers that the rule applies to. `None` means all.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub matching: Option<Match>,
+    pub matching: Option<CallerMatch>,
     pub conf: Arc<Value>,
     pub origin: RuleOrigin,
 }
@@ -56,7 +56,7 @@ pub struct InboundRules {
 
 impl InboundRules {
     /// Builds the rules from policies of one kind, given in rising precedence.
-    pub(crate) fn new<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> Self {
+    pub(crate) fn new<'a>(policies: impl IntoIterator<Item = &'a ParsedPolicy>) -> Self {
         let (mut rules, mut unreadable) = (Vec::new(), None);
         for policy in policies {
             let kri = policy.kri();
@@ -88,7 +88,7 @@ impl InboundRules {
         }
     }
 
-    /// Returns a policy that selects the inbound, but whose rules cannot be read ([`Policy::unreadable`]).
+    /// Returns a policy that selects the inbound, but whose rules cannot be read ([`ParsedPolicy::unreadable`]).
     pub fn unreadable(&self) -> Option<&Kri> {
         self.unreadable.as_ref()
     }
@@ -109,13 +109,13 @@ impl InboundRules {
     }
 
     /// The merged configuration for all traffic, if there is any.
-    pub fn for_all<C: Conf>(&self) -> Option<C> {
+    pub fn for_all<C: TypedPolicyConf>(&self) -> Option<C> {
         self.for_all.get(|| self.merged(|rule| rule.matching.is_none()))
     }
 
     /// The merged configuration for traffic with exactly this SNI from any caller, if there is any.
     pub fn for_sni<C: DeserializeOwned>(&self, sni: &str) -> Option<C> {
-        let names_it = |m: &Match| m.spiffe_id.is_none() && m.sni.as_ref().is_some_and(|s| s.value == sni);
+        let names_it = |m: &CallerMatch| m.spiffe_id.is_none() && m.sni.as_ref().is_some_and(|s| s.value == sni);
         self.merged(|rule| rule.matching.as_ref().is_some_and(names_it))
     }
 
@@ -129,7 +129,11 @@ impl InboundRules {
         }
         let applicable = self.rules.iter().filter(|rule| asked(rule).is_none_or(|asked| asked.value == sni));
         let without_sni = |rule: &InboundRule| InboundRule {
-            matching: rule.matching.clone().map(|m| Match { sni: None, ..m }).filter(|m| !m.is_empty()),
+            matching: rule
+                .matching
+                .clone()
+                .map(|m| CallerMatch { sni: None, ..m })
+                .filter(|m| !m.is_empty()),
             ..rule.clone()
         };
         let mut rules: Vec<(bool, InboundRule)> = applicable.map(|rule| (asked(rule).is_some(), without_sni(rule))).collect();
@@ -150,7 +154,7 @@ impl InboundRules {
 
     /// Builds an index of the rules that apply to specific callers, to speed up repeated lookups.
     pub fn of_callers(&self) -> CallerRules<'_> {
-        let named: Vec<(&Match, &InboundRule)> = self
+        let named: Vec<(&CallerMatch, &InboundRule)> = self
             .rules
             .iter()
             .filter_map(|r| r.matching.as_ref().filter(|m| m.spiffe_id.is_some()).map(|m| (m, r)))
@@ -171,33 +175,33 @@ impl InboundRules {
 pub struct CallerRules<'a> {
     /// The merged configuration for all traffic.
     all: Option<Arc<Value>>,
-    named: Vec<(&'a Match, &'a InboundRule)>,
+    named: Vec<(&'a CallerMatch, &'a InboundRule)>,
     by_text: BTreeMap<(SpiffeIdMatchType, &'a str), Vec<usize>>,
 }
 
 impl CallerRules<'_> {
     /// The merged configuration for a caller, if there is any. Rules that match the caller override those for all traffic; the most specific one
     /// wins.
-    pub fn get<C: DeserializeOwned>(&self, caller: &Match) -> Option<C> {
+    pub fn get<C: DeserializeOwned>(&self, caller: &CallerMatch) -> Option<C> {
         let named = self.applicable(caller)?.into_iter().map(|rule| &rule.conf);
         typed::read(&*merge_confs(self.all.iter().chain(named))?)
     }
 
     /// The origin of the most specific rule that matches the caller and whose configuration passes the predicate `says`. If `None`, the rules for all traffic
     /// apply ([`InboundRules::source`]).
-    pub fn source(&self, caller: &Match, says: impl Fn(&Value) -> bool) -> Option<&RuleOrigin> {
+    pub fn source(&self, caller: &CallerMatch, says: impl Fn(&Value) -> bool) -> Option<&RuleOrigin> {
         let mut named = self.applicable(caller)?.into_iter().rev();
         named.find(|rule| says(&rule.conf)).map(|rule| &rule.origin)
     }
 
     /// The rules that match the caller exactly or by prefix, the most specific last.
-    fn applicable(&self, caller: &Match) -> Option<Vec<&InboundRule>> {
+    fn applicable(&self, caller: &CallerMatch) -> Option<Vec<&InboundRule>> {
         let id = caller.spiffe_id.as_ref()?;
         let prefixes = (0..=id.value.len())
             .filter_map(|end| id.value.get(..end))
             .map(|text| (SpiffeIdMatchType::Prefix, text));
         let itself = (id.kind == SpiffeIdMatchType::Exact).then_some((id.kind, id.value.as_str()));
-        let mut applicable: Vec<&(&Match, &InboundRule)> = itself
+        let mut applicable: Vec<&(&CallerMatch, &InboundRule)> = itself
             .into_iter()
             .chain(prefixes)
             .filter_map(|text| self.by_text.get(&text))
@@ -213,19 +217,19 @@ impl CallerRules<'_> {
 
 /// Returns the distinct SPIFFE ID matches of these rules, in the order in which a proxy must try them. Exact IDs come before prefixes, matches with an SNI
 /// before those without, and longer prefixes before shorter ones.
-pub fn callers<'a>(kinds: impl IntoIterator<Item = &'a InboundRules>) -> Vec<&'a Match> {
+pub fn callers<'a>(kinds: impl IntoIterator<Item = &'a InboundRules>) -> Vec<&'a CallerMatch> {
     let named = kinds
         .into_iter()
         .flat_map(InboundRules::iter)
         .filter_map(|rule| rule.matching.as_ref());
     let mut seen = BTreeSet::new();
-    let mut callers: Vec<&Match> = named.filter(|m| m.spiffe_id.is_some() && seen.insert(*m)).collect();
+    let mut callers: Vec<&CallerMatch> = named.filter(|m| m.spiffe_id.is_some() && seen.insert(*m)).collect();
     callers.sort_by_key(|m| rank(m));
     callers
 }
 
 /// How specific a match is. A smaller value is more specific.
-fn specificity(matching: Option<&Match>) -> (u8, bool) {
+fn specificity(matching: Option<&CallerMatch>) -> (u8, bool) {
     let spiffe_id = matching.and_then(|m| m.spiffe_id.as_ref()).map(|id| id.kind);
     let by_caller = match spiffe_id {
         Some(SpiffeIdMatchType::Exact) => 0,
@@ -236,7 +240,7 @@ fn specificity(matching: Option<&Match>) -> (u8, bool) {
 }
 
 /// Like [`specificity`], but a longer prefix is also more specific than a shorter one.
-fn rank(matching: &Match) -> ((u8, bool), Reverse<usize>) {
+fn rank(matching: &CallerMatch) -> ((u8, bool), Reverse<usize>) {
     let prefix = matching.spiffe_id.as_ref().filter(|id| id.kind == SpiffeIdMatchType::Prefix);
     (specificity(Some(matching)), Reverse(prefix.map_or(0, |id| id.value.len())))
 }

@@ -1,6 +1,6 @@
 //! Selects and merges the policies that apply to a proxy, and resolves its destinations. Pure: no I/O, no clock, no Envoy types.
 //!
-//! The input is a mesh's [`Policies`] and [`Destinations`], and a proxy's Dataplane. The result is [`Matched`]: the merged rules of each kind, for
+//! The input is a mesh's [`PolicyIndex`] and [`DestinationIndex`], and a proxy's Dataplane. The result is [`ProxyPolicies`]: the merged rules of each kind, for
 //! each inbound and each destination. It does not depend on the order of the policies. The effect of each kind of policy on Envoy's
 //! configuration is implemented in `zone-cp/envoy/src/policy`.
 //! Source: Kuma, `pkg/plugins/policies/core/{matchers,rules}`.
@@ -49,15 +49,16 @@ mod testing;
 extern crate self as ursa_policy;
 
 pub use destinations::{
-    Backend, Destination, Destinations, Unresolved, callable, guard_service, labels_of_backend, name_of_outbound, names_of_callable,
-    reachable, resolve_backend, resolve_backend_near, resolve_guard, resolve_outbound, unmatched_backends,
+    DestinationIndex, DestinationPort, ServiceDestination, UnresolvedAuthService, callable, guard_service, labels_of_backend,
+    name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_backend_near, resolve_guard, resolve_outbound,
+    unmatched_backends,
 };
 pub use inbound::{CallerRules, InboundRule, InboundRules, callers};
-pub use matching::{Matched, Mesh, Shadow, match_proxy, match_proxy_with};
+pub use matching::{MatchingContext, ProxyPolicies, ShadowPolicies, match_proxy, match_proxy_with};
 pub use outbound::{ResourceRule, ResourceRules, RuleOrigin};
-pub use parsed::Parsed;
-pub use policy::{Policies, Policy};
+pub use parsed::ParsedResource;
+pub use policy::{ParsedPolicy, PolicyIndex};
 pub use proxy::ProxyRule;
-pub use select::{Selected, selects};
+pub use select::{SelectedSections, selects};
 pub use shared::SharedRules;
-pub use typed::Conf;
+pub use typed::TypedPolicyConf;

@@ -9,19 +9,19 @@ use ursa_model::{
 };
 
 use crate::{
-    destinations::Destinations,
+    destinations::DestinationIndex,
     inbound::InboundRules,
     outbound::{self, Resolver, ResourceRules},
-    parsed::Parsed,
-    policy::{Policies, Policy},
+    parsed::ParsedResource,
+    policy::{ParsedPolicy, PolicyIndex},
     proxy::ProxyRule,
-    select::{Selected, is_shadow, selects},
+    select::{SelectedSections, is_shadow, selects},
     shared::SharedRules,
 };
 
 /// The merged policies that apply to one proxy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Matched {
+pub struct ProxyPolicies {
     /// The inbound rules, by section name and then by policy kind. Every inbound and listener has an entry. Each entry contains every
     /// policy kind that supports the `rules` field.
     pub inbound: BTreeMap<String, BTreeMap<Kind, Arc<InboundRules>>>,
@@ -32,7 +32,7 @@ pub struct Matched {
     pub proxy: BTreeMap<Kind, ProxyRule>,
     /// The MeshGateway that this proxy implements. Each of its listeners has an entry in the `inbound` field.
     #[serde(skip)]
-    pub gateway: Option<Parsed<MeshGateway>>,
+    pub gateway: Option<ParsedResource<MeshGateway>>,
     /// Whether one of the policies may make Envoy read the labels of the endpoints that it calls.
     #[serde(skip)]
     pub reads_endpoint_labels: bool,
@@ -42,25 +42,30 @@ pub struct Matched {
 
 /// Whether to include shadow policies, which only preview their effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shadow {
+pub enum ShadowPolicies {
     Ignored,
     Included,
 }
 
 /// Merges the policies that apply to a proxy in the mesh named `mesh`. Ignores shadow policies.
-pub fn match_proxy(policies: &Policies, destinations: &Destinations, dataplane: &Parsed<Dataplane>, mesh: &str) -> Matched {
-    match_proxy_with(policies, destinations, dataplane, mesh, Shadow::Ignored)
+pub fn match_proxy(
+    policies: &PolicyIndex,
+    destinations: &DestinationIndex,
+    dataplane: &ParsedResource<Dataplane>,
+    mesh: &str,
+) -> ProxyPolicies {
+    match_proxy_with(policies, destinations, dataplane, mesh, ShadowPolicies::Ignored)
 }
 
 /// Like [`match_proxy`], but can include shadow policies, for inspection.
 pub fn match_proxy_with(
-    policies: &Policies,
-    destinations: &Destinations,
-    dataplane: &Parsed<Dataplane>,
+    policies: &PolicyIndex,
+    destinations: &DestinationIndex,
+    dataplane: &ParsedResource<Dataplane>,
     mesh: &str,
-    shadow: Shadow,
-) -> Matched {
-    let mesh = Mesh {
+    shadow: ShadowPolicies,
+) -> ProxyPolicies {
+    let mesh = MatchingContext {
         name: mesh,
         policies,
         destinations,
@@ -71,24 +76,24 @@ pub fn match_proxy_with(
 
 /// The inputs of policy matching for one mesh. Use it to match many proxies with a shared cache.
 #[derive(Clone, Copy, Debug)]
-pub struct Mesh<'a> {
+pub struct MatchingContext<'a> {
     pub name: &'a str,
-    pub policies: &'a Policies,
-    pub destinations: &'a Destinations,
+    pub policies: &'a PolicyIndex,
+    pub destinations: &'a DestinationIndex,
     /// The cache of merged rules. It must belong to these policies and destinations.
     pub shared: &'a SharedRules,
 }
 
-impl Mesh<'_> {
+impl MatchingContext<'_> {
     /// Merges the policies that apply to a proxy.
-    pub fn matched(&self, dataplane: &Parsed<Dataplane>, shadow: Shadow) -> Matched {
+    pub fn matched(&self, dataplane: &ParsedResource<Dataplane>, shadow: ShadowPolicies) -> ProxyPolicies {
         let net = &dataplane.spec.networking;
         let inbounds = net.inbound.iter().map(|i| i.section());
         let mut warnings = Vec::new();
         let gateway = self.gateway(dataplane, shadow, &mut warnings);
         let of_gateway = gateway.iter().flat_map(|gateway| &gateway.spec.listeners).map(|l| l.name.clone());
         let sections = inbounds.chain(net.listeners.iter().map(|l| l.section())).chain(of_gateway);
-        let mut matched = Matched {
+        let mut matched = ProxyPolicies {
             inbound: sections.map(|section| (section, BTreeMap::new())).collect(),
             outbound: BTreeMap::new(),
             proxy: BTreeMap::new(),
@@ -108,7 +113,8 @@ impl Mesh<'_> {
                 for (section, rules) in &mut matched.inbound {
                     // A gateway's Dataplane does not list its listeners, so `s.sections` cannot contain them and `s.whole` is set instead.
                     // In that case, compare the listener's name with the section name in the policy's target.
-                    let is_about = |policy: &Policy, s: &Selected| s.sections.contains(section) || (s.whole && policy.includes(section));
+                    let is_about =
+                        |policy: &ParsedPolicy, s: &SelectedSections| s.sections.contains(section) || (s.whole && policy.includes(section));
                     let about = selected.iter().filter(|((_, policy), s)| is_about(policy, s));
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();
                     rules.insert(kind, self.shared.inbound(kind, &about));
@@ -128,7 +134,12 @@ impl Mesh<'_> {
     }
 
     /// Returns the MeshGateway with the highest precedence among those that select the proxy.
-    fn gateway(&self, dataplane: &Parsed<Dataplane>, shadow: Shadow, warnings: &mut Vec<String>) -> Option<Parsed<MeshGateway>> {
+    fn gateway(
+        &self,
+        dataplane: &ParsedResource<Dataplane>,
+        shadow: ShadowPolicies,
+        warnings: &mut Vec<String>,
+    ) -> Option<ParsedResource<MeshGateway>> {
         let mut all = self.selected(Kind::MeshGateway, dataplane, shadow, warnings);
         let ((_, chosen), _) = all.pop()?;
         let name = chosen.resource.display_name();
@@ -144,12 +155,12 @@ impl Mesh<'_> {
                 "MeshGateway {other} has no effect on it: MeshGateway {name} selects it too"
             ));
         }
-        Parsed::parse(chosen.resource.clone()).ok()
+        ParsedResource::parse(chosen.resource.clone()).ok()
     }
 
     /// The merged configuration of one kind for a proxy as a whole.
-    pub fn of_proxy(&self, kind: Kind, dataplane: &Parsed<Dataplane>) -> Option<ProxyRule> {
-        let selected = self.selected(kind, dataplane, Shadow::Ignored, &mut Vec::new());
+    pub fn of_proxy(&self, kind: Kind, dataplane: &ParsedResource<Dataplane>) -> Option<ProxyRule> {
+        let selected = self.selected(kind, dataplane, ShadowPolicies::Ignored, &mut Vec::new());
         ProxyRule::new(selected.iter().map(|((_, policy), _)| *policy))
     }
 
@@ -157,13 +168,13 @@ impl Mesh<'_> {
     fn selected(
         &self,
         kind: Kind,
-        dataplane: &Parsed<Dataplane>,
-        shadow: Shadow,
+        dataplane: &ParsedResource<Dataplane>,
+        shadow: ShadowPolicies,
         warnings: &mut Vec<String>,
-    ) -> Vec<((u32, &Policy), Selected)> {
+    ) -> Vec<((u32, &ParsedPolicy), SelectedSections)> {
         let mut selected = Vec::new();
         for (place, policy) in self.shared.candidates(self.policies, kind, &dataplane.resource) {
-            if shadow == Shadow::Ignored && is_shadow(&policy.resource) {
+            if shadow == ShadowPolicies::Ignored && is_shadow(&policy.resource) {
                 continue;
             }
             match selects(&policy.resource, policy.target.as_ref(), dataplane) {

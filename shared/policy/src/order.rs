@@ -4,24 +4,24 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use ursa_model::{
-    Origin, Resource,
+    Resource, ResourceOrigin,
     kind::common::{TargetKind, TargetRef},
 };
 
-use crate::{defaults::is_initial, policy::Policy, select::Role};
+use crate::{defaults::is_initial, policy::ParsedPolicy, select::PolicyRole};
 
 /// Precedence of a policy or of one of its items: a greater rank wins. Fields are compared in order.
 ///
 /// Kuma leaves ties in input order. Ursa breaks them by the stored name, and then by the item's index in the policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rank<'a> {
+pub struct PolicyRank<'a> {
     /// False for what a mesh's initial policy says of the whole mesh. Everything that a user wrote wins over that.
     is_users: bool,
     /// The top-level target, in rising precedence: Mesh, Dataplane, Dataplane with a section. The number of labels has no effect.
     top: (TargetKind, bool),
     /// The policy's origin, in rising precedence: the global, unknown, a zone.
     origin: u8,
-    role: Role,
+    role: PolicyRole,
     /// The kind of the `to` item's target, and whether the target is a MeshService with a section, which ranks higher. When `rules` items
     /// or whole policies are ranked, this field is the same for all.
     to: (TargetKind, bool),
@@ -35,7 +35,7 @@ fn has_section(target: &TargetRef) -> bool {
     target.section_name.as_deref().is_some_and(|s| !s.is_empty())
 }
 
-impl<'a> Rank<'a> {
+impl<'a> PolicyRank<'a> {
     /// Rank of a whole policy, or of its `rules` item number `index`.
     pub fn of_rule(policy: &'a Resource, top: Option<&TargetRef>, index: usize) -> Self {
         Self {
@@ -44,11 +44,11 @@ impl<'a> Rank<'a> {
                 (t.kind, t.kind == TargetKind::Dataplane && has_section(t))
             }),
             origin: match policy.origin() {
-                Some(Origin::Global) => 0,
+                Some(ResourceOrigin::Global) => 0,
                 None => 1,
-                Some(Origin::Zone) => 2,
+                Some(ResourceOrigin::Zone) => 2,
             },
-            role: Role::of(policy),
+            role: PolicyRole::of(policy),
             to: (TargetKind::Mesh, false),
             display_name: Reverse(policy.display_name()),
             name: policy.name(),
@@ -68,9 +68,9 @@ impl<'a> Rank<'a> {
 }
 
 /// Puts policies into rising precedence.
-pub(crate) fn sort(policies: &mut [Arc<Policy>]) {
-    fn rank(policy: &Policy) -> Rank<'_> {
-        Rank::of_rule(&policy.resource, policy.target.as_ref(), 0)
+pub(crate) fn sort(policies: &mut [Arc<ParsedPolicy>]) {
+    fn rank(policy: &ParsedPolicy) -> PolicyRank<'_> {
+        PolicyRank::of_rule(&policy.resource, policy.target.as_ref(), 0)
     }
     policies.sort_by(|a, b| rank(a).cmp(&rank(b)));
 }

@@ -21,13 +21,13 @@ use ursa_model::{
 };
 
 use crate::{
-    destinations::Destinations,
+    destinations::DestinationIndex,
     merge::{merge_confs, merge_rules},
-    order::Rank,
-    policy::{Policies, Policy, ToItem},
-    select::Role,
+    order::PolicyRank,
+    policy::{ParsedPolicy, PolicyIndex, ToItem},
+    select::PolicyRole,
     text,
-    typed::{self, Conf, ParsedConfCache},
+    typed::{self, ParsedConfCache, TypedPolicyConf},
 };
 
 /// Where a piece of configuration comes from.
@@ -56,7 +56,7 @@ pub struct ResourceRule {
 
 impl ResourceRule {
     /// Parses the configuration into `C`, the Rust type for this policy kind. Validation ensures that this succeeds.
-    pub fn conf<C: Conf>(&self) -> Option<C> {
+    pub fn conf<C: TypedPolicyConf>(&self) -> Option<C> {
         self.typed.get(|| typed::read(&self.conf))
     }
 }
@@ -101,9 +101,9 @@ impl ResourceRules {
 /// The resources that the targets of `to` items can resolve to.
 pub(crate) struct Resolver<'a> {
     pub(crate) mesh: &'a str,
-    pub(crate) destinations: &'a Destinations,
+    pub(crate) destinations: &'a DestinationIndex,
     /// All policies of the mesh, including those that do not apply to the proxy, because a route may be a target.
-    pub(crate) policies: &'a Policies,
+    pub(crate) policies: &'a PolicyIndex,
 }
 
 /// KRI of a Mesh itself.
@@ -121,7 +121,9 @@ impl Resolver<'_> {
     ///
     /// A producer policy configures the proxies of all namespaces and zones, so it targets only resources of its own namespace.
     fn resolve(&self, policy: &Resource, target: &TargetRef) -> BTreeSet<Kri> {
-        let home = policy.label(K8S_NAMESPACE).filter(|_| Role::of(policy) == Role::Producer);
+        let home = policy
+            .label(K8S_NAMESPACE)
+            .filter(|_| PolicyRole::of(policy) == PolicyRole::Producer);
         let may_target = |resource: &Resource| home.is_none() || resource.label(K8S_NAMESPACE) == home;
         if target.kind == TargetKind::Mesh {
             return home.is_none().then(|| mesh_kri(self.mesh)).into_iter().collect();
@@ -148,14 +150,14 @@ impl Resolver<'_> {
 
 /// A `to` item with its policy and index.
 struct Item<'a> {
-    policy: &'a Policy,
+    policy: &'a ParsedPolicy,
     index: usize,
     item: &'a ToItem,
 }
 
 impl Item<'_> {
-    fn rank(&self) -> Rank<'_> {
-        Rank::of_to(&self.policy.resource, self.policy.target.as_ref(), &self.item.target, self.index)
+    fn rank(&self) -> PolicyRank<'_> {
+        PolicyRank::of_to(&self.policy.resource, self.policy.target.as_ref(), &self.item.target, self.index)
     }
 
     fn origin(&self) -> RuleOrigin {
@@ -168,8 +170,8 @@ impl Item<'_> {
 
 /// Merges the `to` items of the policies of one kind into one rule per targeted resource or port. A rule combines the items that target the
 /// whole mesh, the resource, and the port.
-pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Policy>, resolver: &Resolver<'_>) -> ResourceRules {
-    let of_policy = |policy: &'a Policy| policy.to.iter().enumerate().map(move |(index, item)| Item { policy, index, item });
+pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a ParsedPolicy>, resolver: &Resolver<'_>) -> ResourceRules {
+    let of_policy = |policy: &'a ParsedPolicy| policy.to.iter().enumerate().map(move |(index, item)| Item { policy, index, item });
     let mut items: Vec<Item<'a>> = policies.into_iter().flat_map(of_policy).collect();
     items.sort_by(|a, b| a.rank().cmp(&b.rank()));
 

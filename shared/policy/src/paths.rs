@@ -1,12 +1,12 @@
 //! The paths that a route's match covers, and how a rewrite replaces them. Source: Gateway API, `HTTPPathMatch` and `HTTPPathModifier`.
 
-use ursa_model::kind::mesh_http_route::{Filter, Match, PathMatchType, PathRewrite};
+use ursa_model::kind::mesh_http_route::{HttpRouteFilter, HttpRouteMatch, PathMatchType, PathRewrite};
 
-use crate::http_route::Route;
+use crate::http_route::ResolvedHttpRoute;
 
 /// A test of a request's path, without its query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Pattern {
+pub enum PathPattern {
     Exact(String),
     /// The path begins with this text, which ends in a slash.
     Prefix(String),
@@ -16,61 +16,61 @@ pub enum Pattern {
 
 /// Which part of a path a match covers. A rewrite replaces that part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Matched {
+pub enum PathMatchExtent {
     /// The whole path.
     Whole,
     /// The start of the path, up to and including a slash.
     UpToSlash,
 }
 
-impl Pattern {
+impl PathPattern {
     /// Returns the part of a path that this pattern covers.
-    pub fn part(&self) -> Matched {
+    pub fn part(&self) -> PathMatchExtent {
         match self {
-            Self::Prefix(_) => Matched::UpToSlash,
-            Self::Exact(_) | Self::Regex(_) => Matched::Whole,
+            Self::Prefix(_) => PathMatchExtent::UpToSlash,
+            Self::Exact(_) | Self::Regex(_) => PathMatchExtent::Whole,
         }
     }
 }
 
 /// Returns the patterns of a match. A prefix matches whole segments: the path itself, and everything below it.
-pub fn patterns(matching: &Match) -> Vec<Pattern> {
+pub fn patterns(matching: &HttpRouteMatch) -> Vec<PathPattern> {
     let Some(path) = &matching.path else {
-        return vec![Pattern::Prefix("/".into())];
+        return vec![PathPattern::Prefix("/".into())];
     };
     match path.kind {
-        PathMatchType::Exact => vec![Pattern::Exact(path.value.clone())],
-        PathMatchType::RegularExpression => vec![Pattern::Regex(path.value.clone())],
+        PathMatchType::Exact => vec![PathPattern::Exact(path.value.clone())],
+        PathMatchType::RegularExpression => vec![PathPattern::Regex(path.value.clone())],
         PathMatchType::PathPrefix => match path.value.trim_end_matches('/') {
-            "" => vec![Pattern::Prefix("/".into())],
-            trimmed => vec![Pattern::Exact(trimmed.into()), Pattern::Prefix(format!("{trimmed}/"))],
+            "" => vec![PathPattern::Prefix("/".into())],
+            trimmed => vec![PathPattern::Exact(trimmed.into()), PathPattern::Prefix(format!("{trimmed}/"))],
         },
     }
 }
 
 /// Whether one of an outbound's routes matches on the path, or builds a new path from it. The caller's proxy must then normalize paths, or
 /// `/public/../admin` would take the route of `/public`.
-pub fn are_read_by(routes: &[Route]) -> bool {
-    let changes_path = |filter: &Filter| {
+pub fn are_read_by(routes: &[ResolvedHttpRoute]) -> bool {
+    let changes_path = |filter: &HttpRouteFilter| {
         filter.url_rewrite.as_ref().is_some_and(|rewrite| rewrite.path.is_some())
             || filter.request_redirect.as_ref().is_some_and(|redirect| redirect.path.is_some())
     };
     routes.iter().any(|route| {
         let mut headers = route.matching.headers.iter().flatten();
-        patterns(&route.matching) != [Pattern::Prefix("/".into())]
+        patterns(&route.matching) != [PathPattern::Prefix("/".into())]
             || headers.any(|header| header.name.eq_ignore_ascii_case(":path"))
             || route.filters.iter().any(changes_path)
     })
 }
 
 /// Returns the replacement for the matched part of the path. It ends in a slash if the matched part does.
-pub fn replaced_prefix(rewrite: &PathRewrite, matched: Matched) -> Option<String> {
+pub fn replaced_prefix(rewrite: &PathRewrite, matched: PathMatchExtent) -> Option<String> {
     let prefix = rooted(rewrite.replace_prefix_match.as_deref()?);
     let trimmed = prefix.trim_end_matches('/');
     Some(match (matched, trimmed) {
-        (Matched::UpToSlash, trimmed) => format!("{trimmed}/"),
-        (Matched::Whole, "") => "/".into(),
-        (Matched::Whole, trimmed) => trimmed.into(),
+        (PathMatchExtent::UpToSlash, trimmed) => format!("{trimmed}/"),
+        (PathMatchExtent::Whole, "") => "/".into(),
+        (PathMatchExtent::Whole, trimmed) => trimmed.into(),
     })
 }
 

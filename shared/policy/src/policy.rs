@@ -11,15 +11,15 @@ use ursa_model::{
     Kind, Kri, Resource,
     kind::{
         ALL,
-        caller::Match,
+        caller::CallerMatch,
         common::TargetRef,
-        mesh_traffic_permission::{DENY_IN_ALL_ZONES, RuleConf},
+        mesh_traffic_permission::{DENY_IN_ALL_ZONES, PermissionConf},
     },
 };
 
 /// A policy, parsed.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Policy {
+pub struct ParsedPolicy {
     pub resource: Arc<Resource>,
     /// The proxies that the policy applies to. `None` means the whole mesh.
     pub target: Option<TargetRef>,
@@ -65,11 +65,11 @@ pub struct ToItem {
 #[derive(Clone, Debug, PartialEq)]
 pub struct RuleItem {
     /// The item applies to callers that match any of these. Empty means all traffic.
-    pub matches: Vec<Match>,
+    pub matches: Vec<CallerMatch>,
     pub conf: Arc<Value>,
 }
 
-impl Policy {
+impl ParsedPolicy {
     /// Reads a stored policy.
     ///
     /// # Errors
@@ -158,7 +158,7 @@ impl RuleItem {
     /// Lets each exact ID in the `deny` list of a permission match in every trust domain. The stored policy keeps the IDs of the zones
     /// that were known, so a zone of an earlier release or of Kuma still denies those.
     fn deny_in_all_zones(&mut self) -> Result<(), serde_json::Error> {
-        let mut conf = RuleConf::deserialize(&*self.conf)?;
+        let mut conf = PermissionConf::deserialize(&*self.conf)?;
         for id in conf.deny.iter_mut().filter_map(|entry| entry.spiffe_id.as_mut()) {
             if let Some(wider) = id.in_any_domain() {
                 *id = wider;
@@ -184,9 +184,9 @@ impl RuleItem {
 
 /// All policies of one mesh, grouped by kind. Each group keeps its input order. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Policies(BTreeMap<Kind, Arc<Vec<Arc<Policy>>>>);
+pub struct PolicyIndex(BTreeMap<Kind, Arc<Vec<Arc<ParsedPolicy>>>>);
 
-impl Policies {
+impl PolicyIndex {
     /// Builds the next set of policies, reusing the unchanged ones from `self`. `list` returns the resources of a kind in key order. An unreadable
     /// policy is added to `problems`. It is skipped, so that it does not affect the others, unless it is one of the [`GUARD_KINDS`].
     pub fn next<L>(&self, list: impl Fn(Kind) -> L, problems: &mut Vec<String>) -> Self
@@ -201,7 +201,7 @@ impl Policies {
     }
 
     /// Does the work of [`Self::next`] for a single kind.
-    pub fn next_of<L>(&self, kind: Kind, list: L, problems: &mut Vec<String>) -> Vec<Arc<Policy>>
+    pub fn next_of<L>(&self, kind: Kind, list: L, problems: &mut Vec<String>) -> Vec<Arc<ParsedPolicy>>
     where
         L: IntoIterator<Item: Borrow<Arc<Resource>>>,
     {
@@ -209,14 +209,16 @@ impl Policies {
         let mut next = Vec::with_capacity(old.len());
         for resource in list {
             let resource: &Arc<Resource> = resource.borrow();
-            let is_same = |known: &&Arc<Policy>| Arc::ptr_eq(&known.resource, resource);
+            let is_same = |known: &&Arc<ParsedPolicy>| Arc::ptr_eq(&known.resource, resource);
             // Walk the old and the new list together. Both are in key order, and most of their items are the same.
             while !old.peek().is_some_and(is_same) && old.next_if(|known| known.resource.key <= resource.key).is_some() {}
             match old.next_if(is_same) {
                 Some(known) => next.push(known.clone()),
-                None => match Policy::parse(resource.clone()) {
+                None => match ParsedPolicy::parse(resource.clone()) {
                     Ok(policy) => next.push(Arc::new(policy)),
-                    Err(err) if GUARD_KINDS.contains(&kind) => next.push(Arc::new(Policy::unreadable(resource.clone(), err.to_string()))),
+                    Err(err) if GUARD_KINDS.contains(&kind) => {
+                        next.push(Arc::new(ParsedPolicy::unreadable(resource.clone(), err.to_string())))
+                    }
                     Err(err) => problems.push(format!("{} is left out: {err}", resource.key)),
                 },
             }
@@ -231,7 +233,7 @@ impl Policies {
     }
 
     /// Replaces the policies of one kind.
-    pub fn set(&mut self, kind: Kind, policies: Vec<Arc<Policy>>) {
+    pub fn set(&mut self, kind: Kind, policies: Vec<Arc<ParsedPolicy>>) {
         if policies.is_empty() {
             self.0.remove(&kind);
         } else {
@@ -239,31 +241,31 @@ impl Policies {
         }
     }
 
-    pub fn push(&mut self, policy: Arc<Policy>) {
+    pub fn push(&mut self, policy: Arc<ParsedPolicy>) {
         Arc::make_mut(self.0.entry(policy.kind()).or_default()).push(policy);
     }
 
     /// The policies of one kind.
-    pub fn of(&self, kind: Kind) -> &[Arc<Policy>] {
+    pub fn of(&self, kind: Kind) -> &[Arc<ParsedPolicy>] {
         self.0.get(&kind).map_or(&[], |policies| policies.as_slice())
     }
 
     /// Iterates over the policies of all kinds.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Policy>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<ParsedPolicy>> {
         self.0.values().flat_map(|policies| policies.iter())
     }
 
     /// Whether both sets hold the same policies, compared by pointer. Sets with different content never compare as the same.
     pub fn same(&self, other: &Self) -> bool {
-        let same_list = |a: &Arc<Vec<Arc<Policy>>>, b: &Arc<Vec<Arc<Policy>>>| {
+        let same_list = |a: &Arc<Vec<Arc<ParsedPolicy>>>, b: &Arc<Vec<Arc<ParsedPolicy>>>| {
             Arc::ptr_eq(a, b) || (a.len() == b.len() && a.iter().zip(b.iter()).all(|(a, b)| Arc::ptr_eq(a, b)))
         };
         self.0.len() == other.0.len() && self.0.iter().zip(&other.0).all(|((a, x), (b, y))| a == b && same_list(x, y))
     }
 }
 
-impl FromIterator<Arc<Policy>> for Policies {
-    fn from_iter<I: IntoIterator<Item = Arc<Policy>>>(all: I) -> Self {
+impl FromIterator<Arc<ParsedPolicy>> for PolicyIndex {
+    fn from_iter<I: IntoIterator<Item = Arc<ParsedPolicy>>>(all: I) -> Self {
         let mut out = Self::default();
         all.into_iter().for_each(|policy| out.push(policy));
         out

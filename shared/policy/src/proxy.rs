@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{merge::merge_confs, outbound::RuleOrigin, policy::Policy, typed};
+use crate::{merge::merge_confs, outbound::RuleOrigin, policy::ParsedPolicy, typed};
 
 /// The merged configuration of all policies of one kind that apply to a proxy as a whole.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -17,9 +17,9 @@ pub struct ProxyRule {
 
 impl ProxyRule {
     /// Merges policies given in rising precedence. Returns `None` if none has a configuration.
-    pub(crate) fn new<'a>(policies: impl Iterator<Item = &'a Policy>) -> Option<Self> {
-        let confs: Vec<(&Policy, &Arc<Value>)> = policies.filter_map(|policy| Some((policy, policy.conf.as_ref()?))).collect();
-        let origin = |(policy, _): &(&Policy, _)| RuleOrigin {
+    pub(crate) fn new<'a>(policies: impl Iterator<Item = &'a ParsedPolicy>) -> Option<Self> {
+        let confs: Vec<(&ParsedPolicy, &Arc<Value>)> = policies.filter_map(|policy| Some((policy, policy.conf.as_ref()?))).collect();
+        let origin = |(policy, _): &(&ParsedPolicy, _)| RuleOrigin {
             policy: policy.kri(),
             rule_index: 0,
         };

@@ -8,20 +8,20 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use ursa_model::{
-    Kind, Labels, Origin, Resource,
+    Kind, Labels, Resource, ResourceOrigin,
     kind::{
         common::{ProxyType, TargetKind, TargetRef},
         dataplane::Dataplane,
     },
     labels, role,
-    share::Share,
+    share::RolloutShare,
 };
 
-use crate::parsed::Parsed;
+use crate::parsed::ParsedResource;
 
 /// The parts of a proxy that a policy applies to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Selected {
+pub struct SelectedSections {
     /// Section names of inbounds and of listeners.
     pub sections: BTreeSet<String>,
     /// Whether the policy selects a proxy that has no inbounds or listeners. Such a proxy is a delegated gateway, or belongs to an
@@ -29,7 +29,7 @@ pub struct Selected {
     pub whole: bool,
 }
 
-impl Selected {
+impl SelectedSections {
     /// Whether the policy does not apply to the proxy at all.
     pub fn is_empty(&self) -> bool {
         self.sections.is_empty() && !self.whole
@@ -48,15 +48,19 @@ pub fn is_shadow(policy: &Resource) -> bool {
 
 /// Returns the inbounds and listeners of `dataplane` that the policy selects with this top-level `target`. A `target` of `None` means the whole mesh. The
 /// caller must check [`is_shadow`] itself.
-pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed<Dataplane>) -> Result<Selected, UnsupportedTarget> {
+pub fn selects(
+    policy: &Resource,
+    target: Option<&TargetRef>,
+    dataplane: &ParsedResource<Dataplane>,
+) -> Result<SelectedSections, UnsupportedTarget> {
     let proxy = &dataplane.resource;
-    if !same_zone(policy, proxy) || !same_namespace(policy, proxy) || Share::of(policy).is_some_and(|share| !share.contains(proxy)) {
-        return Ok(Selected::default());
+    if !same_zone(policy, proxy) || !same_namespace(policy, proxy) || RolloutShare::of(policy).is_some_and(|share| !share.contains(proxy)) {
+        return Ok(SelectedSections::default());
     }
     let gateway = dataplane.spec.networking.gateway.is_some();
     let proxy_type = if gateway { ProxyType::Gateway } else { ProxyType::Sidecar };
     if target.is_some_and(|t| !t.proxy_types.is_empty() && !t.proxy_types.contains(&proxy_type)) {
-        return Ok(Selected::default());
+        return Ok(SelectedSections::default());
     }
     let section = match target {
         None => None,
@@ -64,7 +68,7 @@ pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
             TargetKind::Mesh => None,
             TargetKind::Dataplane => {
                 if !t.labels.as_ref().is_none_or(|wanted| has_labels(proxy, wanted)) {
-                    return Ok(Selected::default());
+                    return Ok(SelectedSections::default());
                 }
                 t.section_name.as_deref().filter(|s| !s.is_empty())
             }
@@ -78,7 +82,7 @@ pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
         .iter()
         .map(|i| i.section())
         .chain(net.listeners.iter().map(|l| l.section()));
-    Ok(Selected {
+    Ok(SelectedSections {
         sections: sections.filter(|have| section.is_none_or(|s| s == have)).collect(),
         whole: gateway || (only_calls && section.is_none()),
     })
@@ -86,7 +90,10 @@ pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
 
 /// A policy created in a zone applies only to that zone's proxies, unless it has the producer role.
 fn same_zone(policy: &Resource, proxy: &Resource) -> bool {
-    if Role::of(policy) == Role::Producer || proxy.origin() != Some(Origin::Zone) || policy.origin() != Some(Origin::Zone) {
+    if PolicyRole::of(policy) == PolicyRole::Producer
+        || proxy.origin() != Some(ResourceOrigin::Zone)
+        || policy.origin() != Some(ResourceOrigin::Zone)
+    {
         return true;
     }
     match (policy.zone(), proxy.zone()) {
@@ -97,12 +104,12 @@ fn same_zone(policy: &Resource, proxy: &Resource) -> bool {
 
 /// A consumer or workload-owner policy applies only to the proxies of its namespace. So does a producer policy that creates files.
 fn same_namespace(policy: &Resource, proxy: &Resource) -> bool {
-    match Role::of(policy) {
-        Role::Producer if policy.kind() != Kind::MeshAccessLog || !role::creates_files(&policy.spec) => true,
-        Role::Producer | Role::Consumer | Role::WorkloadOwner => policy
+    match PolicyRole::of(policy) {
+        PolicyRole::Producer if policy.kind() != Kind::MeshAccessLog || !role::creates_files(&policy.spec) => true,
+        PolicyRole::Producer | PolicyRole::Consumer | PolicyRole::WorkloadOwner => policy
             .label(labels::K8S_NAMESPACE)
             .is_some_and(|ns| ns == proxy.label(labels::K8S_NAMESPACE).unwrap_or_default()),
-        Role::Unknown | Role::System => true,
+        PolicyRole::Unknown | PolicyRole::System => true,
     }
 }
 
@@ -120,7 +127,7 @@ pub fn has_labels(proxy: &Resource, wanted: &Labels) -> bool {
 
 /// The role of a policy (label `kuma.io/policy-role`), in rising precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum PolicyRole {
     Unknown,
     System,
     Producer,
@@ -128,7 +135,7 @@ pub enum Role {
     WorkloadOwner,
 }
 
-impl Role {
+impl PolicyRole {
     /// The role of a policy; `System` when it has none.
     pub fn of(policy: &Resource) -> Self {
         match policy.label(labels::POLICY_ROLE).unwrap_or_default() {

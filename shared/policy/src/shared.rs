@@ -17,7 +17,7 @@ use crate::{
     inbound::InboundRules,
     order,
     outbound::ResourceRules,
-    policy::{Policies, Policy},
+    policy::{ParsedPolicy, PolicyIndex},
 };
 
 /// A set of policies of one kind. Each element is an index into `Sorted::all`, which lists that kind's policies in rising precedence.
@@ -35,7 +35,7 @@ pub struct SharedRules {
 #[derive(Debug, Default)]
 struct Sorted {
     /// The policies, in rising precedence.
-    all: Vec<Arc<Policy>>,
+    all: Vec<Arc<ParsedPolicy>>,
     /// For each workload, the indexes of the policies that target only that workload. In a large mesh, most policies target a single
     /// workload.
     by_workload: HashMap<String, PolicyIndexes>,
@@ -44,7 +44,7 @@ struct Sorted {
 }
 
 impl Sorted {
-    fn of(policies: &[Arc<Policy>]) -> Self {
+    fn of(policies: &[Arc<ParsedPolicy>]) -> Self {
         let mut all = policies.to_vec();
         order::sort(&mut all);
         let mut out = Self::default();
@@ -63,7 +63,7 @@ impl Sorted {
 
 impl SharedRules {
     /// The policies of a kind that may apply to a proxy, with their indexes, in rising precedence.
-    pub(crate) fn candidates<'a>(&'a self, policies: &Policies, kind: Kind, dataplane: &Resource) -> Vec<(u32, &'a Policy)> {
+    pub(crate) fn candidates<'a>(&'a self, policies: &PolicyIndex, kind: Kind, dataplane: &Resource) -> Vec<(u32, &'a ParsedPolicy)> {
         let sorted = self.sorted.get_or_init(|| {
             let kinds = ALL.iter().filter(|kind| kind.descriptor().policy.is_some());
             kinds.map(|kind| (*kind, Sorted::of(policies.of(*kind)))).collect()
@@ -80,14 +80,19 @@ impl SharedRules {
     }
 
     /// Returns the merged inbound rules of the policies `chosen`, from the cache if possible.
-    pub(crate) fn inbound(&self, kind: Kind, chosen: &[(u32, &Policy)]) -> Arc<InboundRules> {
+    pub(crate) fn inbound(&self, kind: Kind, chosen: &[(u32, &ParsedPolicy)]) -> Arc<InboundRules> {
         once(&self.inbound, kind, chosen, || {
             InboundRules::new(chosen.iter().map(|(_, policy)| *policy))
         })
     }
 
     /// The outbound rules of these policies. Calls `build` if they are not cached.
-    pub(crate) fn outbound(&self, kind: Kind, chosen: &[(u32, &Policy)], build: impl FnOnce() -> ResourceRules) -> Arc<ResourceRules> {
+    pub(crate) fn outbound(
+        &self,
+        kind: Kind,
+        chosen: &[(u32, &ParsedPolicy)],
+        build: impl FnOnce() -> ResourceRules,
+    ) -> Arc<ResourceRules> {
         once(&self.outbound, kind, chosen, build)
     }
 }
@@ -95,7 +100,7 @@ impl SharedRules {
 fn once<T>(
     known: &Mutex<HashMap<(Kind, PolicyIndexes), Arc<T>>>,
     kind: Kind,
-    chosen: &[(u32, &Policy)],
+    chosen: &[(u32, &ParsedPolicy)],
     build: impl FnOnce() -> T,
 ) -> Arc<T> {
     let key = (kind, chosen.iter().map(|(place, _)| *place).collect());

@@ -8,15 +8,15 @@ use ursa_model::{
     Kind, Kri,
     kind::{
         mesh_http_route::BackendRef,
-        mesh_tcp_route::{Rule, RuleConf},
+        mesh_tcp_route::{TcpRouteConf, TcpRouteRule},
     },
 };
 
-use crate::{Backend, Destinations, Matched, http_route::RouteBackend, resolve_backend_near};
+use crate::{DestinationIndex, DestinationPort, ProxyPolicies, http_route::RouteBackend, resolve_backend_near};
 
 /// The weighted backends of TCP connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Split {
+pub struct TcpTrafficSplit {
     /// The backends that exist and have a weight above 0.
     pub backends: Vec<RouteBackend>,
     /// Total weight of the backends that do not exist. Above 0 if no backend exists.
@@ -26,25 +26,25 @@ pub struct Split {
 /// The merged rules of a policy's `to` item, without its `targetRef`.
 #[derive(Clone, Deserialize)]
 struct Rules {
-    rules: Vec<Rule>,
+    rules: Vec<TcpRouteRule>,
 }
 
 /// Returns the backends that policies give to a port, if any. A MeshHTTPRoute takes precedence.
-pub fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinations) -> Option<Split> {
+pub fn split(matched: &ProxyPolicies, to: &DestinationPort<'_>, destinations: &DestinationIndex) -> Option<TcpTrafficSplit> {
     let own = to.kri();
     let rule = |kind| matched.outbound.get(&kind)?.exactly(&own);
     let merged = rule(Kind::MeshTCPRoute)?;
     if to.port.is_http_like() && rule(Kind::MeshHTTPRoute).is_some() {
         return None;
     }
-    let said: RuleConf = merged.conf::<Rules>()?.rules.into_iter().next()?.default;
+    let said: TcpRouteConf = merged.conf::<Rules>()?.rules.into_iter().next()?.default;
     let namespace = merged.of_rules.first().map(|origin| origin.policy.namespace.as_str());
     let resolve =
         |backend: &BackendRef| Some(resolve_backend_near(backend, namespace.unwrap_or_default(), &own.namespace, destinations)?.kri());
-    Some(Split::of(&said.backend_refs?, resolve))
+    Some(TcpTrafficSplit::of(&said.backend_refs?, resolve))
 }
 
-impl Split {
+impl TcpTrafficSplit {
     /// Builds the split from a rule's backends. `resolve` gives the cluster of a backend.
     pub fn of(backends: &[BackendRef], mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Self {
         let mut split = Self {
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Policies,
+        PolicyIndex,
         testing::{destinations, kri, matched, policies, west},
     };
 
@@ -87,7 +87,7 @@ mod tests {
         json!({"to": [{"targetRef": target, "rules": [{"default": {"backendRefs": backends}}]}]})
     }
 
-    fn shown(policies: &Policies, port: &str) -> Option<(Vec<(String, u32)>, u32)> {
+    fn shown(policies: &PolicyIndex, port: &str) -> Option<(Vec<(String, u32)>, u32)> {
         let destinations = destinations();
         let split = split(&matched(policies), &destinations.port(&kri(port)).unwrap(), &destinations)?;
         let backends = split

@@ -11,9 +11,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// A type that a policy configuration can be parsed into.
-pub trait Conf: DeserializeOwned + Clone + Send + Sync + 'static {}
+pub trait TypedPolicyConf: DeserializeOwned + Clone + Send + Sync + 'static {}
 
-impl<C: DeserializeOwned + Clone + Send + Sync + 'static> Conf for C {}
+impl<C: DeserializeOwned + Clone + Send + Sync + 'static> TypedPolicyConf for C {}
 
 /// A cache for one parsed configuration. It holds only derived data, so all instances compare equal.
 #[derive(Clone, Default)]
@@ -21,7 +21,7 @@ pub(crate) struct ParsedConfCache(OnceLock<Option<Arc<dyn Any + Send + Sync>>>);
 
 impl ParsedConfCache {
     /// Returns the cached value, calling `read` on first use. Only the first requested type is cached; other types are read each time.
-    pub(crate) fn get<C: Conf>(&self, read: impl Fn() -> Option<C>) -> Option<C> {
+    pub(crate) fn get<C: TypedPolicyConf>(&self, read: impl Fn() -> Option<C>) -> Option<C> {
         let first = self
             .0
             .get_or_init(|| read().map(|conf| Arc::new(conf) as Arc<dyn Any + Send + Sync>));

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tracing::warn;
 use ursa_runtime::{CancellationToken, ReadinessGuard};
 
-use crate::control_plane::NamesFeed;
-use crate::readiness::Phase;
+use crate::control_plane::DnsTableWatcher;
+use crate::readiness::SupervisorPhase;
 
 #[derive(Deserialize)]
 struct Answer {
@@ -44,12 +44,12 @@ impl Acceptance {
     /// goes on after that, so that a sidecar costs the zone no further connection.
     pub(crate) async fn follow(
         self,
-        feed: NamesFeed,
-        mut phases: watch::Receiver<Phase>,
+        feed: DnsTableWatcher,
+        mut phases: watch::Receiver<SupervisorPhase>,
         not_ready: [ReadinessGuard; 2],
         is_ingress: bool,
     ) {
-        if phases.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_err() {
+        if phases.wait_for(|phase| !matches!(phase, SupervisorPhase::Starting)).await.is_err() {
             return;
         }
         let (mut not_ready, done) = (Some(not_ready), CancellationToken::new());

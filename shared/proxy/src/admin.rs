@@ -16,7 +16,7 @@ use http_body_util::Full;
 use serde::Deserialize;
 use tokio::net::{TcpStream, UnixStream};
 
-use ursa_runtime::Tasks;
+use ursa_runtime::TaskGroup;
 use ursa_runtime::lease::within;
 
 use crate::http1::{self, Connection};
@@ -81,7 +81,7 @@ pub enum Error {
 
 /// Envoy's answer to `/ready`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct EnvoyReadiness {
     /// Whether the status is 200, which means that Envoy has its configuration and is serving.
     pub live: bool,
     /// Envoy's name for its state: `LIVE`, `DRAINING`, `PRE_INITIALIZING`, `INITIALIZING`.
@@ -90,7 +90,7 @@ pub struct State {
 
 /// Counts of client connections, summed over all Envoy listeners that carry application traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Connections {
+pub struct ConnectionCounts {
     /// Number of connections that are open now.
     pub active: u64,
     /// Number of connections opened since Envoy started. It includes connections that opened and closed between two polls.
@@ -99,7 +99,7 @@ pub struct Connections {
     pub idle: u64,
 }
 
-impl Connections {
+impl ConnectionCounts {
     /// Whether connections are open, and each is an idle connection to an inbound HTTP port.
     pub fn are_all_idle(&self) -> bool {
         self.active > 0 && self.active == self.idle
@@ -108,13 +108,13 @@ impl Connections {
 
 /// Client of one Envoy's admin interface. Cheap to clone. Every call opens a new connection, because Envoy may close idle ones at any time.
 #[derive(Clone, Debug)]
-pub struct Admin {
+pub struct EnvoyAdminClient {
     address: AdminAddress,
     /// Once it is set, all calls use this connection instead.
     pinned: Arc<OnceLock<Pinned>>,
 }
 
-impl Admin {
+impl EnvoyAdminClient {
     /// Creates a client. It does not connect before the first call.
     pub fn new(address: AdminAddress) -> Self {
         Self {
@@ -124,7 +124,7 @@ impl Admin {
     }
 
     /// Makes all clones use one connection from now on, so that they still reach this Envoy when another one has taken its address.
-    pub(crate) async fn pin(&self, tasks: &Tasks) -> Result<(), Error> {
+    pub(crate) async fn pin(&self, tasks: &TaskGroup) -> Result<(), Error> {
         if self.pinned.get().is_none() {
             let connection = self.connect("/").await?;
             self.pinned.get_or_init(|| Pinned::start(connection, tasks));
@@ -146,10 +146,10 @@ impl Admin {
     ///
     /// # Errors
     /// Envoy does not respond. An Envoy that is not ready is not an error.
-    pub async fn ready(&self) -> Result<State, Error> {
+    pub async fn ready(&self) -> Result<EnvoyReadiness, Error> {
         let (status, body) = self.call(Method::GET, "/ready").await?;
         let text = String::from_utf8_lossy(&body).trim().chars().take(64).collect();
-        Ok(State {
+        Ok(EnvoyReadiness {
             live: status == StatusCode::OK,
             text,
         })
@@ -221,7 +221,7 @@ impl Admin {
     ///
     /// # Errors
     /// Envoy does not respond, or the response has an unexpected format.
-    pub async fn connections(&self) -> Result<Connections, Error> {
+    pub async fn connections(&self) -> Result<ConnectionCounts, Error> {
         let body = self.get(CONNECTION_STATS).await?;
         count(&body).map_err(|source| Error::Answer {
             path: "/stats".to_owned(),
@@ -343,8 +343,8 @@ enum Stat {
     Other(serde::de::IgnoredAny),
 }
 
-fn count(body: &[u8]) -> Result<Connections, serde_json::Error> {
-    let (mut sum, mut is_busy) = (Connections::default(), false);
+fn count(body: &[u8]) -> Result<ConnectionCounts, serde_json::Error> {
+    let (mut sum, mut is_busy) = (ConnectionCounts::default(), false);
     for stat in serde_json::from_slice::<Stats>(body)?.stats {
         let Stat::Number { name, value } = stat else { continue };
         match name.strip_prefix(INBOUND_HTTP).and_then(|rest| rest.rsplit_once('.')) {
@@ -364,7 +364,7 @@ fn count(body: &[u8]) -> Result<Connections, serde_json::Error> {
             _ => {}
         }
     }
-    Ok(if is_busy { Connections { idle: 0, ..sum } } else { sum })
+    Ok(if is_busy { ConnectionCounts { idle: 0, ..sum } } else { sum })
 }
 
 /// Whether a listener carries application traffic. `listener` is its stat prefix, or its address with `_` for `:`. Returns `false` for per-thread
@@ -414,13 +414,13 @@ mod tests {
             {"histograms":{"supported_quantiles":[]}}]}"#;
         assert_eq!(
             count(body).unwrap(),
-            Connections {
+            ConnectionCounts {
                 active: 7,
                 total: 70,
                 idle: 0
             }
         );
-        assert_eq!(count(b"{\"stats\":[]}").unwrap(), Connections::default());
+        assert_eq!(count(b"{\"stats\":[]}").unwrap(), ConnectionCounts::default());
         assert!(count(b"not json").is_err());
     }
 
@@ -441,7 +441,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_admin_socket_error_names_the_path() {
-        let admin = Admin::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
+        let admin = EnvoyAdminClient::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
         let error = admin.ready().await.unwrap_err();
         assert!(error.to_string().contains("/nonexistent/a.sock"), "{error}");
     }

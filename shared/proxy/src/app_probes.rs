@@ -20,7 +20,7 @@ use axum::response::{IntoResponse, Response};
 use http_body_util::Full;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tokio::net::{TcpSocket, TcpStream};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
 
 use crate::http1;
@@ -133,7 +133,9 @@ async fn ask(application: IpAddr, probe: &Probe, mut headers: HeaderMap) -> Resu
         }
         false => http1::exchange(stream, request, MAX_ANSWER).await,
     };
-    answer.map(|(status, _)| status).map_err(|error| format!("{}\n", Chain(&error)))
+    answer
+        .map(|(status, _)| status)
+        .map_err(|error| format!("{}\n", ErrorChain(&error)))
 }
 
 /// Connects to the application from the same source address that Envoy uses (127.0.0.6 or ::6). A connection from any other address would

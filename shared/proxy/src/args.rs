@@ -13,10 +13,10 @@ use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use ursa_runtime::config::{self, Error, Problems};
+use ursa_runtime::config::{self, ConfigProblems, Error};
 
 use crate::config::ProxyConfig;
-use crate::program::Host;
+use crate::program::HostEnvironment;
 
 /// Flags of every program that runs a proxy.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -160,8 +160,8 @@ pub struct ProxyArgs {
 impl ProxyArgs {
     /// Returns the settings that come from the environment and are not part of the configuration. They include `$ENVOY_BIN`, which only
     /// gives the default path of Envoy: the config file can override that path.
-    pub fn host(&self) -> Host {
-        Host {
+    pub fn host(&self) -> HostEnvironment {
+        HostEnvironment {
             envoy: given_path(&self.envoy_default).cloned(),
             host_ip: given(&self.host_ip).map(str::to_owned),
             hot_restart: None,
@@ -177,13 +177,13 @@ impl ProxyArgs {
         &self,
         overrides: &Value,
         proxy: impl FnOnce(&C) -> &ProxyConfig,
-        check: impl FnOnce(&C, &mut Problems),
+        check: impl FnOnce(&C, &mut ConfigProblems),
     ) -> Result<C, Error>
     where
         C: Serialize + DeserializeOwned + Default,
     {
         let config = config::load::<C>(given_path(&self.config).map(PathBuf::as_path), overrides)?;
-        let mut problems = Problems::new();
+        let mut problems = ConfigProblems::new();
         problems.check(self.skip_verify != Some(true), || {
             "skipping the check of the control plane's certificate is not supported, because the request carries the token: \
              give its CA with --ca-cert-file"

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::unix::pipe;
-use ursa_runtime::{OnExit, Tasks};
+use ursa_runtime::{OnExit, TaskGroup};
 
 mod outside;
 mod taps;
 
 pub use outside::OutsideHosts;
-pub use taps::Taps;
+pub use taps::ActiveTaps;
 
 /// Size of the read buffer. Envoy flushes a log when it has this many bytes.
 const BUFFER: usize = 64 * 1024;
@@ -21,7 +21,7 @@ const BUFFER: usize = 64 * 1024;
 ///
 /// # Errors
 /// This system does not let a process open a pipe through `/proc`. Envoy would then reject each listener that has the log.
-pub(crate) fn start(tasks: &Tasks, taps: Taps, outside: OutsideHosts) -> io::Result<Arc<File>> {
+pub(crate) fn start(tasks: &TaskGroup, taps: ActiveTaps, outside: OutsideHosts) -> io::Result<Arc<File>> {
     let (reader, writer) = crate::pipe::open()?;
     let mut reader = BufReader::with_capacity(BUFFER, pipe::Receiver::from_owned_fd(reader.into())?);
     let read = async move {

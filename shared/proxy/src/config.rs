@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use ursa_runtime::config::{self, Problems, Secret};
-use ursa_runtime::error::Chain;
+use ursa_runtime::config::{self, ConfigProblems, RedactedValue};
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{telemetry, tls};
 
-use crate::control_plane::ControlPlane;
+use crate::control_plane::ControlPlaneAddress;
 use crate::{host, token};
 
 /// The levels that Envoy's `--log-level` accepts.
@@ -26,7 +26,7 @@ pub struct ProxyConfig {
     /// How to reach the zone control plane, which provides Envoy's bootstrap configuration.
     pub control_plane: ControlPlaneConfig,
     /// The dataplane token itself. Overrides `token_file`. Prefer the file, because other programs can see a token in the environment.
-    pub token: Option<Secret<String>>,
+    pub token: Option<RedactedValue<String>>,
     /// File with the dataplane token.
     pub token_file: Option<PathBuf>,
     /// File with the Pod's ServiceAccount token, in Kubernetes. The control plane exchanges this token for a dataplane token.
@@ -162,22 +162,22 @@ impl Default for ReadinessConfig {
 }
 
 /// Contents of the files that the config names.
-pub struct Loaded {
+pub struct LoadedConfigFiles {
     /// The control planes that are asked for the bootstrap.
-    pub control_planes: Vec<ControlPlane>,
+    pub control_planes: Vec<ControlPlaneAddress>,
     /// PEM of the configured CA. It is sent in the bootstrap request, so that Envoy trusts it too. With `None`, the operating system's CAs are used.
     pub given_ca: Option<String>,
     /// PEM of the CAs that the bootstrap connection trusts.
     pub trusted_ca: Vec<u8>,
     /// The dataplane token, without any surrounding text.
-    pub token: Option<Secret<String>>,
+    pub token: Option<RedactedValue<String>>,
     /// Whether the token file contains only the token, so that Envoy can read the file too.
     pub token_is_bare: bool,
 }
 
 impl ProxyConfig {
     /// Adds every invalid setting to `problems`.
-    pub fn check(&self, problems: &mut Problems) {
+    pub fn check(&self, problems: &mut ConfigProblems) {
         let ControlPlaneConfig {
             addresses,
             retry_backoff,
@@ -188,7 +188,7 @@ impl ProxyConfig {
             "control_plane.addresses: at least one is needed".to_owned()
         });
         for address in addresses {
-            if let Err(error) = address.parse::<ControlPlane>() {
+            if let Err(error) = address.parse::<ControlPlaneAddress>() {
                 problems.check(false, || format!("control_plane.addresses: {address:?}: {error}"));
             }
         }
@@ -228,8 +228,8 @@ impl ProxyConfig {
     ///
     /// # Errors
     /// The error lists every file that cannot be read, and also reports an incomplete token.
-    pub fn load_files(&self) -> Result<Loaded, config::Error> {
-        let mut problems = Problems::new();
+    pub fn load_files(&self) -> Result<LoadedConfigFiles, config::Error> {
+        let mut problems = ConfigProblems::new();
         let control_planes = self
             .control_plane
             .addresses
@@ -265,22 +265,22 @@ impl ProxyConfig {
             "no CA to check the control plane's certificate with: give --ca-cert-file".to_owned()
         });
         problems.into_result()?;
-        Ok(Loaded {
+        Ok(LoadedConfigFiles {
             control_planes,
             given_ca,
             trusted_ca: trusted_ca.unwrap_or_default().into_bytes(),
-            token: token.map(Secret::new),
+            token: token.map(RedactedValue::new),
             token_is_bare: self.token.is_none() && token_is_bare.unwrap_or_default(),
         })
     }
 }
 
 /// Reads a file with certificates. A failure is added to `problems`.
-fn read_ca(problems: &mut Problems, path: &Path) -> Option<String> {
+fn read_ca(problems: &mut ConfigProblems, path: &Path) -> Option<String> {
     match tls::read_pem(path) {
         Ok(text) => Some(text),
         Err(error) => {
-            problems.check(false, || Chain(&error).to_string());
+            problems.check(false, || ErrorChain(&error).to_string());
             None
         }
     }
@@ -292,7 +292,7 @@ mod tests {
     use crate::testing::TOKEN;
 
     fn problems(config: &ProxyConfig) -> String {
-        let mut problems = Problems::new();
+        let mut problems = ConfigProblems::new();
         config.check(&mut problems);
         problems.into_result().map_or_else(|error| error.to_string(), |()| String::new())
     }
@@ -350,7 +350,7 @@ mod tests {
             assert_eq!(loaded.token.map(|token| token.expose().clone()), Some(TOKEN.to_owned()));
             assert_eq!(loaded.token_is_bare, is_bare);
         }
-        config.token = Some(Secret::new(format!("token={TOKEN}")));
+        config.token = Some(RedactedValue::new(format!("token={TOKEN}")));
         let text = problem(&config);
         assert!(
             text.contains("the dataplane token: there is a name with `=` in front of the token") && !text.contains(TOKEN),

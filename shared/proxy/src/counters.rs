@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use ursa_traffic::Counts;
-use ursa_traffic::outcome::{self, Connections, Counter, INBOUND, Outcome, Outcomes, PASSTHROUGH};
+use ursa_traffic::CallCounts;
+use ursa_traffic::outcome::{self, CallOutcome, CallsByOutcome, INBOUND, OutcomeCounterName, PASSTHROUGH, TcpConnectionStats};
 use ursa_traffic::outside::host_of_cluster;
 use ursa_traffic::pool::BRIEF_MS;
 
-use crate::admin::{Admin, Error};
+use crate::admin::{EnvoyAdminClient, Error};
 
 mod hosts;
 
@@ -47,17 +47,17 @@ fn path((kind, filter): (&str, &str)) -> String {
 
 /// The call counters of one Envoy cluster, cumulative since Envoy's start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Total {
+pub struct ClusterCounters {
     /// Connections that have ended, or that failed. Source: Envoy, `onConnectionEvent` in `source/common/conn_pool/conn_pool_base.cc`.
     pub closed: u64,
     /// Envoy's gauge of open connections.
     pub active: u64,
-    pub counts: Counts,
+    pub counts: CallCounts,
     /// Counters per endpoint. `None` unless the cluster is known to span zones.
-    pub hosts: Option<hosts::Hosts>,
+    pub hosts: Option<hosts::CountersByEndpoint>,
     /// Number of completed calls for each outcome. Empty if the zone control plane has not configured Envoy's outcome counters, or if the
     /// cluster gets only mirrored requests.
-    pub outcomes: Outcomes,
+    pub outcomes: CallsByOutcome,
     /// Number of upstream connections that this Envoy closed. For TCP, Envoy closes one when the downstream connection ends first, or after
     /// a timeout.
     pub closed_locally: u64,
@@ -67,7 +67,7 @@ pub struct Total {
     pub brief: u64,
 }
 
-impl Total {
+impl ClusterCounters {
     /// Connections that are open now.
     pub fn open(&self) -> u64 {
         self.active.min(self.unclosed())
@@ -78,7 +78,7 @@ impl Total {
         self.counts.requests == 0 && !outcome::is_http(&self.outcomes)
     }
 
-    /// Connection attempts without a counted end. This is more than [`Total::open`] if an endpoint has several addresses, as those behind
+    /// Connection attempts without a counted end. This is more than [`ClusterCounters::open`] if an endpoint has several addresses, as those behind
     /// an ingress do: Envoy counts an attempt for each address, and one end. Source: Envoy,
     /// `HappyEyeballsConnectionProvider::createNextConnection`.
     fn unclosed(&self) -> u64 {
@@ -93,25 +93,25 @@ impl Total {
 
     /// Returns the counts since `before`, an earlier reading of the same Envoy cluster. Also updates `self`, which the caller passes as
     /// `before` next time.
-    pub fn since(&mut self, before: &Self, name: &str) -> Counts {
+    pub fn since(&mut self, before: &Self, name: &str) -> CallCounts {
         let mut counts = self.counts.since(&before.counts);
         // Count attempts per zone only if the previous reading `before` has per-endpoint counters to subtract, or has no calls at all.
         // Otherwise attempts that were already reported would be counted twice.
-        let none = hosts::Hosts::new();
+        let none = hosts::CountersByEndpoint::new();
         if let (Some(now), Some(then)) = (&self.hosts, before.hosts.as_ref().or(before.counts.is_empty().then_some(&none))) {
             hosts::add_since(&mut counts, now, then, self.counts.requests > 0);
         }
         let since = |now: u64, then: u64| now.checked_sub(then).unwrap_or(now);
-        let new = |(outcome, now): (&Outcome, &u64)| (outcome.clone(), since(*now, before.outcomes.get(outcome).copied().unwrap_or(0)));
-        let outcomes: Outcomes = self.outcomes.iter().map(new).collect();
-        let mut connections = Connections {
+        let new = |(outcome, now): (&CallOutcome, &u64)| (outcome.clone(), since(*now, before.outcomes.get(outcome).copied().unwrap_or(0)));
+        let outcomes: CallsByOutcome = self.outcomes.iter().map(new).collect();
+        let mut connections = TcpConnectionStats {
             opened: outcome::ended_connections(&outcomes),
             ended_by_service: since(self.closed_locally, before.closed_locally),
-            has_answered: self.counts.received_bytes > 0 || self.outcomes.contains_key(&Outcome::AnsweredConnection),
+            has_answered: self.counts.received_bytes > 0 || self.outcomes.contains_key(&CallOutcome::AnsweredConnection),
         };
         if name == PASSTHROUGH {
             // Passthrough calls have no cluster counters, and may be HTTP requests or TCP connections.
-            let mut requests = Counts::default();
+            let mut requests = CallCounts::default();
             outcome::count_requests(&mut requests, &outcomes);
             outcome::count_connections(&mut counts, &outcomes, connections);
             counts.add_calls(&requests);
@@ -137,7 +137,7 @@ impl Total {
 }
 
 /// Totals by cluster name.
-pub type Totals = BTreeMap<String, Total>;
+pub type CountersByCluster = BTreeMap<String, ClusterCounters>;
 
 /// Reads Envoy's call counters. `joined` names the clusters of MeshServices that fail over to other zones. For these clusters, attempts are
 /// also counted per destination zone. `before` is an earlier reading. Also returns the number of incoming requests that Envoy has
@@ -145,7 +145,11 @@ pub type Totals = BTreeMap<String, Total>;
 ///
 /// # Errors
 /// Envoy does not answer, answers with an error, or writes a line in an unknown form.
-pub async fn read(admin: &Admin, joined: &BTreeSet<String>, before: &Totals) -> Result<(Totals, u64), Error> {
+pub async fn read(
+    admin: &EnvoyAdminClient,
+    joined: &BTreeSet<String>,
+    before: &CountersByCluster,
+) -> Result<(CountersByCluster, u64), Error> {
     let mut reading = Reading::default();
     for question in QUESTIONS {
         admin.lines(&path(question), |line| reading.line(line)).await?;
@@ -169,7 +173,7 @@ pub async fn read(admin: &Admin, joined: &BTreeSet<String>, before: &Totals) -> 
 /// Parser state for Envoy's `/stats` response, with the totals parsed so far. Envoy lists all counters before the histograms.
 #[derive(Default)]
 struct Reading {
-    totals: Totals,
+    totals: CountersByCluster,
     /// The name of the histogram that the next lines belong to.
     histogram: String,
     /// The first line that could not be parsed.
@@ -190,8 +194,8 @@ impl Reading {
     }
 
     /// Takes the numbers of open connections from an earlier reading. Returns `false`, and takes none, if one may have changed.
-    fn keep_open_connections(&mut self, before: &Totals) -> bool {
-        let unchanged = |name: &String, now: &Total| {
+    fn keep_open_connections(&mut self, before: &CountersByCluster) -> bool {
+        let unchanged = |name: &String, now: &ClusterCounters| {
             let then = before.get(name);
             then.filter(|then| (then.counts.connections, then.closed) == (now.counts.connections, now.closed))
         };
@@ -205,7 +209,7 @@ impl Reading {
         is_known
     }
 
-    fn finish(mut self) -> Result<Totals, Error> {
+    fn finish(mut self) -> Result<CountersByCluster, Error> {
         // An inbound shares its cluster with the callers of the mesh, so only its loggers count.
         for (_, total) in self.totals.iter_mut().filter(|(name, _)| name.starts_with(INBOUND)) {
             total.closed = outcome::ended_connections(&total.outcomes);
@@ -237,7 +241,7 @@ impl Reading {
             Some("rq_total") => self.unrouted -= i128::from(value),
             _ => {}
         }
-        if let Some(Counter { called, cluster, outcome }) = Counter::parse(name) {
+        if let Some(OutcomeCounterName { called, cluster, outcome }) = OutcomeCounterName::parse(name) {
             // A request to a host outside of the mesh also counts for that host.
             for name in host_of_cluster(cluster).map(|_| cluster).into_iter().chain([called]) {
                 let total = self.totals.entry(name.to_owned()).or_default();
@@ -256,7 +260,7 @@ impl Reading {
             return;
         }
         let Some((
-            Total {
+            ClusterCounters {
                 closed,
                 active,
                 closed_locally,
@@ -313,7 +317,7 @@ impl Reading {
 }
 
 /// The cluster that a metric belongs to, and the metric's own name.
-fn find<'a, 'b>(totals: &'a mut Totals, name: &'b str) -> Option<(&'a mut Total, &'b str)> {
+fn find<'a, 'b>(totals: &'a mut CountersByCluster, name: &'b str) -> Option<(&'a mut ClusterCounters, &'b str)> {
     if let Some(inbound) = outcome::inbound_of(name, outcome::TIME) {
         return Some((totals.get_mut(inbound)?, outcome::TIME));
     }
@@ -324,7 +328,7 @@ fn find<'a, 'b>(totals: &'a mut Totals, name: &'b str) -> Option<(&'a mut Total,
         return None;
     }
     if !totals.contains_key(cluster) {
-        totals.insert(cluster.to_owned(), Total::default());
+        totals.insert(cluster.to_owned(), ClusterCounters::default());
     }
     totals.get_mut(cluster).map(|total| (total, metric))
 }
@@ -355,13 +359,13 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
 cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
 ";
 
-    fn try_parse(text: &str) -> Result<Totals, Error> {
+    fn try_parse(text: &str) -> Result<CountersByCluster, Error> {
         let mut reading = Reading::default();
         text.lines().for_each(|line| reading.line(line));
         reading.finish()
     }
 
-    fn parse(text: &str) -> Totals {
+    fn parse(text: &str) -> CountersByCluster {
         try_parse(text).unwrap()
     }
 
@@ -394,7 +398,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
             );
             parse(&text).remove("kri_a").unwrap()
         };
-        let (mut before, mut sum) = (Total::default(), Counts::default());
+        let (mut before, mut sum) = (ClusterCounters::default(), CallCounts::default());
         // The counters are read three times during the second connection: in its first connect attempt, between two attempts, and after the
         // third attempt.
         for mut now in [reading(3, 3, 1), reading(4, 3, 1), reading(4, 4, 1), reading(6, 6, 2)] {
@@ -418,7 +422,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
         };
         let given_up = "ursa_calls.tcp.call.UF,URX tcp_initializion_failure:0 kri_a kri_a.answer.silent: 20";
         let (mut first, mut later) = (reading(8, 6, ""), reading(100, 100, given_up));
-        let mut sum = first.since(&Total::default(), "kri_a");
+        let mut sum = first.since(&ClusterCounters::default(), "kri_a");
         sum.add(&later.since(&first, "kri_a"));
         assert_eq!((sum.calls(), sum.failed()), (20, 20));
     }
@@ -432,7 +436,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
             reading
         };
         let mut first = reading(85, 59);
-        assert!(!first.keep_open_connections(&Totals::new()));
+        assert!(!first.keep_open_connections(&CountersByCluster::new()));
         first.line("cluster.kri_a.upstream_cx_active: 2");
         let (first, mut same) = (first.finish().unwrap(), reading(85, 59));
         assert!(same.keep_open_connections(&first) && !reading(85, 61).keep_open_connections(&first));
@@ -445,7 +449,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
         let totals = parse(&format!("ursa_calls.http.call.-  500 {host} passthrough: 3"));
         let failed = totals
             .into_iter()
-            .map(|(name, mut total)| (total.since(&Total::default(), &name).failed(), name));
+            .map(|(name, mut total)| (total.since(&ClusterCounters::default(), &name).failed(), name));
         assert_eq!(Vec::from_iter(failed), [host, PASSTHROUGH].map(|name| (3, name.to_owned())));
         assert_eq!(host_of_cluster(host).unwrap(), "api.example.com:80");
     }

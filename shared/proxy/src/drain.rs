@@ -6,11 +6,11 @@
 //! two samples is detected through the total connection count.
 use std::time::Duration;
 
-use crate::admin::Connections;
+use crate::admin::ConnectionCounts;
 
 /// Whether the drain goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DrainDecision {
     /// Keep draining: a client is connected, or the last one disconnected only recently.
     Wait,
     /// The drain is complete: no client has been connected for the configured quiet period.
@@ -40,16 +40,16 @@ impl DrainWatch {
 
     /// Evaluates one sample of the connection counters. `elapsed` is the time since the drain began, and never decreases. Pass `None` if Envoy did
     /// not respond, which restarts the quiet period.
-    pub fn observe(&mut self, elapsed: Duration, sample: Option<Connections>) -> Verdict {
+    pub fn observe(&mut self, elapsed: Duration, sample: Option<ConnectionCounts>) -> DrainDecision {
         self.silent_since = match (sample, self.silent_since) {
-            (Some(Connections { active: 0, total, .. }), Some((since, before))) if total == before => Some((since, before)),
-            (Some(Connections { active: 0, total, .. }), _) => Some((elapsed, total)),
+            (Some(ConnectionCounts { active: 0, total, .. }), Some((since, before))) if total == before => Some((since, before)),
+            (Some(ConnectionCounts { active: 0, total, .. }), _) => Some((elapsed, total)),
             _ => None,
         };
         match self.silent_since {
-            Some((since, _)) if elapsed.saturating_sub(since) >= self.quiet => Verdict::Quiet,
-            _ if elapsed >= self.limit => Verdict::TimeUp,
-            _ => Verdict::Wait,
+            Some((since, _)) if elapsed.saturating_sub(since) >= self.quiet => DrainDecision::Quiet,
+            _ if elapsed >= self.limit => DrainDecision::TimeUp,
+            _ => DrainDecision::Wait,
         }
     }
 }
@@ -66,34 +66,34 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    fn connections(active: u64, total: u64) -> Option<Connections> {
-        Some(Connections { active, total, idle: 0 })
+    fn connections(active: u64, total: u64) -> Option<ConnectionCounts> {
+        Some(ConnectionCounts { active, total, idle: 0 })
     }
 
     #[test]
     fn drain_ends_after_a_quiet_period_without_connections() {
         let mut watch = DrainWatch::new(LIMIT, QUIET);
-        assert_eq!(watch.observe(at(0), connections(1, 9)), Verdict::Wait);
-        assert_eq!(watch.observe(at(100), connections(0, 9)), Verdict::Wait);
-        assert_eq!(watch.observe(at(2000), connections(0, 9)), Verdict::Wait);
-        assert_eq!(watch.observe(at(2100), connections(0, 9)), Verdict::Quiet);
+        assert_eq!(watch.observe(at(0), connections(1, 9)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(100), connections(0, 9)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(2000), connections(0, 9)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(2100), connections(0, 9)), DrainDecision::Quiet);
     }
 
     #[test]
     fn connection_between_two_samples_restarts_the_quiet_period() {
         let mut watch = DrainWatch::new(LIMIT, QUIET);
-        assert_eq!(watch.observe(at(0), connections(0, 9)), Verdict::Wait);
-        assert_eq!(watch.observe(at(1900), connections(0, 10)), Verdict::Wait);
-        assert_eq!(watch.observe(at(2100), connections(0, 10)), Verdict::Wait);
-        assert_eq!(watch.observe(at(3900), connections(0, 10)), Verdict::Quiet);
+        assert_eq!(watch.observe(at(0), connections(0, 9)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(1900), connections(0, 10)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(2100), connections(0, 10)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(3900), connections(0, 10)), DrainDecision::Quiet);
     }
 
     #[test]
     fn envoy_that_does_not_answer_is_not_quiet() {
         let mut watch = DrainWatch::new(LIMIT, QUIET);
-        assert_eq!(watch.observe(at(0), connections(0, 9)), Verdict::Wait);
-        assert_eq!(watch.observe(at(2500), None), Verdict::Wait);
-        assert_eq!(watch.observe(LIMIT, None), Verdict::TimeUp);
+        assert_eq!(watch.observe(at(0), connections(0, 9)), DrainDecision::Wait);
+        assert_eq!(watch.observe(at(2500), None), DrainDecision::Wait);
+        assert_eq!(watch.observe(LIMIT, None), DrainDecision::TimeUp);
     }
 
     proptest! {
@@ -109,12 +109,12 @@ mod tests {
                 let sample = sample.map(|(active, new)| { total += new; (active, new, total) });
                 if sample.is_none_or(|(active, new, _)| active > 0 || new > 0) { busy_at = Some(now); }
                 match watch.observe(at(now), sample.and_then(|(active, _, total)| connections(active, total))) {
-                    Verdict::Wait => prop_assert!(at(now) < LIMIT),
-                    Verdict::Quiet => {
+                    DrainDecision::Wait => prop_assert!(at(now) < LIMIT),
+                    DrainDecision::Quiet => {
                         prop_assert!(at(now - busy_at.unwrap_or(0)) >= QUIET);
                         return Ok(());
                     }
-                    Verdict::TimeUp => { prop_assert!(at(now) >= LIMIT); return Ok(()); }
+                    DrainDecision::TimeUp => { prop_assert!(at(now) >= LIMIT); return Ok(()); }
                 }
             }
         }

@@ -21,23 +21,23 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::Instant;
 use tracing::{info, warn};
-use ursa_runtime::error::Chain;
-use ursa_runtime::hot_restart::{MAX_MESSAGE, Outcome, REQUEST, SOCKET, TIMEOUT};
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::hot_restart::{HotRestartOutcome, MAX_MESSAGE, REQUEST, SOCKET, TIMEOUT};
 use ursa_runtime::lease::{Deadline, within};
-use ursa_runtime::{Backoff, CancellationToken, Tasks, heartbeat};
+use ursa_runtime::{Backoff, CancellationToken, TaskGroup, heartbeat};
 
-use crate::admin::Admin;
+use crate::admin::EnvoyAdminClient;
 use crate::config::DrainConfig;
-use crate::drain::{DrainWatch, Verdict};
-use crate::envoy::{self, Epoch, leftover};
+use crate::drain::{DrainDecision, DrainWatch};
+use crate::envoy::{self, HotRestartEpoch, leftover};
 
 mod handover;
 mod shared_memory;
 mod sockets;
 
 use handover::Generation;
-pub use handover::{TAKE_OVER_COMMAND, TakeOver};
-pub use sockets::Sockets;
+pub use handover::{TAKE_OVER_COMMAND, TakeOverArgs};
+pub use sockets::InheritableSockets;
 
 /// Interval for polling Envoy while an older one keeps connections. Envoy reports neither the end of a connection nor that of a filter chain.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -75,7 +75,7 @@ pub struct HotRestart {
     program: PathBuf,
     /// Maximum time for which this process keeps its connections after a hot restart.
     keep: Duration,
-    sockets: Sockets,
+    sockets: InheritableSockets,
     /// The channel to the process that this one replaces, and the protocol of its Envoy, until that process has the outcome.
     replaced: Mutex<Option<(Channel, String)>>,
     /// The channels to the older processes, oldest first. A process ends after the drain time when its channel closes.
@@ -117,7 +117,7 @@ impl HotRestart {
         };
         let predecessors = descriptors.extract_if(.., |name, _| name.starts_with(PREDECESSOR));
         let predecessors = Vec::from_iter(predecessors.map(|(_, channel)| Channel::from(channel)));
-        let sockets = Sockets::inheriting(descriptors);
+        let sockets = InheritableSockets::inheriting(descriptors);
         if replaced.is_none() {
             sockets.begin();
         }
@@ -134,7 +134,7 @@ impl HotRestart {
         }))
     }
 
-    pub(crate) fn sockets(&self) -> Sockets {
+    pub(crate) fn sockets(&self) -> InheritableSockets {
         self.sockets.clone()
     }
 
@@ -149,7 +149,7 @@ impl HotRestart {
 
     /// Checks that `envoy` can take over from the predecessor's, and returns its flags. `zone_knows` says whether the zone control plane
     /// lets a proxy have two processes.
-    pub(crate) async fn prepare(&self, envoy: &Path, work_dir: &Path, zone_knows: bool) -> Result<Epoch, Error> {
+    pub(crate) async fn prepare(&self, envoy: &Path, work_dir: &Path, zone_knows: bool) -> Result<HotRestartEpoch, Error> {
         let own = envoy::hot_restart_version(envoy).await.unwrap_or_default();
         match &*self.replaced.lock() {
             Some(_) if !zone_knows => return Err(Error::Impossible("the zone control plane is older than 0.5".to_owned())),
@@ -160,7 +160,7 @@ impl HotRestart {
             _ => {}
         }
         *self.envoy_protocol.lock() = own;
-        Ok(Epoch {
+        Ok(HotRestartEpoch {
             base_id: self.generation.base_id,
             number: self.generation.epoch,
             sockets: work_dir.join("hot"),
@@ -168,7 +168,7 @@ impl HotRestart {
     }
 
     /// Tells the process that this one replaces how the hot restart has ended. Only the first call counts.
-    pub(crate) fn report(&self, outcome: &Outcome) {
+    pub(crate) fn report(&self, outcome: &HotRestartOutcome) {
         let Some((mut channel, _)) = self.replaced.lock().take() else {
             return;
         };
@@ -179,7 +179,7 @@ impl HotRestart {
     }
 
     /// Waits until the Envoy of a successor is ready, and then takes over.
-    pub(crate) async fn take_over(&self, admin: &Admin) -> Result<(), Error> {
+    pub(crate) async fn take_over(&self, admin: &EnvoyAdminClient) -> Result<(), Error> {
         let Some(channel) = self.replaced.lock().as_ref().map(|(channel, _)| channel.try_clone()) else {
             return Ok(());
         };
@@ -193,13 +193,13 @@ impl HotRestart {
         }
         self.is_newest.store(true, Ordering::Release);
         self.sockets.begin();
-        self.report(&Outcome::Done(std::process::id()));
+        self.report(&HotRestartOutcome::Done(std::process::id()));
         info!(restarts = self.generation.epoch, "this sidecar has taken over by a hot restart");
         Ok(())
     }
 
     /// Serves requests for hot restarts until one succeeds. Returns the channel to the successor.
-    pub(crate) async fn serve(&self, admin: &Admin, work_dir: &Path, tasks: &Tasks) -> Result<UnixStream, Error> {
+    pub(crate) async fn serve(&self, admin: &EnvoyAdminClient, work_dir: &Path, tasks: &TaskGroup) -> Result<UnixStream, Error> {
         let listener = self.sockets.unix(&work_dir.join(SOCKET)).map_err(Error::Listen)?;
         self.sockets.close_unused();
         let requests = async {
@@ -212,7 +212,7 @@ impl HotRestart {
                 }
                 match (outcome, successor) {
                     (_, Some(successor)) => return Ok(successor),
-                    (Outcome::Failed(why), _) if is_above_zero(admin, STOPPED).await => return Err(Error::ListenersLost(why)),
+                    (HotRestartOutcome::Failed(why), _) if is_above_zero(admin, STOPPED).await => return Err(Error::ListenersLost(why)),
                     (outcome, _) => warn!(?outcome, "the hot restart failed; this sidecar keeps running"),
                 }
             }
@@ -225,17 +225,19 @@ impl HotRestart {
     }
 
     /// Makes one attempt. Returns the channel to the successor if that has taken over.
-    async fn restart(&self, admin: &Admin, work_dir: &Path, tasks: &Tasks) -> (Outcome, Option<UnixStream>) {
+    async fn restart(&self, admin: &EnvoyAdminClient, work_dir: &Path, tasks: &TaskGroup) -> (HotRestartOutcome, Option<UnixStream>) {
         // The new Envoy closes the admin listener of the old one, but not its connections.
         if let Err(error) = admin.pin(tasks).await {
-            return (Outcome::Impossible(Chain(&error).to_string()), None);
+            return (HotRestartOutcome::Impossible(ErrorChain(&error).to_string()), None);
         }
         if !admin.ready().await.is_ok_and(|state| state.live) {
-            return (Outcome::Impossible("its Envoy is not ready".to_owned()), None);
+            return (HotRestartOutcome::Impossible("its Envoy is not ready".to_owned()), None);
         }
         let (protocol, epoch) = (self.envoy_protocol.lock().clone(), self.generation.epoch + 1);
         let started = async {
-            let descriptors = self.descriptors().map_err(|error| Outcome::Impossible(error.to_string()))?;
+            let descriptors = self
+                .descriptors()
+                .map_err(|error| HotRestartOutcome::Impossible(error.to_string()))?;
             let next = Generation {
                 epoch,
                 ..self.generation.clone()
@@ -249,7 +251,7 @@ impl HotRestart {
         let (group, mut channel) = match within(TIMEOUT, started).await {
             Ok(Ok(started)) => started,
             Ok(Err(outcome)) => return (outcome, None),
-            Err(_) => return (Outcome::Failed(late), None),
+            Err(_) => return (HotRestartOutcome::Failed(late), None),
         };
         let mut line = String::new();
         let outcome = match within(
@@ -258,12 +260,11 @@ impl HotRestart {
         )
         .await
         {
-            Ok(_) => {
-                serde_json::from_str(&line).unwrap_or_else(|_| Outcome::Failed("the new sidecar has ended; its log says why".to_owned()))
-            }
-            Err(_) => Outcome::Failed(late),
+            Ok(_) => serde_json::from_str(&line)
+                .unwrap_or_else(|_| HotRestartOutcome::Failed("the new sidecar has ended; its log says why".to_owned())),
+            Err(_) => HotRestartOutcome::Failed(late),
         };
-        if let Outcome::Done(pid) = outcome {
+        if let HotRestartOutcome::Done(pid) = outcome {
             if let Err(error) = handover::name_main_process(pid) {
                 warn!(%error, "cannot notify systemd of the new sidecar, so it will restart the service when this process exits");
             }
@@ -297,7 +298,7 @@ impl HotRestart {
     }
 
     /// Ends the older processes when this Envoy begins to close connections. Theirs may have lost a permission too.
-    async fn guard_predecessors(&self, admin: &Admin) -> Infallible {
+    async fn guard_predecessors(&self, admin: &EnvoyAdminClient) -> Infallible {
         let mut ticker = heartbeat::every(PERIOD, &CancellationToken::new());
         while self.predecessors.lock().iter().any(is_open) && ticker.tick().await {
             if is_above_zero(admin, DRAINING).await {
@@ -309,7 +310,13 @@ impl HotRestart {
     }
 
     /// Waits until the connections of this process' Envoy have ended, or must be closed.
-    pub(crate) async fn keep_connections(&self, admin: &Admin, mut successor: UnixStream, drain: &DrainConfig, cancel: &CancellationToken) {
+    pub(crate) async fn keep_connections(
+        &self,
+        admin: &EnvoyAdminClient,
+        mut successor: UnixStream,
+        drain: &DrainConfig,
+        cancel: &CancellationToken,
+    ) {
         info!(limit = ?self.keep, "the new sidecar has taken over; this one keeps its open connections");
         let (began, mut open) = (Instant::now(), 0);
         let ended = async {
@@ -320,7 +327,7 @@ impl HotRestart {
             while ticker.tick().await {
                 let sample = admin.connections().await.ok();
                 open = sample.map_or(open, |connections| connections.active);
-                if watch.observe(began.elapsed(), sample) != Verdict::Wait {
+                if watch.observe(began.elapsed(), sample) != DrainDecision::Wait {
                     return;
                 }
             }
@@ -352,7 +359,7 @@ fn is_open(channel: &Channel) -> bool {
 }
 
 /// Whether one of Envoy's statistics that `filter` selects is above zero.
-async fn is_above_zero(admin: &Admin, filter: &str) -> bool {
+async fn is_above_zero(admin: &EnvoyAdminClient, filter: &str) -> bool {
     let stats = admin.stats(filter).await.unwrap_or_default();
     String::from_utf8_lossy(&stats).lines().any(|line| !line.ends_with(": 0"))
 }

@@ -43,10 +43,10 @@ pub mod supervisor;
 mod testing;
 pub mod token;
 
-pub use admin::Admin;
+pub use admin::EnvoyAdminClient;
 pub use args::ProxyArgs;
 pub use config::ProxyConfig;
-pub use supervisor::{ProxySpec, Supervisor};
+pub use supervisor::{EnvoySupervisor, ProxySpec};
 
 /// Version of our programs, as told to the control plane and printed by `version`.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

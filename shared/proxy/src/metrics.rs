@@ -5,7 +5,7 @@ use prometheus_client::registry::Registry;
 
 /// Counters of one supervisor. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Metrics {
+pub struct SupervisorMetrics {
     /// Failed attempts to fetch the bootstrap.
     pub bootstrap_retries: Counter,
     /// 1 while Envoy says that it is live.
@@ -16,7 +16,7 @@ pub struct Metrics {
     pub log_lines_dropped: Counter,
 }
 
-impl Metrics {
+impl SupervisorMetrics {
     /// Creates and registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(

@@ -18,10 +18,10 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_runtime::CancellationToken;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
 use crate::admin;
-use crate::readiness::Phase;
+use crate::readiness::SupervisorPhase;
 
 /// Name of the socket in the working folder.
 pub(crate) const SOCKET: &str = "pre-stop.sock";
@@ -32,13 +32,13 @@ const MAX_RESPONSE: u64 = 4096;
 
 /// Arguments of `dataplane pre-stop`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct PreStop {
+pub struct PreStopArgs {
     /// The working folder of the running sidecar
     #[arg(long, value_name = "DIR")]
     work_dir: PathBuf,
 }
 
-impl PreStop {
+impl PreStopArgs {
     /// Tells the sidecar that its Pod terminates, and waits until Envoy drains. A sidecar that does not listen yet has nothing to drain.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Drains Envoy's inbound listeners at each hook, and cancels `has_run`. The kubelet may run a hook twice.
-pub(crate) async fn serve(listener: UnixListener, phases: watch::Receiver<Phase>, has_run: CancellationToken) {
+pub(crate) async fn serve(listener: UnixListener, phases: watch::Receiver<SupervisorPhase>, has_run: CancellationToken) {
     loop {
         let mut hook = match listener.accept().await {
             Ok((hook, _)) => hook,
@@ -77,10 +77,10 @@ pub(crate) async fn serve(listener: UnixListener, phases: watch::Receiver<Phase>
         has_run.cancel();
         let phase = phases.borrow().clone();
         let drained = match phase {
-            Phase::Running(admin) => admin.drain_listeners().await,
-            Phase::Starting | Phase::Terminating => Ok(()),
+            SupervisorPhase::Running(admin) => admin.drain_listeners().await,
+            SupervisorPhase::Starting | SupervisorPhase::Terminating => Ok(()),
         };
-        let response = drained.map_or_else(|error| Chain(&error).to_string(), |()| OK.to_owned());
+        let response = drained.map_or_else(|error| ErrorChain(&error).to_string(), |()| OK.to_owned());
         match response.as_str() {
             OK => info!("the Pod terminates: asking callers to close their connections"),
             error => warn!(error, "the Pod terminates, but Envoy's listeners cannot be drained"),

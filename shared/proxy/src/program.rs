@@ -1,6 +1,6 @@
 //! Sets up the process that runs a proxy: its sockets, working folder, tasks and signal handlers.
 //!
-//! Readiness and diagnostics are served until Envoy has exited. Their tasks, and the tasks of a [`Companion`], therefore keep running
+//! Readiness and diagnostics are served until Envoy has exited. Their tasks, and the tasks of a [`CompanionTasks`], therefore keep running
 //! during the drain. When [`run`] returns, Envoy is no longer running.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,25 +17,25 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_runtime::lock::DataLock;
 use ursa_runtime::{
-    CancellationToken, ExitStatus, OnExit, Readiness, ReadinessGuard, SharedRegistry, Stages, StopReason, Tasks, config, diagnostics, lock,
-    serve, telemetry, tls,
+    CancellationToken, ExitStatus, OnExit, PropagationLog, Readiness, ReadinessGuard, SharedRegistry, StopReason, TaskGroup, config,
+    diagnostics, lock, serve, telemetry, tls,
 };
 
 use crate::acceptance::Acceptance;
 use crate::app_probes;
-use crate::call_log::{self, OutsideHosts, Taps};
-use crate::config::{Loaded, ProxyConfig};
-use crate::control_plane::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
+use crate::call_log::{self, ActiveTaps, OutsideHosts};
+use crate::config::{LoadedConfigFiles, ProxyConfig};
+use crate::control_plane::{self, AdminRelay, ControlPlaneClient, DnsTableWatcher, RetrySchedule, TrafficReporter};
 use crate::envoy::leftover::TEMPORARY;
 use crate::envoy::log_limits::LogLimits;
 use crate::envoy::{self, KillSwitch, LogFile};
-use crate::hot_restart::{HotRestart, Sockets};
+use crate::hot_restart::{HotRestart, InheritableSockets};
 use crate::mesh_metric;
-use crate::metrics::Metrics;
+use crate::metrics::SupervisorMetrics;
 use crate::pre_stop;
-use crate::readiness::{self, Phase};
-use crate::supervisor::{ProxySpec, Supervisor};
-use crate::token::Token;
+use crate::readiness::{self, SupervisorPhase};
+use crate::supervisor::{EnvoySupervisor, ProxySpec};
+use crate::token::DataplaneToken;
 
 /// Capacity of the buffer of timing records that `/stages` serves. It is minimal, because a proxy writes no such records. The proxy serves
 /// the route only because every Ursa program does.
@@ -81,7 +81,7 @@ pub enum Error {
 
 /// Settings that the program takes from the environment and not from its config.
 #[derive(Clone, Debug, Default)]
-pub struct Host {
+pub struct HostEnvironment {
     /// `$ENVOY_BIN`.
     pub envoy: Option<PathBuf>,
     /// The value of `$HOST_IP`. It is added to the metadata of the Envoy node.
@@ -91,24 +91,24 @@ pub struct Host {
 }
 
 /// Starts the tasks that a program runs beside its Envoy. They begin before Envoy starts, and run until it has ended.
-pub type Companion = Box<dyn FnOnce(CompanionContext) -> BoxFuture<'static, Result<(), Error>> + Send>;
+pub type CompanionTasks = Box<dyn FnOnce(CompanionContext) -> BoxFuture<'static, Result<(), Error>> + Send>;
 
-/// The parts of the process that a [`Companion`] may use.
+/// The parts of the process that a [`CompanionTasks`] may use.
 pub struct CompanionContext {
     /// The task group for the tasks that the program runs beside Envoy. They are cancelled when Envoy has exited.
-    pub tasks: Tasks,
+    pub tasks: TaskGroup,
     /// Registry for the metrics of the tasks that the program runs beside Envoy.
     pub registry: SharedRegistry,
     /// Watches the mesh's DNS names at the control planes from which the bootstrap is fetched.
-    pub names: NamesFeed,
+    pub names: DnsTableWatcher,
     /// The working folder, which holds the sockets that Envoy shares with this process.
     pub work_dir: PathBuf,
     /// The working folder, if it persists across restarts of the proxy. `None` for a temporary folder.
     pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
-    pub phases: watch::Receiver<Phase>,
+    pub phases: watch::Receiver<SupervisorPhase>,
     /// Opens the listening sockets, so that they survive a hot restart.
-    pub sockets: Sockets,
+    pub sockets: InheritableSockets,
     /// Takes the DNS answers that give names to the addresses outside of the mesh.
     pub outside: OutsideHosts,
     readiness: [Readiness; 2],
@@ -129,8 +129,8 @@ pub fn start<C: Serialize>(
     config: &C,
     proxy: ProxyConfig,
     spec: ProxySpec,
-    host: Host,
-    companion: Option<Companion>,
+    host: HostEnvironment,
+    companion: Option<CompanionTasks>,
 ) -> Result<ExitStatus, Error> {
     telemetry::init(&proxy.telemetry);
     info!(version = crate::VERSION, mesh = spec.mesh, proxy = spec.name, "starting");
@@ -152,14 +152,14 @@ pub fn start<C: Serialize>(
 pub fn run(
     mut config: ProxyConfig,
     mut spec: ProxySpec,
-    host: Host,
-    companion: Option<Companion>,
+    host: HostEnvironment,
+    companion: Option<CompanionTasks>,
 ) -> BoxFuture<'static, Result<ExitStatus, Error>> {
     Box::pin(async move {
         tls::install_provider();
         let rotations = signal(SignalKind::user_defined1()).map_err(Error::Runtime)?;
         spec.dynamic_metadata.extend(host.host_ip.map(|ip| (HOST_IP.to_owned(), ip)));
-        let Loaded {
+        let LoadedConfigFiles {
             control_planes,
             given_ca,
             trusted_ca,
@@ -170,12 +170,12 @@ pub fn run(
         // because Kuma's control plane makes Envoy send the file's whole content.
         let token_file = config.token_file.clone().filter(|_| config.token.is_none());
         config.token_file = config.token_file.filter(|_| token_is_bare);
-        let metrics = Metrics::default();
-        let retry = Retry {
+        let metrics = SupervisorMetrics::default();
+        let retry = RetrySchedule {
             backoff: config.control_plane.retry_backoff,
             max_duration: config.control_plane.retry_max_duration,
         };
-        let client = Client::new(control_planes, &trusted_ca, retry, metrics.bootstrap_retries.clone())?;
+        let client = ControlPlaneClient::new(control_planes, &trusted_ca, retry, metrics.bootstrap_retries.clone())?;
         if let Some(file) = &config.account_token_file {
             token = Some(exchange_token(&client, &spec, file).await?);
         }
@@ -187,20 +187,20 @@ pub fn run(
         let sockets = hot_restart.as_ref().map(|hot| hot.sockets()).unwrap_or_default();
         let retired = hot_restart.as_ref().map(|hot| hot.retired()).unwrap_or_default();
         let folder = Folder::open(config.work_dir.as_deref(), &sockets)?;
-        let token = Token::new(token);
+        let token = DataplaneToken::new(token);
 
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         // After a hot restart, only the tasks of Envoy itself go on.
-        let of_envoy = Tasks::new();
+        let of_envoy = TaskGroup::new();
         let late = of_envoy.child();
         let (readiness, beside) = (Readiness::until(tasks.cancel_token()), Readiness::new());
-        let (phase, phases) = watch::channel(Phase::Starting);
+        let (phase, phases) = watch::channel(SupervisorPhase::Starting);
         reopen_logs(&of_envoy, rotations, phases.clone());
         let registry = diagnostics::new_registry();
         metrics.register(&mut registry.lock());
         tasks.register_metrics(&mut registry.lock());
 
-        let router = diagnostics::router(readiness.clone(), registry.clone(), Stages::new(STAGES));
+        let router = diagnostics::router(readiness.clone(), registry.clone(), PropagationLog::new(STAGES));
         let acceptance = Acceptance::default();
         let accepted = if spec.is_ingress {
             acceptance.router()
@@ -217,7 +217,7 @@ pub fn run(
         let beside = CompanionContext {
             tasks: late.clone(),
             registry,
-            names: NamesFeed::new(client.clone(), &spec.mesh, &spec.name, token.clone()),
+            names: DnsTableWatcher::new(client.clone(), &spec.mesh, &spec.name, token.clone()),
             work_dir: folder.path.clone(),
             kept_dir: config.work_dir.is_some().then(|| folder.path.clone()),
             phases,
@@ -256,7 +256,7 @@ pub fn run(
         let switch = KillSwitch::default();
         let grace = config.shutdown_grace();
         let envoy = envoy::find(config.envoy.path.as_deref(), host.envoy.as_deref());
-        let supervisor = Supervisor {
+        let supervisor = EnvoySupervisor {
             config,
             spec,
             client,
@@ -298,7 +298,7 @@ fn serve_pre_stop(beside: &CompanionContext, has_run: CancellationToken) -> Resu
 }
 
 /// Runs the supervisor. When `retired` fires, the `late` tasks end, and the process ends without an error once the supervisor is done.
-fn supervise(supervisor: Supervisor, tasks: &Tasks, late: Tasks, retired: CancellationToken) {
+fn supervise(supervisor: EnvoySupervisor, tasks: &TaskGroup, late: TaskGroup, retired: CancellationToken) {
     let (owner, was_replaced) = (tasks.clone(), retired.clone());
     tasks.spawn_fallible("proxy", OnExit::Shutdown, |cancel| {
         supervisor.run(cancel).inspect_ok(move |()| {
@@ -316,14 +316,14 @@ fn supervise(supervisor: Supervisor, tasks: &Tasks, late: Tasks, retired: Cancel
 
 /// Makes Envoy reopen its log files at each signal, also while it drains. The signal itself is not forwarded, because it would end an Envoy
 /// that has not installed its handler yet. Source: Envoy, `operations/admin`, "/reopen_logs".
-fn reopen_logs(tasks: &Tasks, mut signals: Signal, mut phases: watch::Receiver<Phase>) {
+fn reopen_logs(tasks: &TaskGroup, mut signals: Signal, mut phases: watch::Receiver<SupervisorPhase>) {
     tasks.spawn("reopen-logs", OnExit::Ignore, |cancel| async move {
         let mut envoy = None;
         loop {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
-                Ok(()) = phases.changed() => if let Phase::Running(admin) = &*phases.borrow() {
+                Ok(()) = phases.changed() => if let SupervisorPhase::Running(admin) = &*phases.borrow() {
                     envoy = Some(admin.clone());
                 },
                 Some(()) = signals.recv() => if let Some(admin) = &envoy {
@@ -339,7 +339,7 @@ fn reopen_logs(tasks: &Tasks, mut signals: Signal, mut phases: watch::Receiver<P
 }
 
 /// Exchanges the Pod's ServiceAccount token for a dataplane token. SIGTERM cancels it.
-async fn exchange_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<config::Secret<String>, Error> {
+async fn exchange_token(client: &ControlPlaneClient, spec: &ProxySpec, file: &Path) -> Result<config::RedactedValue<String>, Error> {
     // PID 1 of a container receives only the signals for which it has a handler.
     let mut stop = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
     let never = CancellationToken::new();
@@ -352,15 +352,21 @@ async fn exchange_token(client: &Client, spec: &ProxySpec, file: &Path) -> Resul
 }
 
 /// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries. Adds the call log to `spec`.
-fn start_reports(beside: &CompanionContext, of_envoy: &Tasks, spec: &mut ProxySpec, client: &Client, token: &Token) {
-    let taps = Taps::default();
+fn start_reports(
+    beside: &CompanionContext,
+    of_envoy: &TaskGroup,
+    spec: &mut ProxySpec,
+    client: &ControlPlaneClient,
+    token: &DataplaneToken,
+) {
+    let taps = ActiveTaps::default();
     let log = call_log::start(of_envoy, taps.clone(), beside.outside.clone());
     spec.call_log = log
         .inspect_err(|error| warn!(%error, "this proxy cannot be tapped: it cannot open a pipe through /proc"))
         .ok();
     of_envoy.spawn("taps", OnExit::Ignore, |cancel| taps.clone().expire(cancel));
     let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance).with_taps(taps);
-    let traffic = Traffic::new(
+    let traffic = TrafficReporter::new(
         client.clone(),
         &spec.mesh,
         &spec.name,
@@ -394,7 +400,7 @@ fn start_reports(beside: &CompanionContext, of_envoy: &Tasks, spec: &mut ProxySp
 
 /// Makes a panic in one of the `late` tasks stop the process, as a panic in any other task does. The `late` tasks are those that keep
 /// running until Envoy has exited.
-fn stop_with(late: &Tasks, tasks: &Tasks) {
+fn stop_with(late: &TaskGroup, tasks: &TaskGroup) {
     let (failed, stopped, owner) = (late.cancel_token(), late.clone(), tasks.clone());
     tasks.spawn("late-tasks", OnExit::Ignore, |cancel| async move {
         tokio::select! {
@@ -406,7 +412,13 @@ fn stop_with(late: &Tasks, tasks: &Tasks) {
 }
 
 /// Serves the proxy's readiness endpoint. Also serves the application's probes and the diagnostics, if they are configured.
-fn serve_all(config: &ProxyConfig, late: &Tasks, sockets: &Sockets, ready: Router, diagnostics: Router) -> Result<(), Error> {
+fn serve_all(
+    config: &ProxyConfig,
+    late: &TaskGroup,
+    sockets: &InheritableSockets,
+    ready: Router,
+    diagnostics: Router,
+) -> Result<(), Error> {
     let listen = |address, purpose, flag| {
         sockets.tcp(address).map_err(|source| Error::Listen {
             address,
@@ -416,10 +428,10 @@ fn serve_all(config: &ProxyConfig, late: &Tasks, sockets: &Sockets, ready: Route
         })
     };
     let serve = |name: &'static str, listener: TcpListener, router: Router| {
-        let limits = serve::Limits {
+        let limits = serve::ListenerLimits {
             max_connections: 256,
             drain_timeout: LATE_GRACE / 2,
-            ..serve::Limits::default()
+            ..serve::ListenerLimits::default()
         };
         late.spawn(name, OnExit::Shutdown, |cancel| {
             sockets.in_turn(cancel.clone(), serve::http(listener, router, limits, late.clone(), cancel))
@@ -453,7 +465,7 @@ struct Folder {
 }
 
 impl Folder {
-    fn open(configured: Option<&Path>, sockets: &Sockets) -> Result<Self, Error> {
+    fn open(configured: Option<&Path>, sockets: &InheritableSockets) -> Result<Self, Error> {
         match configured {
             Some(path) => {
                 // The path must be absolute. The control plane derives socket paths from it, and processes with a different current

@@ -11,7 +11,7 @@ use axum::routing::get;
 use tokio::sync::watch;
 use ursa_runtime::Readiness;
 
-use crate::admin::Admin;
+use crate::admin::EnvoyAdminClient;
 
 /// The Envoy cluster that a control plane gives to a gateway whose zone is drained. It is `NOT_READY_CLUSTER` of `ursa_model::drain`.
 const ZONE_DRAINED: &str = "system_zone_drained";
@@ -20,31 +20,31 @@ const IGNORE_ZONE_DRAIN: &str = "ignore-zone-drain";
 
 /// Phase of the supervisor.
 #[derive(Clone, Debug)]
-pub enum Phase {
+pub enum SupervisorPhase {
     /// No Envoy yet.
     Starting,
     /// Envoy is running. Its admin interface tells whether it is serving.
-    Running(Admin),
+    Running(EnvoyAdminClient),
     /// Draining: requests that still arrive are served, but clients should send no new ones.
     Terminating,
 }
 
 /// Builds the router for `/ready`. The proxy is ready only if Envoy is ready and all the conditions in `beside` are met.
-pub fn router(phase: watch::Receiver<Phase>, beside: Readiness) -> Router {
+pub fn router(phase: watch::Receiver<SupervisorPhase>, beside: Readiness) -> Router {
     Router::new().route("/ready", get(ready)).with_state((phase, beside))
 }
 
-async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)>, uri: Uri) -> Response {
+async fn ready(State((phase, beside)): State<(watch::Receiver<SupervisorPhase>, Readiness)>, uri: Uri) -> Response {
     let phase = phase.borrow().clone();
     let missing = beside.unready();
     let (status, text) = match phase {
-        Phase::Starting => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY: starting".to_owned()),
-        Phase::Terminating => (StatusCode::SERVICE_UNAVAILABLE, "TERMINATING".to_owned()),
-        Phase::Running(_) if !missing.is_empty() => (
+        SupervisorPhase::Starting => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY: starting".to_owned()),
+        SupervisorPhase::Terminating => (StatusCode::SERVICE_UNAVAILABLE, "TERMINATING".to_owned()),
+        SupervisorPhase::Running(_) if !missing.is_empty() => (
             StatusCode::SERVICE_UNAVAILABLE,
             format!("NOT_READY: waiting for {}", missing.join(", ")),
         ),
-        Phase::Running(admin) => match admin.ready().await {
+        SupervisorPhase::Running(admin) => match admin.ready().await {
             Ok(state) if state.live && uri.query() != Some(IGNORE_ZONE_DRAIN) && is_zone_drained(&admin).await => {
                 (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY: the zone is drained".to_owned())
             }
@@ -59,7 +59,7 @@ async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)
 
 /// Whether Envoy has the cluster [`ZONE_DRAINED`], which means that this gateway's zone is drained. Each line of Envoy's response begins
 /// with a cluster name.
-async fn is_zone_drained(admin: &Admin) -> bool {
+async fn is_zone_drained(admin: &EnvoyAdminClient) -> bool {
     let (path, mut found) = (format!("/clusters?filter=%5E{ZONE_DRAINED}%24"), false);
     let read = admin.lines(&path, |line| found |= line.split("::").next() == Some(ZONE_DRAINED));
     read.await.is_ok() && found

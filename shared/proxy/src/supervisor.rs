@@ -14,22 +14,22 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
-use ursa_runtime::error::Chain;
-use ursa_runtime::hot_restart::Outcome;
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::hot_restart::HotRestartOutcome;
 use ursa_runtime::lease::within;
-use ursa_runtime::throttle::Throttle;
-use ursa_runtime::{CancellationToken, Readiness, ReadinessGuard, Tasks, heartbeat};
+use ursa_runtime::throttle::LogThrottle;
+use ursa_runtime::{CancellationToken, Readiness, ReadinessGuard, TaskGroup, heartbeat};
 
-use crate::admin::{self, Admin, AdminAddress, State};
+use crate::admin::{self, AdminAddress, EnvoyAdminClient, EnvoyReadiness};
 use crate::config::ProxyConfig;
-use crate::control_plane::{self, Bootstrap, BootstrapRequest, DrainRequest, Withdrawn};
-use crate::drain::{DrainWatch, Verdict};
-use crate::envoy::refusal::Refusals;
-use crate::envoy::{self, Exit, KillSwitch, Launch, Log, LogFile, LogRelay, Process, leftover};
+use crate::control_plane::{self, BootstrapRequest, FetchedBootstrap, WithdrawOutcome, WithdrawRequest};
+use crate::drain::{DrainDecision, DrainWatch};
+use crate::envoy::refusal::RejectionLogTail;
+use crate::envoy::{self, EnvoyCommandLine, EnvoyExit, EnvoyLogTarget, EnvoyProcess, KillSwitch, LogFile, LogRelay, leftover};
 use crate::hot_restart::{self, HotRestart};
-use crate::metrics::Metrics;
-use crate::readiness::Phase;
-use crate::token::Token;
+use crate::metrics::SupervisorMetrics;
+use crate::readiness::SupervisorPhase;
+use crate::token::DataplaneToken;
 
 mod spec;
 
@@ -87,41 +87,45 @@ pub enum Error {
     HotRestart(#[from] hot_restart::Error),
     /// Envoy ended unexpectedly.
     #[error("Envoy ended by itself ({}) {}; its last log lines: {log}", exit_text(*exit), if *was_live { "after it was live" } else { "before it was live" })]
-    Died { exit: Option<Exit>, was_live: bool, log: String },
+    Died {
+        exit: Option<EnvoyExit>,
+        was_live: bool,
+        log: String,
+    },
 }
 
-fn exit_text(exit: Option<Exit>) -> String {
+fn exit_text(exit: Option<EnvoyExit>) -> String {
     exit.map_or_else(|| "unknown exit status".to_owned(), |exit| exit.to_string())
 }
 
 /// Everything that the supervisor needs.
-pub struct Supervisor {
+pub struct EnvoySupervisor {
     /// The proxy's settings.
     pub config: ProxyConfig,
     /// Identity and features of the proxy.
     pub spec: ProxySpec,
     /// Fetches the bootstrap.
-    pub client: control_plane::Client,
+    pub client: control_plane::ControlPlaneClient,
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// The working folder, which receives all files that are written. It must exist.
     pub work_dir: PathBuf,
     /// PEM of the CA that the operator configured. It is sent in the bootstrap request.
     pub given_ca: Option<String>,
-    pub token: Token,
+    pub token: DataplaneToken,
     /// The task group for the thread that waits for Envoy's exit. It must keep running after shutdown is requested, because Envoy keeps
     /// running during the drain.
-    pub tasks: Tasks,
+    pub tasks: TaskGroup,
     /// Receives Envoy's pid, so that the caller can kill it.
     pub switch: KillSwitch,
     /// Start Envoy through `envoy-guard`.
     pub guarded: bool,
     /// The supervisor publishes its current phase on this channel.
-    pub phase: watch::Sender<Phase>,
+    pub phase: watch::Sender<SupervisorPhase>,
     /// Readiness of the whole process.
     pub readiness: Readiness,
     /// The metrics that the supervisor updates.
-    pub metrics: Metrics,
+    pub metrics: SupervisorMetrics,
     /// Set if a new process may take over from this one.
     pub hot_restart: Option<Arc<HotRestart>>,
     /// Whether Envoy's log goes to standard output, and not to a file.
@@ -130,7 +134,7 @@ pub struct Supervisor {
     pub pre_stop: CancellationToken,
 }
 
-impl Supervisor {
+impl EnvoySupervisor {
     /// Runs until `cancel`, then drains and stops Envoy.
     ///
     /// # Errors
@@ -141,8 +145,8 @@ impl Supervisor {
             let ended = Box::pin(self.supervise(not_ready, &cancel)).await;
             if let (Some(hot), Err(error)) = (&self.hot_restart, &ended) {
                 hot.report(&match error {
-                    Error::HotRestart(hot_restart::Error::Impossible(why)) => Outcome::Impossible(why.clone()),
-                    _ => Outcome::Failed(Chain(error).to_string()),
+                    Error::HotRestart(hot_restart::Error::Impossible(why)) => HotRestartOutcome::Impossible(why.clone()),
+                    _ => HotRestartOutcome::Failed(ErrorChain(error).to_string()),
                 });
             }
             ended
@@ -155,9 +159,9 @@ impl Supervisor {
             prepared => prepared?,
         };
         let log = launch.log.clone();
-        let admin = Admin::new(bootstrap.admin);
+        let admin = EnvoyAdminClient::new(bootstrap.admin);
         let began = Instant::now();
-        let mut process = Process::start(&self.tasks, launch, self.switch.clone()).await?;
+        let mut process = EnvoyProcess::start(&self.tasks, launch, self.switch.clone()).await?;
         info!(pid = process.pid(), log = %log.path().display(), admin = %admin.address(), "Envoy started");
 
         let mut watch = Watch {
@@ -168,9 +172,9 @@ impl Supervisor {
             live: None,
             not_ready: Some(not_ready),
             warned: began,
-            refusals: Refusals::new(log.clone()),
+            refusals: RejectionLogTail::new(log.clone()),
             refused: None,
-            log_limit: Throttle::default(),
+            log_limit: LogThrottle::default(),
         };
         let (was_live, replaced) = tokio::select! {
             biased;
@@ -186,7 +190,7 @@ impl Supervisor {
                 () = hot.keep_connections(&admin, successor, &self.config.drain, cancel) => {}
             }
         } else {
-            self.phase.send_replace(Phase::Terminating);
+            self.phase.send_replace(SupervisorPhase::Terminating);
             // Envoy may have become live, and accepted a request, since the last check.
             if was_live || admin.ready().await.is_ok_and(|state| state.live) {
                 Box::pin(self.drain(&mut process, &admin)).await;
@@ -199,11 +203,11 @@ impl Supervisor {
     }
 
     /// Publishes that Envoy runs, and waits until another process has taken over. Returns the channel to that process.
-    async fn serve_until_replaced(&self, admin: &Admin) -> Result<(&HotRestart, UnixStream), hot_restart::Error> {
+    async fn serve_until_replaced(&self, admin: &EnvoyAdminClient) -> Result<(&HotRestart, UnixStream), hot_restart::Error> {
         if let Some(hot) = &self.hot_restart {
             hot.take_over(admin).await?;
         }
-        self.phase.send_replace(Phase::Running(admin.clone()));
+        self.phase.send_replace(SupervisorPhase::Running(admin.clone()));
         match &self.hot_restart {
             Some(hot) => Ok((hot, hot.serve(admin, &self.work_dir, &self.tasks).await?)),
             None => std::future::pending().await,
@@ -211,7 +215,7 @@ impl Supervisor {
     }
 
     /// Does everything that must happen before Envoy starts.
-    async fn prepare(&self, cancel: &CancellationToken) -> Result<(Launch, Bootstrap), Error> {
+    async fn prepare(&self, cancel: &CancellationToken) -> Result<(EnvoyCommandLine, FetchedBootstrap), Error> {
         let version = envoy::version(&self.envoy).await?;
         let cpuset_threads = !envoy::counts_its_cpus(&version);
         if !version.kuma_dp_compatible {
@@ -260,16 +264,16 @@ impl Supervisor {
         ursa_runtime::fs::write_atomic(&path, bootstrap.yaml.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
         self.token.write(&self.work_dir).map_err(write)?;
         let launch = self.launch(path, self.open_log()?, cpuset_threads, bootstrap.is_sidecar);
-        Ok((Launch { epoch, ..launch }, bootstrap))
+        Ok((EnvoyCommandLine { epoch, ..launch }, bootstrap))
     }
 
-    fn open_log(&self) -> Result<Log, Error> {
+    fn open_log(&self) -> Result<EnvoyLogTarget, Error> {
         let file = LogFile::new(self.work_dir.join(LogFile::NAME));
         if self.logs_to_stdout {
             let (token, dropped) = (self.token.clone(), self.metrics.log_lines_dropped.clone());
             let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(std::fs::File::from);
             match stdout.and_then(|stdout| LogRelay::start(&self.tasks, stdout, token, dropped)) {
-                Ok(relay) => return Ok(Log::Stdout(relay)),
+                Ok(relay) => return Ok(EnvoyLogTarget::Stdout(relay)),
                 Err(error) => warn!(%error, file = %file.path().display(), "Envoy cannot log to standard output, and uses a file"),
             }
         }
@@ -277,10 +281,10 @@ impl Supervisor {
             path: file.path().to_owned(),
             source,
         })?;
-        Ok(Log::File(file))
+        Ok(EnvoyLogTarget::File(file))
     }
 
-    fn request(&self, envoy: control_plane::EnvoyVersion) -> BootstrapRequest {
+    fn request(&self, envoy: control_plane::EnvoyBuild) -> BootstrapRequest {
         let mut request = self.spec.request(envoy);
         request.dataplane_token = self.token.get();
         request.dataplane_token_path = self.config.token_file.as_deref().map(text);
@@ -291,12 +295,12 @@ impl Supervisor {
         request
     }
 
-    fn launch(&self, bootstrap: PathBuf, log: Log, cpuset_threads: bool, is_sidecar: bool) -> Launch {
+    fn launch(&self, bootstrap: PathBuf, log: EnvoyLogTarget, cpuset_threads: bool, is_sidecar: bool) -> EnvoyCommandLine {
         let settings = &self.config.envoy;
         let levels = settings.component_log_level.clone();
         let workers = settings.concurrency.or_else(|| is_sidecar.then(crate::host::sidecar_workers));
         let is_silent = SILENT_LEVELS.contains(&settings.log_level.as_str());
-        Launch {
+        EnvoyCommandLine {
             envoy: self.envoy.clone(),
             bootstrap,
             log,
@@ -311,7 +315,7 @@ impl Supervisor {
         }
     }
 
-    async fn died(&self, exit: Option<Exit>, was_live: bool, log: &Log) -> Error {
+    async fn died(&self, exit: Option<EnvoyExit>, was_live: bool, log: &EnvoyLogTarget) -> Error {
         let token = self.token.get();
         let token = token.as_deref();
         Error::Died {
@@ -322,14 +326,14 @@ impl Supervisor {
     }
 
     /// Drains Envoy until it has no connections or the drain time is over. The drain time is shortened if no other proxy can take the calls.
-    async fn drain(&self, process: &mut Process, admin: &Admin) {
+    async fn drain(&self, process: &mut EnvoyProcess, admin: &EnvoyAdminClient) {
         let (mut limit, mut quiet) = (self.config.drain.time, self.config.drain.quiet);
         let began = Instant::now();
         let mut withdrawn = std::pin::pin!(self.stay_withdrawn());
         tokio::select! {
             biased;
             exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy exited while draining"),
-            outcome = self.withdraw(limit) => if outcome == Withdrawn::Last {
+            outcome = self.withdraw(limit) => if outcome == WithdrawOutcome::Last {
                 (limit, quiet) = (limit.min(began.elapsed() + LAST_PROXY_DRAIN), Duration::ZERO);
             }
         }
@@ -337,10 +341,10 @@ impl Supervisor {
         // Continue the drain even if the next two admin calls fail. Envoy is still serving, so requests in flight should still get time to
         // finish.
         if let Err(error) = admin.fail_health_checks().await {
-            warn!(error = %Chain(&error), "cannot tell Envoy to drain");
+            warn!(error = %ErrorChain(&error), "cannot tell Envoy to drain");
         }
         if let Err(error) = admin.drain_listeners().await {
-            warn!(error = %Chain(&error), "cannot drain Envoy's listeners");
+            warn!(error = %ErrorChain(&error), "cannot drain Envoy's listeners");
         }
         let mut drain = DrainWatch::new(limit, quiet);
         let mut ticker = heartbeat::every(DRAIN_PERIOD, &CancellationToken::new());
@@ -350,7 +354,7 @@ impl Supervisor {
                 biased;
                 exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy exited while draining"),
                 () = &mut withdrawn => continue,
-                sample = admin.connections() => sample.inspect_err(|error| warn!(error = %Chain(error), "cannot count connections")).ok(),
+                sample = admin.connections() => sample.inspect_err(|error| warn!(error = %ErrorChain(error), "cannot count connections")).ok(),
             };
             // Nothing can answer the next request on an idle connection, and only Envoy's exit closes it.
             if self.pre_stop.is_cancelled() && sample.is_some_and(|connections| connections.are_all_idle()) {
@@ -358,9 +362,9 @@ impl Supervisor {
             }
             open = sample.map(|connections| connections.active).or(open);
             match drain.observe(began.elapsed(), sample) {
-                Verdict::Wait => {}
-                Verdict::Quiet => return info!(after = ?began.elapsed(), "drained: nobody is connected"),
-                Verdict::TimeUp => {
+                DrainDecision::Wait => {}
+                DrainDecision::Quiet => return info!(after = ?began.elapsed(), "drained: nobody is connected"),
+                DrainDecision::TimeUp => {
                     self.metrics.drain_connections_cut.inc_by(open.unwrap_or(0));
                     return info!(after = ?began.elapsed(), open, "the drain time is over; closing the remaining connections");
                 }
@@ -379,7 +383,7 @@ impl Supervisor {
     }
 
     /// Asks the control plane to remove this proxy from the configuration of all others, before Envoy begins to refuse clients.
-    async fn withdraw(&self, limit: Duration) -> Withdrawn {
+    async fn withdraw(&self, limit: Duration) -> WithdrawOutcome {
         // Use at most half of the drain time, and leave the other half for open connections.
         let mut limit = self.config.drain.withdraw.min(limit / 2);
         if self.pre_stop.is_cancelled() {
@@ -388,8 +392,8 @@ impl Supervisor {
         let began = Instant::now();
         let outcome = self.client.withdraw(&self.drain_request(), limit).await;
         match &outcome {
-            Withdrawn::Applied { .. } | Withdrawn::Unknown => info!(after = ?began.elapsed(), %outcome, "withdrawn"),
-            Withdrawn::Last => info!(after = ?began.elapsed(), %outcome, "shortening the drain: no other proxy can take the calls"),
+            WithdrawOutcome::Applied { .. } | WithdrawOutcome::Unknown => info!(after = ?began.elapsed(), %outcome, "withdrawn"),
+            WithdrawOutcome::Last => info!(after = ?began.elapsed(), %outcome, "shortening the drain: no other proxy can take the calls"),
             _ => warn!(after = ?began.elapsed(), %outcome, "the withdrawal is not confirmed; draining nevertheless"),
         }
         outcome
@@ -405,8 +409,8 @@ impl Supervisor {
         }
     }
 
-    fn drain_request(&self) -> DrainRequest {
-        DrainRequest {
+    fn drain_request(&self) -> WithdrawRequest {
+        WithdrawRequest {
             mesh: self.spec.mesh.clone(),
             name: self.spec.name.clone(),
             dataplane_token: self.token.get(),
@@ -415,7 +419,7 @@ impl Supervisor {
     }
 
     /// Makes Envoy exit, and kills it if it does not.
-    async fn stop(&self, process: &mut Process) {
+    async fn stop(&self, process: &mut EnvoyProcess) {
         let grace = self.config.drain.stop_grace;
         process.terminate();
         match within(grace, process.ended()).await {
@@ -437,9 +441,9 @@ fn text(path: &Path) -> String {
 
 /// Watches a running Envoy.
 struct Watch<'a> {
-    supervisor: &'a Supervisor,
-    admin: &'a Admin,
-    log: &'a Log,
+    supervisor: &'a EnvoySupervisor,
+    admin: &'a EnvoyAdminClient,
+    log: &'a EnvoyLogTarget,
     began: Instant,
     /// Whether Envoy was live at the last check. `None` until it has been live once.
     live: Option<bool>,
@@ -447,16 +451,16 @@ struct Watch<'a> {
     /// The time of the last warning that Envoy is not live.
     warned: Instant,
     /// Tails Envoy's log for messages that the control plane rejected this proxy.
-    refusals: Refusals,
+    refusals: RejectionLogTail,
     /// Why the control plane last refused this proxy.
     refused: Option<String>,
     /// Limits how often the control plane's rejection of this proxy is logged, because Envoy retries every two seconds.
-    log_limit: Throttle,
+    log_limit: LogThrottle,
 }
 
 impl Watch<'_> {
     /// Watches Envoy until `cancel` fires, and returns whether Envoy was ever live. Returns an error if Envoy exits first.
-    async fn until(&mut self, process: &mut Process, cancel: &CancellationToken) -> Result<bool, Error> {
+    async fn until(&mut self, process: &mut EnvoyProcess, cancel: &CancellationToken) -> Result<bool, Error> {
         let mut ticker = heartbeat::every(STARTING_PERIOD, cancel);
         loop {
             let state = tokio::select! {
@@ -483,11 +487,11 @@ impl Watch<'_> {
         self.refused = Some(reason);
     }
 
-    fn saw(&mut self, state: Result<State, admin::Error>) {
+    fn saw(&mut self, state: Result<EnvoyReadiness, admin::Error>) {
         let live = state.as_ref().is_ok_and(|state| state.live);
         let state = match state {
             Ok(state) => state.text,
-            Err(error) => Chain(&error).to_string(),
+            Err(error) => ErrorChain(&error).to_string(),
         };
         self.supervisor.metrics.envoy_live.set(live.into());
         match (self.live, live) {

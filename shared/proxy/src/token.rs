@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use serde_json::json;
 use tracing::{info, warn};
-use ursa_runtime::config::Secret;
-use ursa_runtime::text::NotToken;
+use ursa_runtime::config::RedactedValue;
+use ursa_runtime::text::TokenTextError;
 use ursa_runtime::{CancellationToken, fs, heartbeat, text};
 
 /// The feature flag that tells the control plane that this proxy writes its token to a secret file for Envoy.
@@ -37,7 +37,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(String, bool), String> {
             let is_bare = token.as_bytes() == bytes;
             Ok((token, is_bare))
         }
-        Err(reason @ (NotToken::Empty | NotToken::Other | NotToken::NoJwt)) => {
+        Err(reason @ (TokenTextError::Empty | TokenTextError::Other | TokenTextError::NoJwt)) => {
             Err(format!("{reason}; `ursactl token dataplane` makes one"))
         }
         Err(reason) => Err(reason.to_string()),
@@ -46,10 +46,10 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(String, bool), String> {
 
 /// The current dataplane token. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Token(Arc<RwLock<Option<Secret<String>>>>);
+pub struct DataplaneToken(Arc<RwLock<Option<RedactedValue<String>>>>);
 
-impl Token {
-    pub fn new(token: Option<Secret<String>>) -> Self {
+impl DataplaneToken {
+    pub fn new(token: Option<RedactedValue<String>>) -> Self {
         Self(Arc::new(RwLock::new(token)))
     }
 
@@ -87,7 +87,7 @@ impl Token {
         if self.get().as_deref() == Some(new.as_str()) {
             return Ok(());
         }
-        *self.0.write() = Some(Secret::new(new));
+        *self.0.write() = Some(RedactedValue::new(new));
         match self.write(work_dir) {
             Ok(()) => info!(file = %file.display(), "loaded a new dataplane token"),
             Err(error) => warn!(%error, "cannot pass the new dataplane token to Envoy: it applies from the next start"),
@@ -104,7 +104,7 @@ mod tests {
     fn token_reload_takes_a_new_token_and_ignores_a_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
         let (file, secret) = (dir.path().join("token"), dir.path().join(FILE));
-        let token = Token::new(Some(Secret::new("a.b.c".into())));
+        let token = DataplaneToken::new(Some(RedactedValue::new("a.b.c".into())));
         for (text, now) in [
             ("e30.e30.b25l\n", "e30.e30.b25l"),
             ("", "e30.e30.b25l"),

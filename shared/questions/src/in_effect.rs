@@ -1,4 +1,4 @@
-//! A zone's answer to [`Question::InEffect`]: which of its connected proxies run a change. Control
+//! A zone's answer to [`DiagnosticQuery::InEffect`]: which of its connected proxies run a change. Control
 //! planes send each other the serialized form, and the REST API returns it.
 //!
 //! A proxy runs a revision if Envoy has accepted all that the revision changed in its configuration, and has what its listeners need to
@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::dataplane_insight::LagCause;
 
-use crate::question::{self, Question, Reply};
-use crate::survey::Proxies;
+use crate::question::{self, DiagnosticQuery, QueryReply};
+use crate::survey::ProxySample;
 
 /// Maximum time for which a zone waits for its proxies before it answers. Ask again to wait longer.
 pub const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -20,30 +20,32 @@ pub const MAX_LISTED: usize = 1_000;
 /// How far the connected proxies of one zone run a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ZoneProxies {
+#[schemars(rename = "ZoneProxies")]
+pub struct ZonePropagation {
     pub zone: String,
     /// The revisions that the proxies run, except for the lagging ones.
     #[serde(flatten)]
-    pub runs: Revisions,
+    pub runs: RevisionPair,
     pub connected: usize,
     /// Number of connected proxies whose configuration has changed since the revision before the change.
     pub affected: usize,
     /// The first [`MAX_LISTED`] affected proxies that do not run the change. Those that refuse it come first.
-    pub lagging: Vec<Lagging>,
+    pub lagging: Vec<LaggingProxy>,
     pub lagging_count: usize,
     /// The proxies that have a Dataplane, but are not connected. It is not known what they run.
-    pub offline: Proxies,
+    pub offline: ProxySample,
 }
 
-impl Reply for ZoneProxies {
-    type To = question::InEffect;
-    const QUESTION: fn(Self::To) -> Question = Question::InEffect;
+impl QueryReply for ZonePropagation {
+    type To = question::InEffectQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::InEffect;
 }
 
 /// One point in time, as a revision of the global control plane and as a revision of a zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Revisions {
+#[schemars(rename = "Revisions")]
+pub struct RevisionPair {
     /// The revision of the global control plane. `None` if there is no global control plane, or if the revision is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
@@ -55,13 +57,14 @@ pub struct Revisions {
 /// A connected proxy that does not run a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Lagging {
+#[schemars(rename = "Lagging")]
+pub struct LaggingProxy {
     pub mesh: String,
     /// The proxy's name in its zone. In Kubernetes, it ends with the namespace.
     pub name: String,
     /// The last revisions that the proxy ran completely.
     #[serde(flatten)]
-    pub runs: Revisions,
+    pub runs: RevisionPair,
     pub cause: LagCause,
     /// The cause as a sentence about the proxy, with Envoy's reason for a refusal.
     pub message: String,

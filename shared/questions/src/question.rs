@@ -1,8 +1,8 @@
-//! Diagnostic queries (`Question`s) about a running proxy, which only its Envoy or its zone control plane can answer. Also defines the
+//! Diagnostic queries (`DiagnosticQuery`s) about a running proxy, which only its Envoy or its zone control plane can answer. Also defines the
 //! trait that answers them.
 //!
 //! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. Only
-//! [`HeldAction::Confirm`] and [`Question::Upgrade`] change anything that callers notice.
+//! [`HeldAction::Confirm`] and [`DiagnosticQuery::Upgrade`] change anything that callers notice.
 //! Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
 
 use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
@@ -10,15 +10,15 @@ use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, str::FromStr, ti
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use ursa_model::{Kind, Labels, Resource, ResourceKey, on_demand::Loaded};
+use ursa_model::{Kind, Labels, Resource, ResourceKey, on_demand::LoadedServices};
 use ursa_state::GlobalRevision;
 use ursa_traffic::{
-    Query, Window,
-    picture::{Missing, MissingCause},
+    TrafficQuery, TrafficWindow,
+    picture::{MissingCause, MissingZone},
     tap,
 };
 
-use crate::upgrade::{Order, ZoneUpgrade};
+use crate::upgrade::{UpgradeOrder, ZoneUpgrade};
 
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
@@ -35,10 +35,10 @@ const MAX_LOGGER: usize = 64;
 
 /// A query about a running proxy, or about all proxies of a zone. Control planes send each other its serialized form.
 ///
-/// The answers of the variants up to `Config` reach the user as bytes. Each later variant has a type of its own, and a [`Reply`].
+/// The answers of the variants up to `Config` reach the user as bytes. Each later variant has a type of its own, and a [`QueryReply`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "about", rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Question {
+pub enum DiagnosticQuery {
     /// All of the configuration that Envoy has, as JSON, without secrets.
     ConfigDump {
         include_endpoints: bool,
@@ -62,9 +62,9 @@ pub enum Question {
     ServerInfo,
     /// All loggers and their levels.
     LogLevels,
-    /// Changes the level of one logger, or of all, until Envoy restarts. The answer is that of [`Question::LogLevels`].
+    /// Changes the level of one logger, or of all, until Envoy restarts. The answer is that of [`DiagnosticQuery::LogLevels`].
     SetLogLevel {
-        logger: Option<Logger>,
+        logger: Option<EnvoyLogger>,
         level: LogLevel,
     },
     /// The configuration that the control plane generates, as JSON. `shadow` also applies policies with the label `kuma.io/effect: shadow`. `diff`
@@ -73,77 +73,77 @@ pub enum Question {
         shadow: bool,
         diff: bool,
     },
-    Destinations(Destinations),
+    Destinations(DestinationsQuery),
     /// The zone's traffic statistics. This variant and the later ones query a whole zone, not one proxy.
-    Traffic(Query),
+    Traffic(TrafficQuery),
     /// The single calls to a service since the last such question.
-    Tap(Box<tap::Request>),
-    Plan(Plan),
-    Authorities(Authorities),
-    InEffect(InEffect),
-    Checks(Checks),
-    Tokens(Tokens),
-    Upgrade(Upgrade),
-    Held(HeldDeletions),
+    Tap(Box<tap::TapRequest>),
+    Plan(PlanQuery),
+    Authorities(AuthoritiesQuery),
+    InEffect(InEffectQuery),
+    Checks(ChecksQuery),
+    Tokens(TokensQuery),
+    Upgrade(UpgradeQuery),
+    Held(HeldDeletionsQuery),
 }
 
 /// The answer to one type of question, which travels as JSON. The answer names its question, because other crates define some answers.
-pub trait Reply: Serialize + DeserializeOwned {
+pub trait QueryReply: Serialize + DeserializeOwned {
     type To;
-    /// The variant of [`Question`] that carries the question.
-    const QUESTION: fn(Self::To) -> Question;
+    /// The variant of [`DiagnosticQuery`] that carries the question.
+    const QUESTION: fn(Self::To) -> DiagnosticQuery;
 
     /// Encodes the answer. The parameter lets the compiler check that the answer fits the question.
-    fn reply_to(&self, _question: &Self::To) -> Result<Bytes, NoAnswer> {
-        serde_json::to_vec(self).map(Bytes::from).map_err(NoAnswer::unanswered)
+    fn reply_to(&self, _question: &Self::To) -> Result<Bytes, QueryError> {
+        serde_json::to_vec(self).map(Bytes::from).map_err(QueryError::unanswered)
     }
 
-    /// Decodes the answer to [`Reply::QUESTION`].
-    fn from_reply(answer: Result<Bytes, NoAnswer>) -> Result<Self, NoAnswer> {
-        serde_json::from_slice(&answer?).map_err(|_| NoAnswer::unanswered("its control plane is of another version"))
+    /// Decodes the answer to [`QueryReply::QUESTION`].
+    fn from_reply(answer: Result<Bytes, QueryError>) -> Result<Self, QueryError> {
+        serde_json::from_slice(&answer?).map_err(|_| QueryError::unanswered("its control plane is of another version"))
     }
 }
 
-impl Reply for Loaded {
-    type To = Destinations;
-    const QUESTION: fn(Self::To) -> Question = Question::Destinations;
+impl QueryReply for LoadedServices {
+    type To = DestinationsQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Destinations;
 }
 
-impl Reply for Window {
-    type To = Query;
-    const QUESTION: fn(Self::To) -> Question = Question::Traffic;
+impl QueryReply for TrafficWindow {
+    type To = TrafficQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Traffic;
 }
 
-impl Reply for tap::ZoneCalls {
-    type To = Box<tap::Request>;
-    const QUESTION: fn(Self::To) -> Question = Question::Tap;
+impl QueryReply for tap::ZoneTappedCalls {
+    type To = Box<tap::TapRequest>;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Tap;
 }
 
-impl Reply for ZoneUpgrade {
-    type To = Upgrade;
-    const QUESTION: fn(Self::To) -> Question = Question::Upgrade;
+impl QueryReply for ZoneUpgrade {
+    type To = UpgradeQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Upgrade;
 }
 
 /// Asks which services a proxy has loaded on demand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Destinations {}
+pub struct DestinationsQuery {}
 
 /// Asks which effect these resource changes would have on a zone's proxies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
-    pub changes: Vec<Planned>,
+pub struct PlanQuery {
+    pub changes: Vec<PlannedResource>,
 }
 
 /// Asks for a zone's CAs in a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authorities {
+pub struct AuthoritiesQuery {
     pub mesh: String,
 }
 
 /// Asks which connected proxies do not run a change yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct InEffect {
+pub struct InEffectQuery {
     /// A revision of the global control plane that the zone has stored, or a revision of the zone's own store. The history id tells
     /// which. `None` asks about all changes so far.
     pub change: Option<GlobalRevision>,
@@ -153,26 +153,26 @@ pub struct InEffect {
 
 /// Asks for the results of a zone's own health checks, in one mesh or in all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checks {
+pub struct ChecksQuery {
     pub mesh: Option<String>,
 }
 
 /// Asks which tokens a zone and its connected proxies use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tokens {}
+pub struct TokensQuery {}
 
 /// Gives an order to machines and workloads, and asks for their state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upgrade {
+pub struct UpgradeQuery {
     pub mesh: String,
-    pub order: Order,
+    pub order: UpgradeOrder,
     /// The units of each zone. If there are none, all zones list the units whose proxies are not up to date.
     pub units: BTreeMap<String, Vec<String>>,
 }
 
 /// Asks which resources a zone holds although the global control plane lacks them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldDeletions {
+pub struct HeldDeletionsQuery {
     /// The zones to ask. If the list is empty, all zones are asked.
     pub zones: Vec<String>,
     pub action: HeldAction,
@@ -193,7 +193,7 @@ pub enum HeldAction {
 
 /// The content that a resource would have after a planned change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Planned {
+pub struct PlannedResource {
     pub key: ResourceKey,
     #[serde(default)]
     pub labels: Labels,
@@ -209,8 +209,8 @@ pub struct EnvoyRequest {
     pub path: String,
 }
 
-impl Question {
-    /// Whether the question is about a whole zone, and [`Respondent::survey`] answers it.
+impl DiagnosticQuery {
+    /// Whether the question is about a whole zone, and [`QueryHandler::survey`] answers it.
     pub fn is_survey(&self) -> bool {
         matches!(
             self,
@@ -327,9 +327,9 @@ impl FromStr for LogLevel {
 /// The name of one of Envoy's loggers. It is validated, because it becomes part of a URL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Logger(String);
+pub struct EnvoyLogger(String);
 
-impl TryFrom<String> for Logger {
+impl TryFrom<String> for EnvoyLogger {
     type Error = InvalidLogSetting;
 
     fn try_from(name: String) -> Result<Self, InvalidLogSetting> {
@@ -343,13 +343,13 @@ impl TryFrom<String> for Logger {
     }
 }
 
-impl From<Logger> for String {
-    fn from(logger: Logger) -> Self {
+impl From<EnvoyLogger> for String {
+    fn from(logger: EnvoyLogger) -> Self {
         logger.0
     }
 }
 
-impl fmt::Display for Logger {
+impl fmt::Display for EnvoyLogger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -357,7 +357,7 @@ impl fmt::Display for Logger {
 
 /// Why a question got no answer. Users see these messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoAnswer {
+pub enum QueryError {
     /// The proxy is not connected, or the proxy or its zone does not respond or rejects the query.
     #[error("{0}")]
     Unanswered(String),
@@ -367,44 +367,44 @@ pub enum NoAnswer {
     Busy,
 }
 
-impl NoAnswer {
+impl QueryError {
     pub fn unanswered(why: impl fmt::Display) -> Self {
         Self::Unanswered(why.to_string())
     }
 
     /// Returns the entry for a list of the zones that gave no answer.
-    pub fn of_zone(&self, zone: String) -> Missing {
+    pub fn of_zone(&self, zone: String) -> MissingZone {
         let cause = match self {
             Self::Unanswered(_) => MissingCause::Other,
             Self::ZoneOffline(_) => MissingCause::Offline,
             Self::Busy => MissingCause::Busy,
         };
         let reason = self.to_string();
-        Missing { zone, reason, cause }
+        MissingZone { zone, reason, cause }
     }
 }
 
 /// A pending answer. It has its own timeout. Dropping it cancels the question.
-pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, NoAnswer>> + Send>>;
+pub type ReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, QueryError>> + Send>>;
 
 /// A future that returns the traffic of each zone, or the reason why it is missing.
-pub type Traffic = Pin<Box<dyn Future<Output = Vec<Result<Window, Missing>>> + Send>>;
+pub type TrafficFuture = Pin<Box<dyn Future<Output = Vec<Result<TrafficWindow, MissingZone>>> + Send>>;
 
 /// A future that returns the name and the answer of each zone.
-pub type Answers = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, NoAnswer>)>> + Send>>;
+pub type ZoneRepliesFuture = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, QueryError>)>> + Send>>;
 
 /// Answers diagnostic queries about running proxies, such as config dumps and traffic statistics.
-pub trait Respondent: Send + Sync + 'static {
+pub trait QueryHandler: Send + Sync + 'static {
     /// Runs a query about one proxy. `dataplane` must be the proxy's resource as stored on this control plane.
-    fn ask(&self, dataplane: &Resource, question: Question) -> Answer;
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture;
 
     /// Returns the traffic of this zone. A global control plane returns that of all zones.
-    fn traffic(&self, _query: Query) -> Traffic {
+    fn traffic(&self, _query: TrafficQuery) -> TrafficFuture {
         Box::pin(std::future::ready(Vec::new()))
     }
 
     /// Asks a question about all proxies of this zone. A global control plane asks all zones.
-    fn survey(&self, _question: Question) -> Answers {
+    fn survey(&self, _question: DiagnosticQuery) -> ZoneRepliesFuture {
         Box::pin(std::future::ready(Vec::new()))
     }
 }
@@ -415,13 +415,13 @@ mod tests {
 
     #[test]
     fn question_maps_only_to_its_intended_envoy_admin_request() {
-        let path = |question: Question| question.to_envoy().map(|request| format!("{} {}", request.method, request.path));
-        let stats = |json, used_only| path(Question::Stats { json, used_only }).unwrap();
+        let path = |question: DiagnosticQuery| question.to_envoy().map(|request| format!("{} {}", request.method, request.path));
+        let stats = |json, used_only| path(DiagnosticQuery::Stats { json, used_only }).unwrap();
         assert_eq!(stats(false, false), "GET /stats");
         assert_eq!(stats(true, true), "GET /stats?format=json&usedonly");
         let level = |logger: Option<&str>| {
-            let logger = logger.map(|name| Logger::try_from(name.to_owned()).unwrap());
-            path(Question::SetLogLevel {
+            let logger = logger.map(|name| EnvoyLogger::try_from(name.to_owned()).unwrap());
+            path(DiagnosticQuery::SetLogLevel {
                 logger,
                 level: LogLevel::Debug,
             })
@@ -429,9 +429,9 @@ mod tests {
         };
         assert_eq!(level(None), "POST /logging?level=debug");
         assert_eq!(level(Some("http2")), "POST /logging?http2=debug");
-        assert_eq!(path(Question::Config { shadow: true, diff: true }), None);
+        assert_eq!(path(DiagnosticQuery::Config { shadow: true, diff: true }), None);
         for bad in ["", "level", "paths", "http&level", "http=off", "HTTP", &"a".repeat(65)] {
-            Logger::try_from(bad.to_owned()).unwrap_err();
+            EnvoyLogger::try_from(bad.to_owned()).unwrap_err();
         }
         assert_eq!("warn".parse::<LogLevel>(), Err(InvalidLogSetting::Level));
     }
@@ -440,21 +440,24 @@ mod tests {
     fn questions_round_trip_as_json() {
         for (question, json) in [
             (
-                Question::ConfigDump { include_endpoints: true },
+                DiagnosticQuery::ConfigDump { include_endpoints: true },
                 r#"{"about":"configDump","includeEndpoints":true}"#,
             ),
-            (Question::Certificates, r#"{"about":"certificates"}"#),
-            (Question::Traffic(Query::default()), r#"{"about":"traffic","window":60}"#),
+            (DiagnosticQuery::Certificates, r#"{"about":"certificates"}"#),
             (
-                Question::Config { shadow: true, diff: false },
+                DiagnosticQuery::Traffic(TrafficQuery::default()),
+                r#"{"about":"traffic","window":60}"#,
+            ),
+            (
+                DiagnosticQuery::Config { shadow: true, diff: false },
                 r#"{"about":"config","shadow":true,"diff":false}"#,
             ),
         ] {
             assert_eq!(serde_json::to_string(&question).unwrap(), json);
-            assert_eq!(serde_json::from_str::<Question>(json).unwrap(), question);
+            assert_eq!(serde_json::from_str::<DiagnosticQuery>(json).unwrap(), question);
         }
         let smuggled = r#"{"about":"setLogLevel","logger":"x=off&level","level":"off"}"#;
-        serde_json::from_str::<Question>(smuggled).unwrap_err();
+        serde_json::from_str::<DiagnosticQuery>(smuggled).unwrap_err();
     }
 
     #[test]
@@ -469,13 +472,13 @@ mod tests {
             r#"{"about":"upgrade","mesh":"a","order":"look","units":{"east":["b"]}}"#,
             r#"{"about":"held","zones":["east"],"action":{"confirm":null}}"#,
         ] {
-            let question: Question = serde_json::from_str(json).unwrap();
+            let question: DiagnosticQuery = serde_json::from_str(json).unwrap();
             assert_eq!(serde_json::to_string(&question).unwrap(), json);
         }
-        let missing = NoAnswer::ZoneOffline("a".to_owned()).of_zone("a".to_owned());
+        let missing = QueryError::ZoneOffline("a".to_owned()).of_zone("a".to_owned());
         let json = r#"{"zone":"a","reason":"zone a is offline: it is connected to no node of the global control plane"}"#;
         assert_eq!(missing.cause, MissingCause::Offline);
         assert_eq!(serde_json::to_string(&missing).unwrap(), json);
-        assert_eq!(serde_json::from_str::<Missing>(json).unwrap().reason, missing.reason);
+        assert_eq!(serde_json::from_str::<MissingZone>(json).unwrap().reason, missing.reason);
     }
 }

@@ -1,24 +1,24 @@
-//! The answers of zones to questions about all their proxies: [`Question::Plan`] and [`Question::Authorities`]. Control planes send each other the
+//! The answers of zones to questions about all their proxies: [`DiagnosticQuery::Plan`] and [`DiagnosticQuery::Authorities`]. Control planes send each other the
 //! serialized forms, and the REST API returns them.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use ursa_model::Timestamp;
-use ursa_traffic::picture::Missing;
+use ursa_traffic::picture::MissingZone;
 
-use crate::question::{self, Question, Reply, Respondent};
+use crate::question::{self, DiagnosticQuery, QueryHandler, QueryReply};
 
 /// The answers of the zones, and the zones that gave none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "{T}Survey")]
-pub struct Survey<T> {
+pub struct ZoneReplies<T> {
     pub zones: Vec<T>,
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
 }
 
-impl<T: Reply> Survey<T> {
-    pub async fn ask(respondent: &dyn Respondent, question: T::To) -> Self {
+impl<T: QueryReply> ZoneReplies<T> {
+    pub async fn ask(respondent: &dyn QueryHandler, question: T::To) -> Self {
         let (mut zones, mut missing) = (Vec::new(), Vec::new());
         for (zone, answer) in respondent.survey(T::QUESTION(question)).await {
             match T::from_reply(answer) {
@@ -49,9 +49,9 @@ pub struct ZonePlan {
     pub closes_streams: bool,
 }
 
-impl Reply for ZonePlan {
-    type To = question::Plan;
-    const QUESTION: fn(Self::To) -> Question = Question::Plan;
+impl QueryReply for ZonePlan {
+    type To = question::PlanQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Plan;
 }
 
 /// Proxies whose configurations would differ in the same way.
@@ -116,24 +116,25 @@ pub struct ZoneAuthorities {
     /// Fingerprints of all roots that the zone gives to its proxies.
     pub trusted: BTreeSet<String>,
     /// Connected proxies that have not accepted their newest configuration yet.
-    pub behind: Proxies,
+    pub behind: ProxySample,
     /// Proxies that are not connected, or that refuse part of their configuration.
-    pub offline: Proxies,
+    pub offline: ProxySample,
 }
 
-impl Reply for ZoneAuthorities {
-    type To = question::Authorities;
-    const QUESTION: fn(Self::To) -> Question = Question::Authorities;
+impl QueryReply for ZoneAuthorities {
+    type To = question::AuthoritiesQuery;
+    const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Authorities;
 }
 
 /// A number of proxies, with the names of the first few.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Proxies {
+#[schemars(rename = "Proxies")]
+pub struct ProxySample {
     pub count: usize,
     pub names: Vec<String>,
 }
 
-impl Proxies {
+impl ProxySample {
     const NAMED: usize = 5;
 
     pub fn of<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
@@ -156,7 +157,7 @@ impl Proxies {
     }
 }
 
-impl std::fmt::Display for Proxies {
+impl std::fmt::Display for ProxySample {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let named = self.names.get(..Self::NAMED).unwrap_or(&self.names);
         f.write_str(&named.join(", "))?;
@@ -175,10 +176,10 @@ pub struct IdentityAuthority {
     /// Whether the MeshIdentity was created in this zone.
     pub is_local: bool,
     /// The CA that currently issues certificates. If there is none, the field `problem` may give the reason.
-    pub ca: Option<Authority>,
+    pub ca: Option<CaSummary>,
     pub problem: Option<String>,
     /// The new CA that a rotation has created. It does not issue certificates yet.
-    pub next: Option<Authority>,
+    pub next: Option<CaSummary>,
     /// Whether the root certificates from before a CA rotation are still trusted.
     pub has_old_roots: bool,
     /// Number of connected proxies with a certificate from `ca`. `old_certificates` counts those with a certificate from another CA.
@@ -188,7 +189,8 @@ pub struct IdentityAuthority {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Authority {
+#[schemars(rename = "Authority")]
+pub struct CaSummary {
     /// SHA-256 of the CA's certificate.
     pub fingerprint: String,
     /// Start of the validity period, in RFC 3339.
@@ -199,7 +201,7 @@ pub struct Authority {
     pub rotation: Option<String>,
 }
 
-impl Authority {
+impl CaSummary {
     /// Whether half of the CA's lifetime has passed.
     pub fn is_aging(&self, now: Timestamp) -> bool {
         let time = |text: &str| Timestamp::parse_rfc3339(text).unwrap_or_default().0;

@@ -15,7 +15,7 @@ const MAX_WORKLOAD: usize = 46;
 /// An order to a machine or a Kubernetes workload during an upgrade of proxies. The number identifies the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Order {
+pub enum UpgradeOrder {
     /// Change nothing.
     Look,
     Upgrade(u64),
@@ -24,7 +24,7 @@ pub enum Order {
 }
 
 /// Writes the order as a machine's installer reads it.
-impl fmt::Display for Order {
+impl fmt::Display for UpgradeOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Look => f.write_str("look"),
@@ -34,7 +34,7 @@ impl fmt::Display for Order {
     }
 }
 
-impl FromStr for Order {
+impl FromStr for UpgradeOrder {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -50,8 +50,7 @@ impl FromStr for Order {
 /// How far a machine or a workload is with an upgrade of its proxies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "UpgradeState")]
-pub enum State {
+pub enum UpgradeState {
     /// It can switch to this version or image.
     Outdated(String),
     /// It is switching, and has come this far.
@@ -72,7 +71,7 @@ pub enum State {
 pub struct ZoneUpgrade {
     pub zone: String,
     /// The key is a machine's address, or a Kubernetes workload as `namespace/name`.
-    pub units: BTreeMap<String, State>,
+    pub units: BTreeMap<String, UpgradeState>,
 }
 
 /// Returns the unit of a proxy.
@@ -120,13 +119,13 @@ mod tests {
 
     #[test]
     fn upgrade_orders_round_trip_as_text() {
-        for order in [Order::Look, Order::Upgrade(7), Order::GoBack(u64::MAX)] {
+        for order in [UpgradeOrder::Look, UpgradeOrder::Upgrade(7), UpgradeOrder::GoBack(u64::MAX)] {
             assert_eq!(order.to_string().parse(), Ok(order));
         }
         assert!(
             ["", "upgrade", "upgrade=/tmp/x", "look=1"]
                 .iter()
-                .all(|text| text.parse::<Order>().is_err())
+                .all(|text| text.parse::<UpgradeOrder>().is_err())
         );
     }
 }

@@ -1,6 +1,6 @@
-//! The REST API of resources: one axum router for global and zone control planes, which differ by [`Site`].
+//! The REST API of resources: one axum router for global and zone control planes, which differ by [`ControlPlaneMode`].
 //!
-//! Input: HTTP requests. Output: Kuma-compatible responses, changesets to a [`Backend`], audit events (tracing target `audit`), and
+//! Input: HTTP requests. Output: Kuma-compatible responses, changesets to a [`ApiBackend`], audit events (tracing target `audit`), and
 //! timestamps for latency measurements.
 //!
 //! Each group of modules uses only those before it: `base`, `access`, `routing`, `warnings`, `streaming`, `reading`, `inspecting`,
@@ -21,11 +21,11 @@
 use std::{sync::Arc, time::Duration};
 
 use serde_json::Value;
-use ursa_backend::{Backend, BoxFuture, Site};
-use ursa_diagnosis::check::plane::PlaneState;
+use ursa_backend::{ApiBackend, BoxFuture, ControlPlaneMode};
+use ursa_diagnosis::check::plane::SelfCheckInput;
 use ursa_model::Kind;
-use ursa_runtime::Stages;
-use ursa_state::events::Recorder;
+use ursa_runtime::PropagationLog;
+use ursa_state::events::EventRecorder;
 
 mod access;
 mod base;
@@ -43,28 +43,28 @@ mod tests;
 mod warnings;
 mod writing;
 
-pub use access::auth::{Access, Caller, User};
+pub use access::auth::{AccessConfig, ApiCaller, ApiUser};
 pub use access::oidc;
-pub use base::reply::{Answer, RawAnswer, ok, reply};
+pub use base::reply::{HandlerResult, RawHandlerResult, ok, reply};
 pub use base::{error::Error, parameters};
 pub use credentials::records::{absent_zones, watched_user_tokens};
 pub use inspecting::health::{health_evidence, zone_checks};
 pub use reading::in_effect::IN_EFFECT_HEADER;
 pub use reading::wait::{APPLIED_HEADER, WAIT_HEADER};
 pub use router::{router, router_with};
-pub use routing::call::{Call, HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
-pub use routing::operation::{Operation, Right};
-pub use routing::route::{Handler, Route};
-pub use routing::{gui::GuiFiles, input::Input};
+pub use routing::call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, RequestContext, STALE_HEADER};
+pub use routing::operation::{ApiOperation, RequiredRight};
+pub use routing::route::{ApiRoute, RouteHandler};
+pub use routing::{gui::GuiFiles, input::TypedBody};
 pub use warnings::StoredWarnings;
 pub use writing::propose_error;
 
 /// A function that returns what the control plane knows about itself.
-pub type PlaneSource = Arc<dyn Fn() -> BoxFuture<'static, PlaneState> + Send + Sync>;
+pub type SelfCheckSource = Arc<dyn Fn() -> BoxFuture<'static, SelfCheckInput> + Send + Sync>;
 
 /// The content of `GET /`.
 #[derive(Clone, Debug)]
-pub struct Info {
+pub struct ServerInfo {
     pub hostname: String,
     /// The version to report. kumactl prints a warning unless it equals kumactl's own version or contains `preview`.
     pub version: String,
@@ -74,21 +74,21 @@ pub struct Info {
     pub based_on_kuma: Option<String>,
 }
 
-impl Info {
+impl ServerInfo {
     /// The version reported unless configured otherwise.
     pub const DEFAULT_VERSION: &str = concat!("3.0.0-preview.ursa.", env!("CARGO_PKG_VERSION"));
 }
 
-/// Bounds of one request. The number of connections, headers and streams is bounded by `ursa_runtime::serve::Limits`.
+/// Bounds of one request. The number of connections, headers and streams is bounded by `ursa_runtime::serve::ListenerLimits`.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Maximum size of a request body, in bytes. Default 2 MiB. A resource has a few KiB, and a secret at most 1 MiB of base64.
     pub max_body: usize,
     /// Timeout for receiving a request body. Default 10 s, as in Kuma.
     pub body_timeout: Duration,
 }
 
-impl Default for Limits {
+impl Default for RequestLimits {
     fn default() -> Self {
         Self {
             max_body: 2 * 1024 * 1024,
@@ -98,31 +98,31 @@ impl Default for Limits {
 }
 
 /// Everything the router needs.
-pub struct Api {
-    pub site: Site,
-    pub backend: Arc<dyn Backend>,
-    pub info: Info,
+pub struct ApiContext {
+    pub site: ControlPlaneMode,
+    pub backend: Arc<dyn ApiBackend>,
+    pub info: ServerInfo,
     /// The effective configuration for `GET /config`, its secrets masked already.
     pub config: Value,
     /// Records when each write was received and committed, for latency measurements. Only the global control plane records these times,
     /// because a zone numbers its revisions differently.
-    pub stages: Stages,
-    pub access: Access,
-    pub limits: Limits,
+    pub stages: PropagationLog,
+    pub access: AccessConfig,
+    pub limits: RequestLimits,
     /// Whether all writes over REST are refused, like Kuma's `apiServer.readOnly`.
     pub read_only: bool,
     /// Connection details for enrolled machines. `None` disables enrolment.
     pub entrance: Option<EnrolmentEndpoint>,
     /// Records events for denied access and issued tokens.
-    pub events: Recorder,
+    pub events: EventRecorder,
     /// The OpenID Connect provider for user authentication. With `None`, only this control plane's own tokens are accepted.
-    pub provider: Option<oidc::Provider>,
+    pub provider: Option<oidc::OidcVerifier>,
     /// The files that are served at `/gui/`. Default: none.
     pub gui: GuiFiles,
     /// The links that the GUI shows beside a service.
-    pub links: Vec<ursa_api::index::Link>,
+    pub links: Vec<ursa_api::index::ExternalLink>,
     /// The input of the checks of this control plane itself. With `None`, `GET /_health` checks only the mesh.
-    pub plane: Option<PlaneSource>,
+    pub plane: Option<SelfCheckSource>,
 }
 
 /// How a machine that has enrolled reaches this control plane.
@@ -134,20 +134,20 @@ pub struct EnrolmentEndpoint {
     pub port: u16,
 }
 
-impl Api {
+impl ApiContext {
     /// Creates an API with the default access rules and limits.
-    pub fn new(site: Site, backend: Arc<dyn Backend>, info: Info, config: Value, stages: Stages) -> Self {
+    pub fn new(site: ControlPlaneMode, backend: Arc<dyn ApiBackend>, info: ServerInfo, config: Value, stages: PropagationLog) -> Self {
         Self {
             site,
             backend,
             info,
             config,
             stages,
-            access: Access::default(),
-            limits: Limits::default(),
+            access: AccessConfig::default(),
+            limits: RequestLimits::default(),
             read_only: false,
             entrance: None,
-            events: Recorder::default(),
+            events: EventRecorder::default(),
             provider: None,
             gui: &[],
             links: Vec::new(),

@@ -4,17 +4,17 @@ use std::sync::{Arc, atomic::Ordering};
 use axum::{Router, extract::Request, middleware::from_fn_with_state, routing::on};
 use http::Uri;
 
-use crate::base::{Error, RawAnswer, absent, parameters};
-use crate::routing::{Call, Right, Route, Shared, gate, gui};
-use crate::{Api, credentials, describing, inspecting, reading, streaming, writing};
+use crate::base::{Error, RawHandlerResult, absent, parameters};
+use crate::routing::{ApiRoute, RequestContext, RequiredRight, Shared, gate, gui};
+use crate::{ApiContext, credentials, describing, inspecting, reading, streaming, writing};
 
 /// Builds the router of the REST API.
-pub fn router(api: Api) -> Router {
+pub fn router(api: ApiContext) -> Router {
     router_with(api, Vec::new())
 }
 
 /// Builds the router of the REST API with additional routes. These are checked and described like the others.
-pub fn router_with(api: Api, mut more: Vec<Route>) -> Router {
+pub fn router_with(api: ApiContext, mut more: Vec<ApiRoute>) -> Router {
     let groups = [
         describing::routes,
         reading::routes,
@@ -37,7 +37,7 @@ pub fn router_with(api: Api, mut more: Vec<Route>) -> Router {
         .merge(gui::router(shared.api.gui))
 }
 
-fn mount(shared: &Arc<Shared>, routes: Vec<Route>) -> Router {
+fn mount(shared: &Arc<Shared>, routes: Vec<ApiRoute>) -> Router {
     let mut router = Router::new();
     for route in routes {
         let (shared, path, route) = (shared.clone(), route.operation.path.clone(), Arc::new(route));
@@ -48,9 +48,9 @@ fn mount(shared: &Arc<Shared>, routes: Vec<Route>) -> Router {
     router.method_not_allowed_fallback(async || Error::no_method())
 }
 
-async fn serve(shared: Arc<Shared>, route: Arc<Route>, request: Request) -> RawAnswer {
+async fn serve(shared: Arc<Shared>, route: Arc<ApiRoute>, request: Request) -> RawHandlerResult {
     let (operation, (parts, body)) = (&route.operation, request.into_parts());
-    let mut call = Call::new(shared, operation, parts).await?;
+    let mut call = RequestContext::new(shared, operation, parts).await?;
     let known = Vec::from_iter(operation.parameters().map(|known| known.name));
     match operation.lenient {
         true => parameters::check(&call.query, &call.shared.lenient_parameters, true)?,
@@ -61,7 +61,7 @@ async fn serve(shared: Arc<Shared>, route: Arc<Route>, request: Request) -> RawA
     }
     parameters::check_values(&call.query, &known)?;
     // A provisional view may lack the caller's role, so only the newest view denies.
-    if !matches!(operation.right, Right::WriteKind(_)) || (call.basis.is_some() && call.authorize().is_err()) {
+    if !matches!(operation.right, RequiredRight::WriteKind(_)) || (call.basis.is_some() && call.authorize().is_err()) {
         call.refresh().await?;
     }
     if !operation.authorizes_late {

@@ -6,31 +6,31 @@ use axum::body::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use ursa_model::{Resource, Timestamp, ZoneName, kind::ALL};
-use ursa_questions::question::{Answer, NoAnswer, Question, Respondent};
-use ursa_runtime::Tasks;
+use ursa_questions::question::{DiagnosticQuery, QueryError, QueryHandler, ReplyFuture};
+use ursa_runtime::TaskGroup;
 use ursa_state::{
-    Applied, Catalog, Changeset, Command, HistoryId, Observed, ObservedView, Role, State, View,
-    events::{Event, Filter, Report},
-    observed::Observation,
+    ApplyOutcome, Changeset, ControlPlaneRole, HistoryId, ObservedTier, ObservedView, ResourceCatalog, StoreCommand, StoreState, StoreView,
+    events::{EventFilter, NewEvent, StoredEvent},
+    observed::ObservedChange,
 };
 
-use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, Site, Unavailable};
+use ursa_backend::{ApiBackend, BoxFuture, ControlPlaneMode, EventSource, ProposeError, ReadFreshness, StoreUnavailable};
 
-/// An in-memory backend: a [`State`] behind a mutex. Every proposal is applied at once. Clones share the state.
+/// An in-memory backend: a [`StoreState`] behind a mutex. Every proposal is applied at once. Clones share the state.
 #[derive(Clone)]
 pub struct Memory {
-    role: Role,
+    role: ControlPlaneRole,
     inner: Arc<Mutex<Inner>>,
-    observed: Observed,
+    observed: ObservedTier,
     events: Arc<Happened>,
-    views: watch::Sender<View>,
+    views: watch::Sender<StoreView>,
 }
 
 /// Events in memory, with consecutive ids.
 pub struct Happened {
-    all: Mutex<Vec<Event>>,
+    all: Mutex<Vec<StoredEvent>>,
     newest: watch::Sender<u64>,
-    tasks: Tasks,
+    tasks: TaskGroup,
 }
 
 impl Default for Happened {
@@ -38,23 +38,23 @@ impl Default for Happened {
         Self {
             all: Mutex::default(),
             newest: watch::Sender::new(0),
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
         }
     }
 }
 
-impl Events for Happened {
-    fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Unavailable>> {
+impl EventSource for Happened {
+    fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>> {
         let all = self.all.lock();
         let older = all.iter().rev().filter(|event| than.is_none_or(|than| event.id < than));
         let found = older.filter(|event| filter.matches(event)).take(limit).cloned().collect();
         Box::pin(async move { Ok(found) })
     }
 
-    fn newer(&self, filter: Filter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<Event>, u64), Unavailable>> {
+    fn newer(&self, filter: EventFilter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<StoredEvent>, u64), StoreUnavailable>> {
         let all = self.all.lock();
         let newer = all.iter().filter(|event| event.id > than && filter.matches(event));
-        let found: Vec<Event> = newer.take(limit).cloned().collect();
+        let found: Vec<StoredEvent> = newer.take(limit).cloned().collect();
         let reached = if found.len() == limit { found.last() } else { all.last() };
         let reached = reached.map_or(than, |event| event.id.max(than));
         Box::pin(async move { Ok((found, reached)) })
@@ -64,16 +64,16 @@ impl Events for Happened {
         self.newest.subscribe()
     }
 
-    fn tasks(&self) -> &Tasks {
+    fn tasks(&self) -> &TaskGroup {
         &self.tasks
     }
 }
 
 #[derive(Default)]
 struct Inner {
-    state: State,
+    state: StoreState,
     index: u64,
-    read_fault: Option<Unavailable>,
+    read_fault: Option<StoreUnavailable>,
     /// The error that proposals return, and whether they are applied despite it.
     write_fault: Option<(ProposeError, bool)>,
     unknown_zones: Vec<ZoneName>,
@@ -81,15 +81,19 @@ struct Inner {
 }
 
 impl Memory {
-    pub fn new(site: &Site) -> Self {
+    pub fn new(site: &ControlPlaneMode) -> Self {
         let memory = Self {
-            role: if site.is_global() { Role::Global } else { Role::Zone },
+            role: if site.is_global() {
+                ControlPlaneRole::Global
+            } else {
+                ControlPlaneRole::Zone
+            },
             inner: Arc::default(),
-            observed: Observed::default(),
+            observed: ObservedTier::default(),
             events: Arc::default(),
             views: watch::Sender::default(),
         };
-        memory.apply(&Command::Init { history: HistoryId(7) });
+        memory.apply(&StoreCommand::Init { history: HistoryId(7) });
         memory
     }
 
@@ -101,8 +105,8 @@ impl Memory {
     }
 
     /// A backend with the state of a [`Self::snapshot`].
-    pub fn from_snapshot(site: &Site, snapshot: &[u8]) -> Self {
-        let (memory, state) = (Self::new(site), State::read_snapshot(snapshot).unwrap());
+    pub fn from_snapshot(site: &ControlPlaneMode, snapshot: &[u8]) -> Self {
+        let (memory, state) = (Self::new(site), StoreState::read_snapshot(snapshot).unwrap());
         memory.views.send_replace(state.view().clone());
         *memory.inner.lock() = Inner {
             index: state.applied_index(),
@@ -120,9 +124,9 @@ impl Memory {
             index: inner.index,
             ..Inner::default()
         };
-        let observed = Observed::default();
+        let observed = ObservedTier::default();
         let view = self.observed.view();
-        let all = ALL.iter().flat_map(|kind| view.list(*kind)).map(|r| Observation::Put {
+        let all = ALL.iter().flat_map(|kind| view.list(*kind)).map(|r| ObservedChange::Put {
             key: r.key.clone(),
             labels: r.labels.clone(),
             spec: r.spec.clone(),
@@ -140,7 +144,7 @@ impl Memory {
     }
 
     /// Applies a command directly.
-    pub fn apply(&self, command: &Command) -> Applied {
+    pub fn apply(&self, command: &StoreCommand) -> ApplyOutcome {
         let mut inner = self.inner.lock();
         inner.index += 1;
         let index = inner.index;
@@ -150,22 +154,22 @@ impl Memory {
     }
 
     /// Records an event with the next id.
-    pub fn happened(&self, report: Report) -> u64 {
+    pub fn happened(&self, report: NewEvent) -> u64 {
         let mut all = self.events.all.lock();
         let id = all.len() as u64 + 1;
-        all.push(Event::new(id, 1, report));
+        all.push(StoredEvent::new(id, 1, report));
         self.events.newest.send_replace(id);
         id
     }
 
     /// Applies observations to the in-memory state that is not written to the Raft log, such as insights.
-    pub fn observe(&self, batch: impl IntoIterator<Item = Observation>) {
+    pub fn observe(&self, batch: impl IntoIterator<Item = ObservedChange>) {
         self.observed.apply(Timestamp(1), batch);
     }
 
     /// The present view, regardless of any faults.
-    pub fn now(&self) -> Catalog {
-        Catalog {
+    pub fn now(&self) -> ResourceCatalog {
+        ResourceCatalog {
             role: self.role,
             durable: self.inner.lock().state.view().clone(),
             observed: self.observed.view(),
@@ -185,7 +189,7 @@ impl Memory {
     }
 
     /// From now on linearizable reads fail; stale ones still work.
-    pub fn fail_reads(&self, fault: Option<Unavailable>) {
+    pub fn fail_reads(&self, fault: Option<StoreUnavailable>) {
         self.inner.lock().read_fault = fault;
     }
 
@@ -202,27 +206,27 @@ impl Memory {
 /// A fake for queries to proxies. It responds with the query itself, as JSON. Queries about a proxy named `offline` fail.
 struct Echo;
 
-impl Respondent for Echo {
-    fn ask(&self, dataplane: &Resource, question: Question) -> Answer {
+impl QueryHandler for Echo {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
         let answer: Result<Bytes, _> = match dataplane.name() {
-            "offline" => Err(NoAnswer::unanswered("it is offline")),
+            "offline" => Err(QueryError::unanswered("it is offline")),
             _ => Ok(serde_json::to_vec(&question).unwrap_or_default().into()),
         };
         Box::pin(std::future::ready(answer))
     }
 }
 
-impl Backend for Memory {
-    fn catalog(&self, freshness: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>> {
+impl ApiBackend for Memory {
+    fn catalog(&self, freshness: ReadFreshness) -> BoxFuture<'_, Result<ResourceCatalog, StoreUnavailable>> {
         let fault = self.inner.lock().read_fault.clone();
         let answer = match fault {
-            Some(fault) if freshness == Freshness::Linearizable => Err(fault),
+            Some(fault) if freshness == ReadFreshness::Linearizable => Err(fault),
             _ => Ok(self.now()),
         };
         Box::pin(async move { answer })
     }
 
-    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         let fault = {
             let mut inner = self.inner.lock();
             inner.proposals += 1;
@@ -231,11 +235,11 @@ impl Backend for Memory {
         let answer = match fault {
             Some((fault, applied)) => {
                 if applied {
-                    self.apply(&Command::Change(set));
+                    self.apply(&StoreCommand::Change(set));
                 }
                 Err(fault)
             }
-            None => Ok(self.apply(&Command::Change(set))),
+            None => Ok(self.apply(&StoreCommand::Change(set))),
         };
         Box::pin(async move { answer })
     }
@@ -244,15 +248,15 @@ impl Backend for Memory {
         self.observed.subscribe()
     }
 
-    fn views(&self) -> Option<(watch::Receiver<View>, Tasks)> {
+    fn views(&self) -> Option<(watch::Receiver<StoreView>, TaskGroup)> {
         Some((self.views.subscribe(), self.events.tasks.clone()))
     }
 
-    fn events(&self) -> Option<Arc<dyn Events>> {
+    fn events(&self) -> Option<Arc<dyn EventSource>> {
         Some(self.events.clone())
     }
 
-    fn respondent(&self) -> Option<Arc<dyn Respondent>> {
+    fn respondent(&self) -> Option<Arc<dyn QueryHandler>> {
         Some(Arc::new(Echo))
     }
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ursa_model::{Kind, Resource, kind::mesh_service::Port};
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Edge};
+use ursa_model::{Kind, Resource, kind::mesh_service::MeshServicePort};
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{CalledServicePort, TrafficEdge};
 
 use crate::{
-    Active, Sample, Scope,
+    ActiveRollout, RolloutScope, TrafficSample,
     scope::{Exposure, callee},
 };
 
@@ -21,13 +21,13 @@ const ON_CONNECT: [Kind; 5] = [
 ];
 
 /// The protocol of each port of the mesh's services.
-fn protocols(catalog: &Catalog, mesh: &str) -> BTreeMap<Callee, String> {
+fn protocols(catalog: &ResourceCatalog, mesh: &str) -> BTreeMap<CalledServicePort, String> {
     let mut protocols = BTreeMap::new();
     let mut add = |service: &Resource| {
         let spec = service.spec.value();
-        let ports: Vec<Port> = serde_json::from_value(spec["ports"].clone()).unwrap_or_default();
+        let ports: Vec<MeshServicePort> = serde_json::from_value(spec["ports"].clone()).unwrap_or_default();
         for port in ports {
-            let callee = Callee {
+            let callee = CalledServicePort {
                 port: port.section(),
                 ..callee(service)
             };
@@ -42,7 +42,7 @@ fn protocols(catalog: &Catalog, mesh: &str) -> BTreeMap<Callee, String> {
 
 /// Looks for calls that the rollout's current wave may break without any sign in the traffic statistics. Returns a sentence for the user
 /// about the first such case.
-pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &Catalog) -> Option<String> {
+pub(crate) fn find(rollout: &ActiveRollout, scope: &RolloutScope, sample: &TrafficSample, catalog: &ResourceCatalog) -> Option<String> {
     let changes = |kinds: &[Kind]| rollout.spec.changes.iter().any(|change| kinds.contains(&change.kind));
     let edges = || sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);
     if changes(&[Kind::MeshPassthrough]) && !edges().any(|(edge, counts)| edge.to.is_passthrough() && counts.calls() > 0) {
@@ -60,7 +60,7 @@ pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &C
     });
     let needs_new_connections = changes(&ON_CONNECT) || sets_idle_timeout;
     let protocols = protocols(catalog, rollout.resource.mesh());
-    let title = |edge: &Edge| format!("from {} in {} to {}", edge.from, edge.from.zone, edge.to);
+    let title = |edge: &TrafficEdge| format!("from {} in {} to {}", edge.from, edge.from.zone, edge.to);
     edges().find_map(|(edge, counts)| match protocols.get(&edge.to)?.as_str() {
         "http" => None,
         protocol if counts.classified * 2 < counts.calls() => Some(format!(

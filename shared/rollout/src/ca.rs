@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
-    kind::ca_rotation::{CaRotation, Step},
+    kind::ca_rotation::{CaRotation, CaRotationStep},
     labels,
 };
-use ursa_questions::survey::{Authority, IdentityAuthority, Survey, ZoneAuthorities};
-use ursa_state::{Expect, Op, Put, View};
+use ursa_questions::survey::{CaSummary, IdentityAuthority, ZoneAuthorities, ZoneReplies};
+use ursa_state::{PutOp, StoreView, WriteOp, WritePrecondition};
 
-use crate::relays::Relays;
+use crate::relays::RelayByZone;
 
 /// Returns the CA rotations that have not ended.
-pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)> {
+pub fn active(view: &StoreView) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)> {
     let all = view
         .list(Kind::CaRotation)
         .filter_map(|stored| Some((stored, stored.spec::<CaRotation>().ok()?)));
@@ -25,20 +25,29 @@ pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)>
 }
 
 /// Returns the store operation that writes a rotation. The operation fails if the stored rotation has changed since `view` was read.
-pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
-    Op::Put(Put {
+pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &StoreView) -> WriteOp {
+    WriteOp::Put(PutOp {
         key: key.clone(),
-        labels: labels::computed(labels::Site::Global, Kind::CaRotation, key.mesh(), key.name(), Labels::new(), None),
+        labels: labels::computed(
+            labels::WritingControlPlane::Global,
+            Kind::CaRotation,
+            key.mesh(),
+            key.name(),
+            Labels::new(),
+            None,
+        ),
         spec: serde_json::to_value(rotation).unwrap_or_default(),
         status: None,
         owner: ResourceKey::mesh_itself(key.mesh()).ok(),
-        expect: view.get(key).map_or(Expect::Absent, |stored| Expect::Version(stored.version)),
+        expect: view
+            .get(key)
+            .map_or(WritePrecondition::Absent, |stored| WritePrecondition::Version(stored.version)),
     })
 }
 
 /// Returns one message for each zone that blocks the CA rotation, because the zone does not respond or has proxies that are offline or
 /// reject their configuration, or because it is a hidden zone whose relay is left out. Each message names the flag that lets the rotation continue anyway.
-pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>, relays: &Relays) -> Vec<String> {
+pub fn obstacles(rotation: &CaRotation, survey: &ZoneReplies<ZoneAuthorities>, relays: &RelayByZone) -> Vec<String> {
     let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
     let zones = missing.map(|missing| {
         format!(
@@ -54,14 +63,14 @@ pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>, relays
     // A relay that lacks the new root refuses the next tunnel of a hidden zone that uses its new CA.
     let keeps_ca = |zone: &String| rotation.without.contains(zone);
     let is_at_risk = |(zone, relay): &(&String, &String)| keeps_ca(relay) && !keeps_ca(zone) && !rotation.issuing.contains_key(*zone);
-    let hidden = relays.iter().filter(is_at_risk).filter(|_| rotation.step != Step::Retire);
+    let hidden = relays.iter().filter(is_at_risk).filter(|_| rotation.step != CaRotationStep::Retire);
     let hidden = hidden.map(|(zone, relay)| {
         format!("with a new CA, hidden zone {zone} could open no tunnel to its relay {relay}, which is left out; `--without {zone}` lets it keep its CA")
     });
     zones.chain(proxies).chain(hidden).collect()
 }
 
-fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -> impl Iterator<Item = &'a ZoneAuthorities> {
+fn taking_part<'a>(rotation: &CaRotation, survey: &'a ZoneReplies<ZoneAuthorities>) -> impl Iterator<Item = &'a ZoneAuthorities> {
     survey.zones.iter().filter(|zone| !rotation.without.contains(&zone.zone))
 }
 
@@ -69,7 +78,12 @@ fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -
 ///
 /// # Errors
 /// The rotation must wait. The message says what it waits for.
-pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>, relays: &Relays) -> Result<CaRotation, String> {
+pub fn next(
+    identity: &str,
+    rotation: &CaRotation,
+    survey: &ZoneReplies<ZoneAuthorities>,
+    relays: &RelayByZone,
+) -> Result<CaRotation, String> {
     if let Some(obstacle) = obstacles(rotation, survey, relays).into_iter().next() {
         return Err(obstacle);
     }
@@ -96,7 +110,11 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
         }
     }
     if waiting.is_empty() {
-        next.step = if rotation.step == Step::Retire { Step::Done } else { Step::Retire };
+        next.step = if rotation.step == CaRotationStep::Retire {
+            CaRotationStep::Done
+        } else {
+            CaRotationStep::Retire
+        };
         return Ok(next);
     }
     // Switch one zone to its new CA first. Each later step at most doubles the number of zones that have switched.
@@ -110,14 +128,14 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
         }
         next.issuing.insert(name.clone(), ca.fingerprint.clone());
     }
-    next.step = Step::Issue;
+    next.step = CaRotationStep::Issue;
     Ok(next)
 }
 
 /// Returns a zone's new CA if the zone does not issue certificates with that CA yet. Returns `None` if the zone has finished the current
 /// step. The error says what the zone still has to do.
-fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a Authority>, String> {
-    let is_new = |ca: &&Authority| ca.rotation.as_ref() == Some(&rotation.id);
+fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a CaSummary>, String> {
+    let is_new = |ca: &&CaSummary| ca.rotation.as_ref() == Some(&rotation.id);
     if let Some(problem) = &facts.problem {
         return Err(format!("cannot issue certificates: {problem}"));
     }
@@ -126,11 +144,11 @@ fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Opt
             "still has {} proxies with a certificate of the old CA",
             facts.old_certificates
         )),
-        Some(_) if rotation.step == Step::Retire && facts.has_old_roots => Err("has not removed its old root yet".to_owned()),
+        Some(_) if rotation.step == CaRotationStep::Retire && facts.has_old_roots => Err("has not removed its old root yet".to_owned()),
         Some(_) => Ok(None),
         // This zone has no CA from this rotation, because it joined after all other zones had switched to their new CAs. It has nothing to
         // do.
-        None if rotation.step == Step::Retire => Ok(None),
+        None if rotation.step == CaRotationStep::Retire => Ok(None),
         None => facts
             .next
             .as_ref()

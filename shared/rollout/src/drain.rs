@@ -2,11 +2,11 @@
 //! rollout. An undrain moves the calls back in the same way.
 //!
 //! ```text
-//! request ── [`Plan`], [`Request::drain`] ──> [`Drain`] in the store ──> zone sync ──> every zone shifts its callers' endpoints
+//! request ── [`DrainPlan`], [`DrainRequest::drain`] ──> [`ZoneDrain`] in the store ──> zone sync ──> every zone shifts its callers' endpoints
 //!                                                  ^        |
-//!                                                  └── [`Supervisor`] <── traffic before the drain, and in each step
+//!                                                  └── [`DrainSupervisor`] <── traffic before the drain, and in each step
 //! ```
-//! Invariants: All state is in the stored [`Drain`], so a new Raft leader can continue the drain. A step is stored only if the drain has
+//! Invariants: All state is in the stored [`ZoneDrain`], so a new Raft leader can continue the drain. A step is stored only if the drain has
 //! not changed since it was read. Without `force`, calls never move back to a zone that is offline.
 
 mod plan;
@@ -16,7 +16,7 @@ mod services;
 mod supervisor;
 mod zones;
 
-pub use plan::{Moving, Plan, Staying, Taker};
-pub use record::{Drain, Goal, Period, Phase, Record, Status};
-pub use request::{Answer, Refusal, Request};
-pub use supervisor::Supervisor;
+pub use plan::{DrainPlan, MovingService, StayingService, TakeoverZone};
+pub use record::{DrainDirection, DrainPeriodStats, DrainPhase, DrainRecord, DrainStatus, ZoneDrain};
+pub use request::{DrainRefusal, DrainRequest, DrainResult};
+pub use supervisor::DrainSupervisor;

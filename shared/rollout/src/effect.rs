@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use ursa_model::kind::dataplane_insight::BEHIND_AFTER;
 use ursa_questions::{
-    in_effect::{Lagging, ZoneProxies},
-    question::{self, Respondent},
-    survey::Survey,
+    in_effect::{LaggingProxy, ZonePropagation},
+    question::{self, QueryHandler},
+    survey::ZoneReplies,
 };
-use ursa_state::{Catalog, GlobalRevision};
-use ursa_traffic::{Query, picture::Missing};
+use ursa_state::{GlobalRevision, ResourceCatalog};
+use ursa_traffic::{TrafficQuery, picture::MissingZone};
 
 use crate::waves::some_of;
 
@@ -19,15 +19,15 @@ pub(crate) const STAYS_BEHIND: u64 = 30;
 /// The zones' answers about which proxies run one revision.
 #[derive(Debug, Default)]
 pub(crate) struct Effect {
-    zones: Vec<ZoneProxies>,
+    zones: Vec<ZonePropagation>,
     /// Zones that can answer, but did not this time.
-    silent: Vec<Missing>,
+    silent: Vec<MissingZone>,
     /// Zones that cannot answer, because they are offline or of an older version.
-    unknown: Vec<Missing>,
+    unknown: Vec<MissingZone>,
 }
 
 /// A proxy that does not run the revision, with its zone.
-pub(crate) type Lag<'a> = (&'a str, &'a Lagging);
+pub(crate) type Lag<'a> = (&'a str, &'a LaggingProxy);
 
 /// Returns for how many seconds a proxy must lag to hold up a change that its zone stored `waited` seconds ago. A proxy that has connected
 /// since then needs a moment too, and in a large zone there is always such a proxy.
@@ -53,20 +53,20 @@ pub(crate) fn describe(lags: &[Lag<'_>], what: &str) -> Option<String> {
 
 impl Effect {
     /// Without a `revision`, asks about all changes so far.
-    pub(crate) async fn ask(revision: Option<u64>, catalog: &Catalog, respondent: &dyn Respondent) -> Self {
+    pub(crate) async fn ask(revision: Option<u64>, catalog: &ResourceCatalog, respondent: &dyn QueryHandler) -> Self {
         let history = catalog.durable.history_id();
-        let question = question::InEffect {
+        let question = question::InEffectQuery {
             change: revision.map(|revision| GlobalRevision { history, revision }),
             wait_ms: 0,
         };
-        let Survey { zones, missing } = Survey::<ZoneProxies>::ask(respondent, question).await;
+        let ZoneReplies { zones, missing } = ZoneReplies::<ZonePropagation>::ask(respondent, question).await;
         // A zone that applies exact queries also knows the question. So its silence must not count as that of an older zone.
         let mut able = BTreeSet::new();
         if !missing.is_empty() {
-            let query = Query {
+            let query = TrafficQuery {
                 from: Some(String::new()),
                 exact: true,
-                ..Query::default()
+                ..TrafficQuery::default()
             };
             let windows = respondent.traffic(query).await.into_iter().flatten();
             able.extend(windows.filter(|window| window.is_exact).map(|window| window.zone));
@@ -94,7 +94,7 @@ impl Effect {
 
     /// Returns a message if the answer of a wanted zone is absent or incomplete, and a later one may be complete.
     pub(crate) fn gap(&self, is_wanted: impl Fn(&str) -> bool) -> Option<String> {
-        if let Some(Missing { zone, reason, .. }) = self.silent.iter().find(|one| is_wanted(&one.zone)) {
+        if let Some(MissingZone { zone, reason, .. }) = self.silent.iter().find(|one| is_wanted(&one.zone)) {
             return Some(format!("zone {zone} does not say what its proxies run: {reason}"));
         }
         let mut zones = self.zones.iter();

@@ -10,10 +10,10 @@ use std::{
     time::Duration,
 };
 
-use ursa_model::kind::rollout::Gate;
-use ursa_traffic::{Caller, Counts, Edge, Reason};
+use ursa_model::kind::rollout::RolloutGate;
+use ursa_traffic::{CallCounts, CallingWorkload, Reason, TrafficEdge};
 
-use crate::{Baseline, Sample, Scope, float, sample::LEAST_BASELINE};
+use crate::{RolloutScope, TrafficSample, WaveBaseline, float, sample::LEAST_BASELINE};
 
 /// Evidence threshold of a single statistical test, as the natural logarithm of the likelihood ratio. If calls are independent, fewer than
 /// 1 in 100,000 tests reach the threshold by chance.
@@ -62,7 +62,7 @@ struct Slow {
 
 impl Slow {
     /// The latency in milliseconds from which a call is slow.
-    fn limit(self, baseline: &Counts) -> Option<f64> {
+    fn limit(self, baseline: &CallCounts) -> Option<f64> {
         let usual = baseline.latency.quantile(self.quantile)?;
         Some((usual * self.factor).max(usual + self.milliseconds).ceil())
     }
@@ -74,22 +74,22 @@ enum Measure {
     Failed,
     Refused,
     Slow(Slow),
-    /// Calls that may have been cut short: [`Counts::inconclusive`]. A rise in these calls pauses a rollout.
+    /// Calls that may have been cut short: [`CallCounts::inconclusive`]. A rise in these calls pauses a rollout.
     Inconclusive,
 }
 
 impl Measure {
-    fn gate(self) -> Gate {
+    fn gate(self) -> RolloutGate {
         match self {
-            Self::Failed | Self::Inconclusive => Gate::Failed,
-            Self::Refused => Gate::Refused,
-            Self::Slow(_) => Gate::Slow,
+            Self::Failed | Self::Inconclusive => RolloutGate::Failed,
+            Self::Refused => RolloutGate::Refused,
+            Self::Slow(_) => RolloutGate::Slow,
         }
     }
 
     /// Returns the number of bad calls that ended as they do when a permission or strict mutual TLS refuses the caller: with status 403 for
     /// HTTP, and without an answer for TCP.
-    fn denials(self, counts: &Counts) -> u64 {
+    fn denials(self, counts: &CallCounts) -> u64 {
         match self {
             Self::Refused => counts.calls_with(|reason| matches!(reason, Reason::Status(403) | Reason::GrpcStatus(7))),
             Self::Failed if counts.requests == 0 => counts.calls_with(|reason| reason == Reason::Closed),
@@ -114,15 +114,15 @@ impl Measure {
 
 /// A set of calls that one statistical test covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Group {
-    Edge(Box<Edge>),
-    From(Caller),
+pub enum GateCallGroup {
+    Edge(Box<TrafficEdge>),
+    From(CallingWorkload),
     /// Calls to the service of this name, in all zones.
     To(String),
     All,
 }
 
-impl fmt::Display for Group {
+impl fmt::Display for GateCallGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Edge(edge) => write!(f, "calls from {} in {} to {}", edge.from, edge.from.zone, edge.to),
@@ -135,9 +135,9 @@ impl fmt::Display for Group {
 
 /// A gate's report that a group of calls fails more often, is slower or has become rarer than before.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Finding {
-    pub gate: Gate,
-    pub group: Group,
+pub struct GateFailure {
+    pub gate: RolloutGate,
+    pub group: GateCallGroup,
     /// A sentence for the user that gives the numbers.
     pub text: String,
     /// Whether the rollout is the likely cause. It is `false` if calls through unchanged proxies show the same problem, or if there is
@@ -183,7 +183,7 @@ fn evidence((n, p): (f64, f64), (m, q): (f64, f64)) -> f64 {
 impl Tally {
     /// Counts the bad calls of one edge (a caller and a callee). `share` is the fraction of the edge's calls that go through a changed
     /// proxy. Returns `None` if `measure` does not apply to this edge.
-    fn of(measure: Measure, now: &Counts, baseline: Option<&Counts>, share: f64) -> Option<Self> {
+    fn of(measure: Measure, now: &CallCounts, baseline: Option<&CallCounts>, share: f64) -> Option<Self> {
         let limit = match measure {
             // Streams often end without a clear success or failure. So test such calls only if there is a baseline to compare with.
             Measure::Inconclusive if baseline.is_none() => return None,
@@ -193,7 +193,7 @@ impl Tally {
             Measure::Slow(slow) => Some(slow.limit(baseline.filter(|calls| (calls.failed() + calls.refused()) * 3 < calls.calls())?)?),
             _ => None,
         };
-        let count = |counts: &Counts| match limit {
+        let count = |counts: &CallCounts| match limit {
             Some(limit) => (float(counts.latency.calls()), float(counts.latency.slower(limit))),
             None => {
                 let bad = match measure {
@@ -261,7 +261,7 @@ impl Tally {
         (self.bad - self.expected) / self.calls
     }
 
-    fn text(&self, measure: Measure, group: &Group) -> String {
+    fn text(&self, measure: Measure, group: &GateCallGroup) -> String {
         let what = match (measure, self.limit) {
             (Measure::Slow(_), Some(limit)) => format!("took {limit} ms or longer"),
             (Measure::Slow(_), None) => "were slow".to_owned(),
@@ -297,21 +297,21 @@ impl Tally {
 
 /// The inputs of a rollout's health checks: the call statistics from before the current wave, and those since the wave began.
 #[derive(Clone, Copy, Debug)]
-pub struct Comparison<'a> {
-    pub scope: &'a Scope,
-    pub before: &'a Baseline,
-    pub now: &'a Sample,
+pub struct GateComparison<'a> {
+    pub scope: &'a RolloutScope,
+    pub before: &'a WaveBaseline,
+    pub now: &'a TrafficSample,
 }
 
-impl Comparison<'_> {
+impl GateComparison<'_> {
     /// Runs the health checks in `gates`, and returns the problems found. Sort order: problems that the rollout probably caused come first,
     /// then problems of a single caller and callee, then problems with stronger statistical evidence.
-    pub fn findings(&self, gates: &BTreeSet<Gate>) -> Vec<Finding> {
+    pub fn findings(&self, gates: &BTreeSet<RolloutGate>) -> Vec<GateFailure> {
         self.findings_with_allowance(gates, Duration::ZERO)
     }
 
     /// Like [`Self::findings`], but a call may take `allowance` longer before it is slow.
-    pub(crate) fn findings_with_allowance(&self, gates: &BTreeSet<Gate>, allowance: Duration) -> Vec<Finding> {
+    pub(crate) fn findings_with_allowance(&self, gates: &BTreeSet<RolloutGate>, allowance: Duration) -> Vec<GateFailure> {
         let by_caller = self.baselines_of_callers();
         let mut findings = Vec::new();
         let slow = [SLOW_TAIL, SLOW_TYPICAL].map(|slow| {
@@ -323,21 +323,21 @@ impl Comparison<'_> {
                 findings.extend(self.bad_calls(measure, &by_caller));
             }
         }
-        if gates.contains(&Gate::Refused) {
+        if gates.contains(&RolloutGate::Refused) {
             findings.extend(self.failed_handshakes());
         }
-        if gates.contains(&Gate::Volume) {
+        if gates.contains(&RolloutGate::Volume) {
             findings.extend(self.lost_calls());
         }
-        let rank = |finding: &Finding| (!finding.blames_rollout, !matches!(finding.group, Group::Edge(_)));
+        let rank = |finding: &GateFailure| (!finding.blames_rollout, !matches!(finding.group, GateCallGroup::Edge(_)));
         findings.sort_by(|a, b| rank(a).cmp(&rank(b)).then(b.evidence.total_cmp(&a.evidence)));
         let mut slow_groups = BTreeSet::new();
-        findings.retain(|finding| finding.gate != Gate::Slow || slow_groups.insert(finding.group.clone()));
+        findings.retain(|finding| finding.gate != RolloutGate::Slow || slow_groups.insert(finding.group.clone()));
         findings
     }
 
     /// Whether a group has enough fast calls to conclude that its latency is back at the baseline.
-    pub(crate) fn is_quick(&self, group: &Group) -> bool {
+    pub(crate) fn is_quick(&self, group: &GateCallGroup) -> bool {
         let by_caller = self.baselines_of_callers();
         [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow).into_iter().all(|measure| {
             let is_quick = |tally: &Tally| tally.calls >= LEAST_QUICK && tally.rise() < measure.least_rise(0.0);
@@ -347,8 +347,8 @@ impl Comparison<'_> {
 
     /// Sums the baseline calls of each caller. This sum is the baseline when a route sends the caller's calls to a service that got no
     /// calls before.
-    fn baselines_of_callers(&self) -> BTreeMap<&Caller, Counts> {
-        let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
+    fn baselines_of_callers(&self) -> BTreeMap<&CallingWorkload, CallCounts> {
+        let mut by_caller: BTreeMap<&CallingWorkload, CallCounts> = BTreeMap::new();
         for (edge, counts) in self
             .before
             .wave
@@ -365,11 +365,15 @@ impl Comparison<'_> {
     }
 
     /// Counts the bad calls of each group. Returns two maps: one for calls through changed proxies, and one for the other calls.
-    fn tallies(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> (BTreeMap<Group, Tally>, BTreeMap<Group, Tally>) {
-        let (mut with, mut without) = (BTreeMap::<Group, Tally>::new(), BTreeMap::<Group, Tally>::new());
-        let pool = Counts {
+    fn tallies(
+        &self,
+        measure: Measure,
+        by_caller: &BTreeMap<&CallingWorkload, CallCounts>,
+    ) -> (BTreeMap<GateCallGroup, Tally>, BTreeMap<GateCallGroup, Tally>) {
+        let (mut with, mut without) = (BTreeMap::<GateCallGroup, Tally>::new(), BTreeMap::<GateCallGroup, Tally>::new());
+        let pool = CallCounts {
             connections: ASSUMED_CALLS,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         for (edge, counts) in &self.now.edges {
             if (measure != Measure::Refused && self.scope.may_reach_unready_pods(edge)) || self.scope.is_denied(edge, counts) {
@@ -399,17 +403,17 @@ impl Comparison<'_> {
                 tally.denied = float(measure.denials(counts)).min(tally.bad);
             }
             let tallies = if has_changes { &mut with } else { &mut without };
-            for group in [Group::To(edge.to.name.clone()), Group::All] {
+            for group in [GateCallGroup::To(edge.to.name.clone()), GateCallGroup::All] {
                 tallies.entry(group).or_default().add(&tally);
             }
             if has_changes {
-                with.insert(Group::Edge(Box::new(edge.clone())), tally);
+                with.insert(GateCallGroup::Edge(Box::new(edge.clone())), tally);
             }
         }
         (with, without)
     }
 
-    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> Vec<Finding> {
+    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&CallingWorkload, CallCounts>) -> Vec<GateFailure> {
         let (with, without) = self.tallies(measure, by_caller);
         let needed = EVIDENCE + float(with.len() as u64).ln();
         let mut findings = Vec::new();
@@ -422,24 +426,24 @@ impl Comparison<'_> {
             .filter(|(_, tally)| tally.evidence(measure) >= needed || is_suspicious(tally))
         {
             let others = match group {
-                Group::Edge(edge) => without.get(&Group::To(edge.to.name.clone())),
+                GateCallGroup::Edge(edge) => without.get(&GateCallGroup::To(edge.to.name.clone())),
                 _ => without.get(group),
             };
             // Also compare with the calls through unchanged proxies, because a recent outage may have distorted the baseline.
             let is_certain = tally.evidence(measure) >= needed || others.is_some_and(|others| tally.evidence_against(others) >= needed);
             // For slow calls, also compare with the calls to other services. A busy machine or network slows those too.
-            let all_others = without.get(&Group::All).filter(|_| measure.gate() == Gate::Slow);
+            let all_others = without.get(&GateCallGroup::All).filter(|_| measure.gate() == RolloutGate::Slow);
             let mut others = others.into_iter().chain(all_others);
             let others = others.find(|others| others.bad >= LEAST_BAD && others.rise() >= tally.rise() / 2.0);
-            if measure.gate() == Gate::Slow && others.is_some() && tally.rise() < MOSTLY_SLOW {
+            if measure.gate() == RolloutGate::Slow && others.is_some() && tally.rise() < MOSTLY_SLOW {
                 continue;
             }
             let mut text = tally.text(measure, group);
             // Name the edge with the worst result, so that the user knows where to look. A group of edges may reach the evidence threshold
             // before any single edge does.
             let edges = with.iter().filter(|(part, _)| match (group, part) {
-                (Group::To(service), Group::Edge(edge)) => edge.to.name == *service,
-                (Group::All, Group::Edge(_)) => true,
+                (GateCallGroup::To(service), GateCallGroup::Edge(edge)) => edge.to.name == *service,
+                (GateCallGroup::All, GateCallGroup::Edge(_)) => true,
                 _ => false,
             });
             if let Some((worst, _)) = edges.max_by(|(_, a), (_, b)| (a.bad - a.expected).total_cmp(&(b.bad - b.expected))) {
@@ -456,7 +460,7 @@ impl Comparison<'_> {
             }
             let has_other_cause = others.is_some() || tally.is_mostly_elsewhere();
             let is_explained = !tally.lacks_baseline() || tally.is_mostly_denied();
-            findings.push(Finding {
+            findings.push(GateFailure {
                 gate: measure.gate(),
                 group: group.clone(),
                 text,
@@ -467,21 +471,21 @@ impl Comparison<'_> {
             });
         }
         // Prefer findings about single edges. A group of edges may also include edges whose problem has another cause.
-        let is_certain_edge = |finding: &Finding| matches!(finding.group, Group::Edge(_)) && finding.evidence >= needed;
+        let is_certain_edge = |finding: &GateFailure| matches!(finding.group, GateCallGroup::Edge(_)) && finding.evidence >= needed;
         if findings.iter().any(is_certain_edge) {
-            findings.retain(|finding| matches!(finding.group, Group::Edge(_)));
+            findings.retain(|finding| matches!(finding.group, GateCallGroup::Edge(_)));
         }
         findings
     }
 
     /// Finds the ports at which a changed MeshTLS refuses callers without a sidecar. Such a caller may have been refused before the wave
     /// too, so the failed handshakes must also have doubled.
-    fn failed_handshakes(&self) -> impl Iterator<Item = Finding> {
+    fn failed_handshakes(&self) -> impl Iterator<Item = GateFailure> {
         self.now.failed_handshakes.iter().filter_map(|(edge, failed)| {
             let before = self.before.wave.failed_handshakes.get(edge).copied().unwrap_or(0);
-            (self.scope.has_tls_changes(edge) && float(*failed) >= LEAST_BAD + 2.0 * float(before)).then(|| Finding {
-                gate: Gate::Refused,
-                group: Group::Edge(Box::new(edge.clone())),
+            (self.scope.has_tls_changes(edge) && float(*failed) >= LEAST_BAD + 2.0 * float(before)).then(|| GateFailure {
+                gate: RolloutGate::Refused,
+                group: GateCallGroup::Edge(Box::new(edge.clone())),
                 text: format!(
                     "{failed} connections to {} failed the TLS handshake after the rollout changed its MeshTLS: their callers may have no sidecar",
                     edge.to
@@ -496,11 +500,11 @@ impl Comparison<'_> {
     /// Finds callers that make fewer than half of their usual calls. A call is missing from the statistics in three cases: its listener was
     /// removed, the call never ends, or a proxy that does not classify call results responds to the call directly. But a drop can also be
     /// harmless: the caller may have finished its work.
-    fn lost_calls(&self) -> Vec<Finding> {
+    fn lost_calls(&self) -> Vec<GateFailure> {
         // Three counts for each caller: current calls, calls expected from the baseline, and calls in the baseline period.
-        let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
-        let touched = |edge: &Edge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
-        let Baseline { wave, last_seconds, .. } = self.before;
+        let mut callers: BTreeMap<(&CallingWorkload, bool), [f64; 3]> = BTreeMap::new();
+        let touched = |edge: &TrafficEdge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
+        let WaveBaseline { wave, last_seconds, .. } = self.before;
         let mut with_outcomes = BTreeSet::new();
         for (edge, counts) in wave.edges.iter().filter(|(edge, counts)| !self.scope.is_denied(edge, counts)) {
             if counts.classified > 0 {
@@ -511,7 +515,7 @@ impl Comparison<'_> {
                 }
             }
             // A pool needs no new connections while its open ones work.
-            let is_pool = |now: &Counts| now.requests == 0 && now.calls() < LEAST_BASELINE && now.received_bytes > 0;
+            let is_pool = |now: &CallCounts| now.requests == 0 && now.calls() < LEAST_BASELINE && now.received_bytes > 0;
             if counts.requests == 0 && self.now.open.contains(edge) && self.now.edges.get(edge).is_some_and(is_pool) {
                 continue;
             }
@@ -540,12 +544,12 @@ impl Comparison<'_> {
         let mut with = callers.iter().filter(|((_, has_changes), _)| *has_changes);
         let some_go_on = with.any(|(_, [calls, expected, _])| *calls >= expected * 0.75 && *calls > 0.0);
         let needed = EVIDENCE + float(callers.len() as u64).ln();
-        let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
+        let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&CallingWorkload, bool), &[f64; 3])| {
             // Take the current period's share of all calls (current plus baseline). Test whether that share is smaller than expected.
             let evidence = (calls + baseline) * divergence(calls / (calls + baseline), expected / (expected + baseline));
-            let group = Group::From(caller.clone());
-            (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| Finding {
-                gate: Gate::Volume,
+            let group = GateCallGroup::From(caller.clone());
+            (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| GateFailure {
+                gate: RolloutGate::Volume,
                 text: format!("{calls} {group} reached a service, against {expected:.0} in the same time before{also}"),
                 group,
                 blames_rollout: blames_rollout && !(some_go_on && with_outcomes.contains(caller)),

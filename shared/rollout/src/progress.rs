@@ -6,16 +6,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use ursa_model::{
     Resource, Timestamp,
-    kind::rollout::{Phase, Rollout, RolloutStatus},
+    kind::rollout::{Rollout, RolloutPhase, RolloutStatus},
 };
-use ursa_questions::question::Respondent;
-use ursa_state::Catalog;
-use ursa_traffic::picture::{Figures, Missing};
+use ursa_questions::question::QueryHandler;
+use ursa_state::ResourceCatalog;
+use ursa_traffic::picture::{MissingZone, TrafficFigures};
 
 use crate::{
-    Active, Baseline, Sample, Scope,
+    ActiveRollout, RolloutScope, TrafficSample, WaveBaseline,
     effect::{self, Effect},
-    gates::Comparison,
+    gates::GateComparison,
     sample::{Statistics, seconds},
     scope::Exposure,
     supervisor::gates,
@@ -29,10 +29,11 @@ const FINDINGS: usize = 5;
 /// A rollout's state for display: its phase, its waves and its call statistics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Progress {
+#[schemars(rename = "Progress")]
+pub struct RolloutProgress {
     pub mesh: String,
     pub name: String,
-    pub phase: Phase,
+    pub phase: RolloutPhase,
     /// The state in one line.
     pub summary: String,
     /// The newest wave that has begun. The first is 1.
@@ -59,28 +60,29 @@ pub struct Progress {
     pub waiting_for_proxies: String,
     /// Call statistics. Present only while the rollout is active.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub calls: Option<Calls>,
+    pub calls: Option<RolloutCallStats>,
 }
 
 /// Statistics of the calls that the rollout's changes affect.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Calls {
+#[schemars(rename = "Calls")]
+pub struct RolloutCallStats {
     /// Calls through proxies that have the changes, since they run them but at most in the last two minutes.
-    pub with: Figures,
+    pub with: TrafficFigures,
     /// Calls between the same callers and callees as in `with`, but from before the wave began.
-    pub before: Figures,
+    pub before: TrafficFigures,
     /// Calls in the same period as `with`, through proxies that get the changes later.
-    pub without: Figures,
+    pub without: TrafficFigures,
     /// Problems that the gates have found in the calls, but that have not stopped the rollout so far.
     pub findings: Vec<String>,
     /// Zones that did not report their calls.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
 }
 
-impl Progress {
+impl RolloutProgress {
     /// Builds the report. It has no call statistics without `zones`, or after the rollout has ended.
-    pub async fn of(stored: &Arc<Resource>, catalog: &Catalog, zones: Option<&dyn Respondent>, now: Timestamp) -> Self {
+    pub async fn of(stored: &Arc<Resource>, catalog: &ResourceCatalog, zones: Option<&dyn QueryHandler>, now: Timestamp) -> Self {
         let (spec, status): (Rollout, RolloutStatus) = (stored.spec().unwrap_or_default(), stored.status().unwrap_or_default());
         let mut progress = Self {
             mesh: stored.mesh().to_owned(),
@@ -99,17 +101,19 @@ impl Progress {
             message: status.message,
             ..Self::default()
         };
-        let Some(rollout) = Active::of(stored) else { return progress };
+        let Some(rollout) = ActiveRollout::of(stored) else {
+            return progress;
+        };
         if let Some(zones) = zones {
-            progress.calls = Some(Calls::of(&rollout, catalog, zones, now).await);
+            progress.calls = Some(RolloutCallStats::of(&rollout, catalog, zones, now).await);
         }
         let is_switching = progress.is_upgrade && progress.seconds_left.is_none();
-        if progress.phase == Phase::Running && !is_switching {
+        if progress.phase == RolloutPhase::Running && !is_switching {
             if progress.seconds_left.is_none() {
                 progress.waiting_for = rollout.waiting_for(catalog);
                 if let Some(zones) = zones.filter(|_| progress.waiting_for.is_empty()) {
                     let effect = Box::pin(Effect::ask(None, catalog, zones)).await;
-                    let scope = Scope::of(&rollout, catalog);
+                    let scope = RolloutScope::of(&rollout, catalog);
                     let lagging = effect.lagging(0).filter(|(zone, lag)| scope.of_proxy(zone, lag).has_changes());
                     progress.waiting_for_proxies = effect::names(&Vec::from_iter(lagging));
                 }
@@ -124,7 +128,7 @@ impl Progress {
         let zones = self.waves.get(self.wave.saturating_sub(1)).map_or("", String::as_str);
         let mut parts = vec![format!("wave {} of {} ({zones})", self.wave, self.waves.len())];
         match &self.calls {
-            Some(Calls { with, before, .. }) if with.calls > 0 => {
+            Some(RolloutCallStats { with, before, .. }) if with.calls > 0 => {
                 let against = match before.calls {
                     0 => String::new(),
                     _ => format!(" against {:.1} % before", before.failed_share * 100.0),
@@ -150,14 +154,14 @@ impl Progress {
     }
 }
 
-impl Calls {
-    async fn of(rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Self {
-        let mut scope = Scope::of(rollout, catalog);
-        let mut baseline = Baseline::default();
+impl RolloutCallStats {
+    async fn of(rollout: &ActiveRollout, catalog: &ResourceCatalog, zones: &dyn QueryHandler, now: Timestamp) -> Self {
+        let mut scope = RolloutScope::of(rollout, catalog);
+        let mut baseline = WaveBaseline::default();
         baseline.complete(rollout, catalog, zones, now).await;
         // A paused rollout does not store since when its proxies run the changes.
         let since = match rollout.status.phase {
-            Phase::Running => rollout.status.watched_since().unwrap_or(now),
+            RolloutPhase::Running => rollout.status.watched_since().unwrap_or(now),
             _ => rollout.status.wave_started(),
         };
         let sample = Statistics::of(rollout, zones).since(since, now).await;
@@ -166,11 +170,11 @@ impl Calls {
         scope.follow(&baseline.wave);
         scope.follow(&sample);
         let scope = &scope;
-        let figures = |sample: &Sample, is_wanted: fn(Exposure) -> bool| {
+        let figures = |sample: &TrafficSample, is_wanted: fn(Exposure) -> bool| {
             let seconds = sample.seconds.values().copied().max().unwrap_or(0);
-            Figures::of(&sample.sum(|edge| is_wanted(scope.of_edge(edge))), 0, seconds)
+            TrafficFigures::of(&sample.sum(|edge| is_wanted(scope.of_edge(edge))), 0, seconds)
         };
-        let comparison = Comparison {
+        let comparison = GateComparison {
             scope,
             before: &baseline,
             now: &sample,
@@ -181,10 +185,10 @@ impl Calls {
             .edges
             .keys()
             .filter_map(|edge| Some((edge.clone(), baseline.of(edge)?.clone())));
-        let before = Sample {
+        let before = TrafficSample {
             edges: earlier.collect(),
             seconds: baseline.wave.seconds.clone(),
-            ..Sample::default()
+            ..TrafficSample::default()
         };
         Self {
             with: figures(&sample, Exposure::has_changes),

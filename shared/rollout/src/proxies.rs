@@ -6,12 +6,12 @@ use std::sync::Arc;
 use ursa_model::{
     Resource,
     kind::dataplane_insight::LagCause,
-    kind::rollout::{Phase, Refusals, RolloutStatus},
+    kind::rollout::{NackCount, RolloutPhase, RolloutStatus},
 };
-use ursa_state::{Catalog, observed::subscriptions};
+use ursa_state::{ResourceCatalog, observed::subscriptions};
 
 use crate::{
-    Scope, Step,
+    RolloutScope, RolloutStep,
     effect::{self, Effect, Lag},
     scope::{Exposure, insight},
     waves::some_of,
@@ -32,12 +32,12 @@ pub(crate) struct Proxies {
 #[derive(Clone, Debug)]
 pub(crate) struct Refusing {
     pub(crate) proxy: Arc<Resource>,
-    pub(crate) refusals: Refusals,
+    pub(crate) refusals: NackCount,
     has_changes: bool,
 }
 
 impl Proxies {
-    pub(crate) fn of(scope: &Scope, catalog: &Catalog) -> Self {
+    pub(crate) fn of(scope: &RolloutScope, catalog: &ResourceCatalog) -> Self {
         let mut all = Self::default();
         for (proxy, exposure) in &scope.proxies {
             let Some(stream) = insight(catalog, proxy).and_then(|insight| subscriptions(insight).pop()) else {
@@ -47,7 +47,7 @@ impl Proxies {
             all.connected += u64::from(has_changes && stream.disconnect_time.is_none());
             if let Some(count @ 1..) = stream.rejected().and_then(|text| text.parse::<u64>().ok()) {
                 let connected = stream.connect_time.clone().unwrap_or_default();
-                let (proxy, refusals) = (proxy.clone(), Refusals { connected, count });
+                let (proxy, refusals) = (proxy.clone(), NackCount { connected, count });
                 all.refusing.push(Refusing {
                     proxy,
                     refusals,
@@ -79,7 +79,7 @@ impl Proxies {
     /// Returns the rollout's next step if changed proxies reject the wave. A zone says whether a refusal began with the wave. In a zone
     /// that cannot, every new refusal counts. If unchanged proxies reject their configuration too, another change may be the cause, so the
     /// rollout is paused and not rolled back.
-    pub(crate) fn step_for_refusals(&self, status: &RolloutStatus, scope: &Scope, effect: &Effect) -> Option<Step> {
+    pub(crate) fn step_for_refusals(&self, status: &RolloutStatus, scope: &RolloutScope, effect: &Effect) -> Option<RolloutStep> {
         let is_caused = |(_, lag): &Lag<'_>| lag.cause == LagCause::Refused && lag.began_with_change;
         let known = effect.lagging(0).filter(is_caused).filter_map(|(zone, lag)| {
             let exposure = Some(scope.of_proxy(zone, lag)).filter(|exposure| *exposure > Exposure::Never)?;
@@ -95,9 +95,9 @@ impl Proxies {
         let see = "see `ursactl events --reason ConfigRefused`";
         match (with.is_empty(), without.is_empty()) {
             (true, _) => None,
-            (_, true) => Some(Step::RollBack(format!("{refused}; {see}"))),
-            _ => (status.phase == Phase::Running)
-                .then(|| Step::Pause(format!("{refused}, but also of {}, without the changes; {see}", names(&without)))),
+            (_, true) => Some(RolloutStep::RollBack(format!("{refused}; {see}"))),
+            _ => (status.phase == RolloutPhase::Running)
+                .then(|| RolloutStep::Pause(format!("{refused}, but also of {}, without the changes; {see}", names(&without)))),
         }
     }
 }

@@ -15,20 +15,24 @@ use std::{
 use serde::Deserialize;
 use serde_json::json;
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Spec,
+    Kind, Labels, Resource, ResourceKey, ResourceSpec,
     kind::{
         dataplane::{Dataplane, ListenerType},
         mesh_identity::MeshIdentity,
         mesh_service::{MeshService, TargetPort, is_behind},
-        mesh_traffic_permission::{Access, RuleConf},
+        mesh_traffic_permission::{PermissionConf, PermissionMatch},
     },
     labels,
 };
-use ursa_policy::{Backend, Destination, Destinations, Parsed, Policy, identity, select::is_shadow, selects};
-use ursa_state::Catalog;
-use ursa_traffic::{Caller, Counts, Edge, Reason, Window, detector, findings::DegradedEdge, report::MAX_INTERVAL_SECONDS};
+use ursa_policy::{
+    DestinationIndex, DestinationPort, ParsedPolicy, ParsedResource, ServiceDestination, identity, select::is_shadow, selects,
+};
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{
+    CallCounts, CallingWorkload, Reason, TrafficEdge, TrafficWindow, detector, findings::DegradedEdge, report::MAX_INTERVAL_SECONDS,
+};
 
-use crate::Active;
+use crate::ActiveRollout;
 
 /// Maximum number of proxies of one service whose permissions are read. They usually have the same ones.
 const MAX_PROXIES: usize = 20;
@@ -37,7 +41,7 @@ const MAX_EARLIER: usize = 256;
 /// Seconds after the end of a denial in which its last refusals can still be reported.
 const REPORTED_WITHIN: u64 = MAX_INTERVAL_SECONDS + 10;
 
-type Proxy = Arc<Parsed<Dataplane>>;
+type Proxy = Arc<ParsedResource<Dataplane>>;
 
 /// The reason why the refusals of an edge are no outage.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,10 +68,10 @@ enum Version {
 }
 
 struct Permission {
-    policy: Policy,
+    policy: ParsedPolicy,
     version: Version,
-    deny: Vec<Access>,
-    allow: Vec<Access>,
+    deny: Vec<PermissionMatch>,
+    allow: Vec<PermissionMatch>,
 }
 
 /// An inbound or listener that receives the calls of an edge.
@@ -86,18 +90,18 @@ struct Call<'a> {
 
 impl Call<'_> {
     /// Whether an entry matches some of the requests.
-    fn is_matched_by(self, entry: &Access) -> bool {
+    fn is_matched_by(self, entry: &PermissionMatch) -> bool {
         let is_port = entry.sni.as_ref().is_none_or(|sni| self.snis.contains(&sni.value));
         !entry.is_empty() && is_port && entry.spiffe_id.as_ref().is_none_or(|wanted| wanted.matches(self.id))
     }
 
-    fn is_named_by(self, entry: &Access) -> bool {
+    fn is_named_by(self, entry: &PermissionMatch) -> bool {
         names(entry, self.id) && self.is_matched_by(entry)
     }
 }
 
 /// Whether an entry matches the whole of a SPIFFE ID, and not only its beginning.
-fn names(entry: &Access, id: &str) -> bool {
+fn names(entry: &PermissionMatch, id: &str) -> bool {
     let shorter = id.get(..id.len().saturating_sub(1)).unwrap_or_default();
     let wanted = entry.spiffe_id.as_ref();
     wanted.is_some_and(|wanted| wanted.matches(id) && !wanted.matches(shorter))
@@ -105,9 +109,9 @@ fn names(entry: &Access, id: &str) -> bool {
 
 impl Permission {
     fn read(resource: Arc<Resource>, version: Version) -> Option<Self> {
-        let policy = Policy::parse(resource).ok().filter(|policy| !is_shadow(&policy.resource))?;
+        let policy = ParsedPolicy::parse(resource).ok().filter(|policy| !is_shadow(&policy.resource))?;
         let (mut deny, mut allow) = (Vec::new(), Vec::new());
-        for conf in policy.rules.iter().filter_map(|rule| RuleConf::deserialize(&*rule.conf).ok()) {
+        for conf in policy.rules.iter().filter_map(|rule| PermissionConf::deserialize(&*rule.conf).ok()) {
             deny.extend(conf.deny);
             allow.extend(conf.allow.into_iter().chain(conf.allow_with_shadow_deny));
         }
@@ -124,7 +128,7 @@ impl Permission {
         selected.is_ok_and(|selected| selected.sections.contains(&receiver.section))
     }
 
-    fn denies_by_name(&self, call: Call<'_>, receiver: &Receiver, is_wanted: fn(&Access) -> bool) -> bool {
+    fn denies_by_name(&self, call: Call<'_>, receiver: &Receiver, is_wanted: fn(&PermissionMatch) -> bool) -> bool {
         self.deny.iter().any(|entry| is_wanted(entry) && call.is_named_by(entry)) && self.applies_to(receiver)
     }
 
@@ -137,21 +141,21 @@ impl Permission {
     }
 }
 
-fn covers_all_requests(entry: &Access) -> bool {
+fn covers_all_requests(entry: &PermissionMatch) -> bool {
     !entry.names_requests()
 }
 
 /// The proxies and services of one mesh.
 struct Topology {
-    destinations: Destinations,
+    destinations: DestinationIndex,
     proxies: Vec<Proxy>,
     /// The SPIFFE IDs of the callers that have a proxy.
-    identities: BTreeMap<Caller, BTreeSet<String>>,
+    identities: BTreeMap<CallingWorkload, BTreeSet<String>>,
 }
 
 /// Explains the refusals of calls by the permissions in a catalog. It reads each mesh at its first use.
 pub struct RefusalJudge {
-    catalog: Catalog,
+    catalog: ResourceCatalog,
     /// Replaces the Dataplanes of the catalog.
     proxies: Option<Vec<Proxy>>,
     meshes: BTreeMap<String, (OnceLock<Vec<Permission>>, OnceLock<Topology>)>,
@@ -164,7 +168,7 @@ impl fmt::Debug for RefusalJudge {
 }
 
 impl RefusalJudge {
-    pub fn new(catalog: &Catalog) -> Self {
+    pub fn new(catalog: &ResourceCatalog) -> Self {
         // No permission applies in a mesh without an identity.
         let identities = catalog.list(Kind::MeshIdentity);
         Self {
@@ -182,7 +186,7 @@ impl RefusalJudge {
     }
 
     /// Whether a stored `deny` entry names the caller of an edge, and refuses all of its calls.
-    pub fn is_denied(&self, edge: &Edge, counts: &Counts) -> bool {
+    pub fn is_denied(&self, edge: &TrafficEdge, counts: &CallCounts) -> bool {
         let permissions = self.permissions(&edge.mesh);
         let denying = Vec::from_iter(
             permissions
@@ -206,7 +210,7 @@ impl RefusalJudge {
     }
 
     /// Whether a permission has only `deny` entries, and none of them can match the caller of one of the `edges`.
-    pub fn denies_only_others(&self, permission: &Resource, edges: &[Edge]) -> bool {
+    pub fn denies_only_others(&self, permission: &Resource, edges: &[TrafficEdge]) -> bool {
         let asks = || permission.spec.value().to_string().contains("\"externalAuth\"");
         let read =
             (permission.kind() == Kind::MeshTrafficPermission).then(|| Permission::read(Arc::new(permission.clone()), Version::Stored));
@@ -225,7 +229,7 @@ impl RefusalJudge {
 
     /// Moves the troubles that are intended refusals out of the findings in `windows`, and returns them by their reason. An edge stays in
     /// its list even without a trouble, because the changes refer to its index.
-    pub fn take_intended(&self, windows: &mut [Window]) -> BTreeMap<IntendedRefusal, Vec<DegradedEdge>> {
+    pub fn take_intended(&self, windows: &mut [TrafficWindow]) -> BTreeMap<IntendedRefusal, Vec<DegradedEdge>> {
         let mut intended = BTreeMap::<_, Vec<_>>::new();
         for one in windows
             .iter_mut()
@@ -245,7 +249,7 @@ impl RefusalJudge {
         intended
     }
 
-    fn explain(&self, degraded: &DegradedEdge, kind: detector::Kind) -> Option<IntendedRefusal> {
+    fn explain(&self, degraded: &DegradedEdge, kind: detector::AlarmKind) -> Option<IntendedRefusal> {
         let DegradedEdge { edge, counts, caller, .. } = degraded;
         let signs = Signs::of(counts, kind).filter(|_| !edge.to.is_passthrough())?;
         let topology = self.topology(&edge.mesh)?;
@@ -266,7 +270,7 @@ impl RefusalJudge {
         let (receivers, snis) = topology.receivers(edge, counts);
         let calls = ids.iter().map(|id| Call { id, snis: &snis });
         let all = Vec::from_iter(calls.flat_map(|call| receivers.iter().map(move |at| (call, at))));
-        let denier = |(call, at): &(Call<'_>, &Receiver), is_wanted: fn(&Access) -> bool| {
+        let denier = |(call, at): &(Call<'_>, &Receiver), is_wanted: fn(&PermissionMatch) -> bool| {
             denying.iter().find(|one| one.denies_by_name(*call, at, is_wanted))
         };
         let is_denied = |one: &(Call<'_>, &Receiver)| denier(one, covers_all_requests).is_some();
@@ -279,7 +283,8 @@ impl RefusalJudge {
         }
         // Where only some requests or some instances are denied, the others must be allowed. A TCP port cannot tell requests apart.
         let partly = all.iter().find_map(|one| denier(one, |_| true));
-        if let Some(denial) = partly.filter(|_| kind == detector::Kind::Refused && all.iter().all(|one| is_denied(one) || is_allowed(one)))
+        if let Some(denial) =
+            partly.filter(|_| kind == detector::AlarmKind::Refused && all.iter().all(|one| is_denied(one) || is_allowed(one)))
         {
             return Some(denial.as_denial());
         }
@@ -296,7 +301,7 @@ impl RefusalJudge {
             let view = &self.catalog.durable;
             let stored = self.catalog.list_in(Kind::MeshTrafficPermission, mesh);
             let mut all = Vec::from_iter(stored.into_iter().map(|resource| (resource, Version::Stored)));
-            for rollout in view.list_in(Kind::Rollout, mesh).filter_map(Active::of) {
+            for rollout in view.list_in(Kind::Rollout, mesh).filter_map(ActiveRollout::of) {
                 let changes = rollout
                     .spec
                     .changes
@@ -331,7 +336,7 @@ impl RefusalJudge {
 fn lets_in(permissions: &[Permission], call: Call<'_>, receiver: &Receiver) -> bool {
     let stored = || permissions.iter().filter(|one| one.version == Version::Stored);
     let allows = |one: &Permission| one.allow.iter().any(|entry| call.is_matched_by(entry)) && one.applies_to(receiver);
-    let shuts_out = |entry: &Access| covers_all_requests(entry) && call.is_matched_by(entry);
+    let shuts_out = |entry: &PermissionMatch| covers_all_requests(entry) && call.is_matched_by(entry);
     stored().any(allows) && !stored().any(|one| one.deny.iter().any(shuts_out) && one.applies_to(receiver))
 }
 
@@ -346,34 +351,36 @@ enum Signs {
 
 impl Signs {
     /// Returns `None` if most calls got another answer, so that they have passed the permissions.
-    fn of(counts: &Counts, kind: detector::Kind) -> Option<Self> {
-        let is_own = |reason: Reason| reason.is_refusal() == (kind == detector::Kind::Refused);
+    fn of(counts: &CallCounts, kind: detector::AlarmKind) -> Option<Self> {
+        let is_own = |reason: Reason| reason.is_refusal() == (kind == detector::AlarmKind::Refused);
         let is_most = |is_wanted: fn(Reason) -> bool| {
             counts.calls_with(|reason| is_own(reason) && is_wanted(reason)).saturating_mul(2) >= counts.calls_with(is_own)
         };
         match kind {
-            detector::Kind::Slow => None,
+            detector::AlarmKind::Slow => None,
             _ if is_most(|reason| matches!(reason, Reason::Status(403) | Reason::GrpcStatus(7) | Reason::Closed)) => Some(Self::Refusal),
             _ => is_most(|reason| !matches!(reason, Reason::Status(_) | Reason::GrpcStatus(_))).then_some(Self::NoAnswer),
         }
     }
 }
 
-fn parsed<T: Spec>(catalog: &Catalog, kind: Kind, mesh: &str) -> Vec<Arc<Parsed<T>>> {
+fn parsed<T: ResourceSpec>(catalog: &ResourceCatalog, kind: Kind, mesh: &str) -> Vec<Arc<ParsedResource<T>>> {
     let all = catalog.list_in(kind, mesh).into_iter();
-    all.filter_map(|resource| Parsed::parse(resource).ok()).map(Arc::new).collect()
+    all.filter_map(|resource| ParsedResource::parse(resource).ok())
+        .map(Arc::new)
+        .collect()
 }
 
 impl Topology {
-    fn new(catalog: &Catalog, mesh: &str, proxies: Vec<Proxy>) -> Self {
+    fn new(catalog: &ResourceCatalog, mesh: &str, proxies: Vec<Proxy>) -> Self {
         let issuers = parsed::<MeshIdentity>(catalog, Kind::MeshIdentity, mesh);
-        let mut identities = BTreeMap::<Caller, BTreeSet<String>>::new();
+        let mut identities = BTreeMap::<CallingWorkload, BTreeSet<String>>::new();
         for proxy in &proxies {
             let zone = proxy.resource.zone().unwrap_or_default();
             let of_zone = issuers.iter().filter(|one| one.resource.zone().is_none_or(|own| own == zone));
             let issuer = identity::selecting(of_zone, proxy).into_iter().next();
             if let Some(id) = issuer.and_then(|issuer| identity::spiffe_id(issuer, zone, proxy).ok()) {
-                let caller = Caller {
+                let caller = CallingWorkload {
                     zone: zone.to_owned(),
                     namespace: proxy.resource.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
                     workload: proxy.resource.reported_workload().to_owned(),
@@ -382,7 +389,7 @@ impl Topology {
             }
         }
         let services = parsed(catalog, Kind::MeshService, mesh);
-        let destinations = Destinations::new(services, parsed(catalog, Kind::MeshMultiZoneService, mesh));
+        let destinations = DestinationIndex::new(services, parsed(catalog, Kind::MeshMultiZoneService, mesh));
         Self {
             destinations: destinations.with_external(parsed(catalog, Kind::MeshExternalService, mesh)),
             proxies,
@@ -391,7 +398,7 @@ impl Topology {
     }
 
     /// Returns the places that receive the calls of an edge, and the server names that those calls may have.
-    fn receivers(&self, edge: &Edge, counts: &Counts) -> (Vec<Receiver>, Vec<String>) {
+    fn receivers(&self, edge: &TrafficEdge, counts: &CallCounts) -> (Vec<Receiver>, Vec<String>) {
         let mut named = self.destinations.named(&edge.to.name).iter();
         let destination = named.find(|one| {
             let kri = one.kri();
@@ -399,11 +406,11 @@ impl Topology {
         });
         let backend = destination.and_then(|destination| {
             let port = destination.ports().iter().find(|port| port.section() == edge.to.port)?;
-            Some(Backend { destination, port })
+            Some(DestinationPort { destination, port })
         });
         let mut receivers = match &backend {
             Some(backend) if backend.destination.outside().is_some() => self.egresses(),
-            Some(Backend { destination, port }) => {
+            Some(DestinationPort { destination, port }) => {
                 let services = serving(destination, counts);
                 services.flat_map(|service| self.inbounds(service, port.port)).collect()
             }
@@ -428,7 +435,7 @@ impl Topology {
         self.proxies.iter().filter_map(egress).take(MAX_PROXIES).collect()
     }
 
-    fn inbounds(&self, service: &Parsed<MeshService>, number: u32) -> Vec<Receiver> {
+    fn inbounds(&self, service: &ParsedResource<MeshService>, number: u32) -> Vec<Receiver> {
         let Some(port) = service.spec.ports.iter().find(|port| port.port == number) else {
             return Vec::new();
         };
@@ -458,7 +465,7 @@ impl Topology {
 }
 
 /// Returns the services whose proxies got the calls to a destination.
-fn serving<'a>(destination: &'a Destination, counts: &'a Counts) -> impl Iterator<Item = &'a Arc<Parsed<MeshService>>> {
+fn serving<'a>(destination: &'a ServiceDestination, counts: &'a CallCounts) -> impl Iterator<Item = &'a Arc<ParsedResource<MeshService>>> {
     destination.members().iter().filter(move |member| {
         let zone = member.resource.zone();
         match counts.zones.is_empty() {
@@ -472,7 +479,7 @@ fn serving<'a>(destination: &'a Destination, counts: &'a Counts) -> impl Iterato
 fn assumed_receiver(mesh: &str, labels: Labels, port: u32, name: &str) -> Option<Receiver> {
     let key = ResourceKey::new(Kind::Dataplane, mesh, "unknown").ok()?;
     let spec = json!({"networking": {"inbound": [{"port": port, "name": name}]}});
-    let proxy = Arc::new(Parsed::<Dataplane>::parse(Arc::new(Resource::unstored(key, labels, spec))).ok()?);
+    let proxy = Arc::new(ParsedResource::<Dataplane>::parse(Arc::new(Resource::unstored(key, labels, spec))).ok()?);
     let section = proxy.spec.networking.inbound.first()?.section();
     Some(Receiver { proxy, section })
 }

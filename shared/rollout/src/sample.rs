@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::Timestamp;
-use ursa_questions::question::{Respondent, Traffic};
-use ursa_state::Catalog;
+use ursa_questions::question::{QueryHandler, TrafficFuture};
+use ursa_state::ResourceCatalog;
 use ursa_traffic::{
-    Counts, Edge, Query, Window,
-    ledger::{RECENT, Reported},
-    picture::Missing,
+    CallCounts, TrafficEdge, TrafficQuery, TrafficWindow,
+    ledger::{RECENT, ReportCoverage},
+    picture::MissingZone,
 };
 
-use crate::{Active, Scope};
+use crate::{ActiveRollout, RolloutScope};
 
 /// Length of the baseline before a wave, in seconds, if the zones still have that period in memory.
 const BASELINE: u64 = 90;
@@ -31,34 +31,34 @@ pub(crate) const REPORTS_WITHIN: u64 = 90;
 
 /// Call counts per edge for one period, merged from the zones' reports.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
-    pub(crate) edges: BTreeMap<Edge, Counts>,
+pub struct TrafficSample {
+    pub(crate) edges: BTreeMap<TrafficEdge, CallCounts>,
     /// The length in seconds of the period that each zone has reported. A zone counts the calls that its own proxies make.
     pub(crate) seconds: BTreeMap<String, u64>,
-    pub(crate) missing: Vec<Missing>,
+    pub(crate) missing: Vec<MissingZone>,
     /// The edges that have open connections.
-    pub(crate) open: BTreeSet<Edge>,
+    pub(crate) open: BTreeSet<TrafficEdge>,
     /// How much of the period the callers have reported. Zones of an older version do not say it.
-    pub(crate) reported: BTreeMap<Edge, Reported>,
+    pub(crate) reported: BTreeMap<TrafficEdge, ReportCoverage>,
     /// The failed TLS handshakes at each port. Sidecars and zones of an older version do not count them.
-    pub(crate) failed_handshakes: BTreeMap<Edge, u64>,
+    pub(crate) failed_handshakes: BTreeMap<TrafficEdge, u64>,
 }
 
 /// The earlier calls with which a wave's calls are compared.
 #[derive(Clone, Debug, Default)]
-pub struct Baseline {
+pub struct WaveBaseline {
     /// The calls before the wave.
-    pub(crate) wave: Sample,
+    pub(crate) wave: TrafficSample,
     /// The calls of the last seconds before the wave.
-    pub(crate) last_seconds: Sample,
+    pub(crate) last_seconds: TrafficSample,
     /// The calls before the first wave.
-    pub(crate) start: Sample,
+    pub(crate) start: TrafficSample,
     /// The proxies and calls that already had the rollout's changes in the previous wave.
-    earlier: Scope,
+    earlier: RolloutScope,
     asked: Option<Timestamp>,
 }
 
-impl Baseline {
+impl WaveBaseline {
     /// Fetches the calls before a step that `began` then, unless they are complete or were requested lately. Returns whether it asked.
     pub(crate) async fn fetch(&mut self, statistics: Statistics<'_>, began: Timestamp, now: Timestamp) -> bool {
         let is_recent = |asked| self.wave.missing.is_empty() || seconds(asked, now) < BASELINE_AGAIN;
@@ -79,7 +79,7 @@ impl Baseline {
     }
 
     /// Queries the zones, and adds the counts that the baseline still lacks.
-    pub(crate) async fn complete(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) {
+    pub(crate) async fn complete(&mut self, rollout: &ActiveRollout, catalog: &ResourceCatalog, zones: &dyn QueryHandler, now: Timestamp) {
         let (statistics, began) = (Statistics::of(rollout, zones), rollout.status.wave_started());
         if !self.fetch(statistics, began, now).await {
             return;
@@ -91,7 +91,7 @@ impl Baseline {
         if rollout.status.wave <= 1 {
             return self.start.clone_from(&self.wave);
         }
-        self.earlier = Scope::in_wave(rollout, rollout.status.wave - 1, catalog);
+        self.earlier = RolloutScope::in_wave(rollout, rollout.status.wave - 1, catalog);
         self.earlier.follow(&self.wave);
         if self.start.seconds.is_empty() || !self.start.missing.is_empty() {
             self.start.add(statistics.before(rollout.resource.created, now).await);
@@ -100,14 +100,14 @@ impl Baseline {
 
     /// Returns the call counts of `edge` from before any proxy on that edge got the rollout's changes. Later counts would hide the harm
     /// that an earlier wave has done.
-    pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
+    pub(crate) fn of(&self, edge: &TrafficEdge) -> Option<&CallCounts> {
         let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
         at_start.or_else(|| self.wave.edges.get(edge))
     }
 
     /// Whether the caller of `edge` used a pool before the wave: TCP connections that stayed open and worked, with too few new ones to
     /// compare with. The last seconds count on their own, because an outage before them has made the pool connect again and again.
-    pub(crate) fn had_pool(&self, edge: &Edge) -> bool {
+    pub(crate) fn had_pool(&self, edge: &TrafficEdge) -> bool {
         [(&self.wave, LEAST_BASELINE), (&self.last_seconds, 1)]
             .into_iter()
             .any(|(sample, calls)| {
@@ -123,28 +123,28 @@ impl Baseline {
 /// The source of samples: the zones' statistics of one mesh, or of all meshes.
 #[derive(Clone, Copy)]
 pub(crate) struct Statistics<'a> {
-    pub(crate) zones: &'a dyn Respondent,
+    pub(crate) zones: &'a dyn QueryHandler,
     pub(crate) mesh: Option<&'a str>,
 }
 
 impl<'a> Statistics<'a> {
-    pub(crate) fn of(rollout: &'a Active, zones: &'a dyn Respondent) -> Self {
+    pub(crate) fn of(rollout: &'a ActiveRollout, zones: &'a dyn QueryHandler) -> Self {
         let mesh = Some(rollout.resource.mesh());
         Self { zones, mesh }
     }
 
-    fn ask(self, window: u64, ago: Option<u64>, exact: bool) -> Traffic {
-        self.zones.traffic(Query {
+    fn ask(self, window: u64, ago: Option<u64>, exact: bool) -> TrafficFuture {
+        self.zones.traffic(TrafficQuery {
             mesh: self.mesh.map(str::to_owned),
             window,
             ago,
             exact,
-            ..Query::default()
+            ..TrafficQuery::default()
         })
     }
 
     /// Asks for the calls of the baseline period that ends at `time`.
-    fn before(self, time: Timestamp, now: Timestamp) -> Traffic {
+    fn before(self, time: Timestamp, now: Timestamp) -> TrafficFuture {
         // Add one second, so that rounding cannot include a later call.
         let ago = seconds(time, now) + 1;
         let window = match RECENT.saturating_sub(ago) {
@@ -155,15 +155,15 @@ impl<'a> Statistics<'a> {
     }
 
     /// The calls that were reported in the last `window` seconds.
-    pub(crate) async fn last(self, window: u64) -> Sample {
-        let mut sample = Sample::default();
+    pub(crate) async fn last(self, window: u64) -> TrafficSample {
+        let mut sample = TrafficSample::default();
         sample.add(self.ask(window.max(1), None, false).await);
         sample
     }
 
     /// The calls that were made since a time, limited to the last two minutes.
-    pub(crate) async fn since(self, time: Timestamp, now: Timestamp) -> Sample {
-        let (mut sample, window) = (Sample::default(), seconds(time, now).min(RECENT));
+    pub(crate) async fn since(self, time: Timestamp, now: Timestamp) -> TrafficSample {
+        let (mut sample, window) = (TrafficSample::default(), seconds(time, now).min(RECENT));
         if window > 0 {
             sample.add(self.ask(window, None, true).await);
         }
@@ -171,7 +171,7 @@ impl<'a> Statistics<'a> {
     }
 
     /// The calls of a step that is `age` seconds old, in at most `longest` seconds. Returns `None` if [`Self::since`] covers as much.
-    pub(crate) async fn whole(self, age: u64, longest: u64) -> Option<Sample> {
+    pub(crate) async fn whole(self, age: u64, longest: u64) -> Option<TrafficSample> {
         // Older statistics have a resolution of one minute. Shorten the window by one minute to exclude calls from before the step.
         let window = Some(age.saturating_sub(60).min(longest)).filter(|window| *window > RECENT)?;
         Some(self.last(window).await)
@@ -183,9 +183,9 @@ pub(crate) fn seconds(from: Timestamp, to: Timestamp) -> u64 {
     to.0.saturating_sub(from.0) / 1000
 }
 
-impl Sample {
+impl TrafficSample {
     /// Adds the zones' responses to the sample. Skips zones that the sample already contains.
-    pub fn add(&mut self, answers: Vec<Result<Window, Missing>>) {
+    pub fn add(&mut self, answers: Vec<Result<TrafficWindow, MissingZone>>) {
         self.missing.clear();
         for answer in answers {
             match answer {
@@ -207,19 +207,19 @@ impl Sample {
 
     /// Returns a message if a needed zone gave no statistics.
     pub(crate) fn missing_zone(&self, is_needed: impl Fn(&str) -> bool) -> Option<String> {
-        let Missing { zone, reason, .. } = self.missing.iter().find(|missing| is_needed(&missing.zone))?;
+        let MissingZone { zone, reason, .. } = self.missing.iter().find(|missing| is_needed(&missing.zone))?;
         Some(format!("zone {zone} reported no traffic statistics: {reason}"))
     }
 
     /// Returns a message if the caller of a wanted edge has not reported a bake time yet, which ended `overdue` seconds ago. Its reports
     /// must reach that end, and cover `least` seconds or a minute.
-    pub(crate) fn unreported(&self, overdue: u64, least: u64, is_wanted: impl Fn(&Edge) -> bool) -> Option<String> {
-        let is_short = |reported: &Reported| reported.late > overdue || reported.seconds < least.min(RECENT / 2);
+    pub(crate) fn unreported(&self, overdue: u64, least: u64, is_wanted: impl Fn(&TrafficEdge) -> bool) -> Option<String> {
+        let is_short = |reported: &ReportCoverage| reported.late > overdue || reported.seconds < least.min(RECENT / 2);
         let short = self
             .reported
             .iter()
             .filter(|(edge, reported)| is_short(reported) && is_wanted(edge));
-        let (Edge { from, .. }, Reported { late, .. }) = short.max_by_key(|(_, reported)| reported.late)?;
+        let (TrafficEdge { from, .. }, ReportCoverage { late, .. }) = short.max_by_key(|(_, reported)| reported.late)?;
         Some(format!(
             "a proxy of {from} in {} has not reported the calls of the bake time; its last report came {late} s ago",
             from.zone
@@ -227,14 +227,14 @@ impl Sample {
     }
 
     /// The seconds at the end of the period that some caller of a wanted edge has not reported yet.
-    pub(crate) fn late(&self, is_wanted: impl Fn(&Edge) -> bool) -> u64 {
+    pub(crate) fn late(&self, is_wanted: impl Fn(&TrafficEdge) -> bool) -> u64 {
         let wanted = self.reported.iter().filter(|(edge, _)| is_wanted(edge));
         wanted.map(|(_, reported)| reported.late).max().unwrap_or(0)
     }
 
     /// Sums the counts of the edges that `is_wanted` accepts.
-    pub(crate) fn sum(&self, is_wanted: impl Fn(&Edge) -> bool) -> Counts {
-        let mut sum = Counts::default();
+    pub(crate) fn sum(&self, is_wanted: impl Fn(&TrafficEdge) -> bool) -> CallCounts {
+        let mut sum = CallCounts::default();
         self.edges
             .iter()
             .filter(|(edge, _)| is_wanted(edge))

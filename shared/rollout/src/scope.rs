@@ -17,20 +17,20 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::{
         common::{TargetKind, TargetRef},
-        dataplane::{Dataplane, Outbound},
+        dataplane::{Dataplane, DataplaneOutbound},
         dataplane_insight::DataplaneInsight,
         mesh_multi_zone_service::MeshMultiZoneService,
-        mesh_service::{MeshService, Port, is_behind},
-        rollout::Gate,
+        mesh_service::{MeshService, MeshServicePort, is_behind},
+        rollout::RolloutGate,
     },
     labels, service_labels,
 };
 use ursa_policy::{name_of_outbound, select::has_labels};
-use ursa_questions::in_effect::Lagging;
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Caller, Counts, Edge, ledger::RECENT};
+use ursa_questions::in_effect::LaggingProxy;
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, ledger::RECENT};
 
-use crate::{Active, Sample, float, refusals::RefusalJudge};
+use crate::{ActiveRollout, TrafficSample, float, refusals::RefusalJudge};
 
 /// Calls have moved to other zones if the share of those zones has risen by this much.
 const MOVED: f64 = 0.05;
@@ -62,17 +62,17 @@ impl Exposure {
 
 /// The proxies and calls that a rollout affects, and which of them have its changes so far.
 #[derive(Clone, Debug, Default)]
-pub struct Scope {
+pub struct RolloutScope {
     /// The workloads that make calls. Each value says whether the rollout's changes already apply to the workload's outbound calls.
-    callers: BTreeMap<Caller, Group>,
+    callers: BTreeMap<CallingWorkload, Group>,
     /// Names of the services that the affected calls go to. `None` stands for all services.
     called: Option<BTreeSet<String>>,
-    /// The services whose inbound configuration the rollout changes. The `Callee` keys name no port.
-    services: BTreeMap<Callee, Group>,
+    /// The services whose inbound configuration the rollout changes. The `CalledServicePort` keys name no port.
+    services: BTreeMap<CalledServicePort, Group>,
     /// The changed services of several zones, under each name that callers use, with their proxies by zone.
-    members: BTreeMap<Callee, Arc<BTreeMap<String, Group>>>,
+    members: BTreeMap<CalledServicePort, Arc<BTreeMap<String, Group>>>,
     /// For edges to a service of several zones: the share of the attempts that each zone has served.
-    served: BTreeMap<Edge, Vec<(String, f64)>>,
+    served: BTreeMap<TrafficEdge, Vec<(String, f64)>>,
     /// The zone ingresses and egresses that the rollout changes. The key is the zone's name and the label that marks an ingress or an
     /// egress listener.
     zone_proxies: BTreeMap<(String, &'static str), Group>,
@@ -81,12 +81,12 @@ pub struct Scope {
     /// The proxies whose configuration the rollout changes, by zone and by their name in that zone.
     changed: BTreeMap<String, BTreeMap<String, Exposure>>,
     /// The ports that each service lists. Set only in an upgrade of proxies, while a sample may have calls to replaced Pods.
-    listed_ports: Option<BTreeMap<Callee, BTreeSet<String>>>,
+    listed_ports: Option<BTreeMap<CalledServicePort, BTreeSet<String>>>,
     /// The scope of the changes of [`ACCESS_KINDS`] alone. `None` if there are none, or if the rollout ignores the gate `refused`.
-    access: Option<Box<Scope>>,
+    access: Option<Box<RolloutScope>>,
     /// The scope of the changes of MeshTLS alone. `None` if there are none, or if the rollout ignores the gate `volume`, with which
     /// `ursactl lock --strict` cuts off callers without a sidecar on purpose.
-    tls: Option<Box<Scope>>,
+    tls: Option<Box<RolloutScope>>,
     /// Finds the calls that a stored denial refuses. They say nothing about the changes.
     refusals: Option<Arc<RefusalJudge>>,
     mesh: String,
@@ -204,10 +204,10 @@ type Serving = (Arc<Resource>, Exposure);
 
 /// Whether the proxy can call any service in `called`, where `None` means all services. Pass `has_routes = true` if a route may redirect
 /// the proxy's calls to any service.
-fn can_call(dataplane: &Resource, called: Option<&BTreeSet<String>>, has_routes: bool, catalog: &Catalog) -> bool {
+fn can_call(dataplane: &Resource, called: Option<&BTreeSet<String>>, has_routes: bool, catalog: &ResourceCatalog) -> bool {
     let Ok(spec) = dataplane.spec::<Dataplane>() else { return true };
     let networking = &spec.networking;
-    let is_called = |outbound: &Outbound| {
+    let is_called = |outbound: &DataplaneOutbound| {
         let name = outbound.backend_ref.as_ref().and_then(name_of_outbound);
         has_routes
             || called
@@ -222,8 +222,8 @@ fn can_call(dataplane: &Resource, called: Option<&BTreeSet<String>>, has_routes:
     calls_by_name || networking.outbound.iter().any(is_called) || binds_outbounds()
 }
 
-pub(crate) fn callee(service: &Resource) -> Callee {
-    Callee {
+pub(crate) fn callee(service: &Resource) -> CalledServicePort {
+    CalledServicePort {
         kind: service.kind().name().to_owned(),
         zone: service.zone().unwrap_or_default().to_owned(),
         namespace: service.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
@@ -244,8 +244,8 @@ pub fn service_name(service: &Resource) -> String {
 }
 
 /// Returns the names of the ports of each service. The ports of a headless Service's Pods also count for that Service.
-fn listed_ports(mesh: &str, catalog: &Catalog) -> BTreeMap<Callee, BTreeSet<String>> {
-    let mut listed: BTreeMap<Callee, BTreeSet<String>> = BTreeMap::new();
+fn listed_ports(mesh: &str, catalog: &ResourceCatalog) -> BTreeMap<CalledServicePort, BTreeSet<String>> {
+    let mut listed: BTreeMap<CalledServicePort, BTreeSet<String>> = BTreeMap::new();
     for service in catalog.list_in(Kind::MeshService, mesh) {
         let Ok(MeshService { ports, .. }) = service.spec() else {
             continue;
@@ -256,35 +256,38 @@ fn listed_ports(mesh: &str, catalog: &Catalog) -> BTreeMap<Callee, BTreeSet<Stri
             .chain([service.display_name()])
         {
             let name = name.to_owned();
-            let own = listed.entry(Callee { name, ..callee(&service) }).or_default();
-            own.extend(ports.iter().map(Port::section));
+            let own = listed.entry(CalledServicePort { name, ..callee(&service) }).or_default();
+            own.extend(ports.iter().map(MeshServicePort::section));
         }
     }
     listed
 }
 
-impl Scope {
-    pub fn of(rollout: &Active, catalog: &Catalog) -> Self {
+impl RolloutScope {
+    pub fn of(rollout: &ActiveRollout, catalog: &ResourceCatalog) -> Self {
         let wave = rollout.status.wave;
-        let part = |gate: Gate, is_wanted: fn(Kind) -> bool| {
+        let part = |gate: RolloutGate, is_wanted: fn(Kind) -> bool| {
             let is_needed = rollout.spec.changes.iter().any(|change| is_wanted(change.kind)) && !rollout.spec.ignore.contains(&gate);
             is_needed.then(|| Box::new(Self::of_kinds(rollout, wave, catalog, is_wanted)))
         };
         Self {
-            access: part(Gate::Refused, |kind| ACCESS_KINDS.contains(&kind)),
-            tls: part(Gate::Volume, |kind| kind == Kind::MeshTLS),
+            access: part(RolloutGate::Refused, |kind| ACCESS_KINDS.contains(&kind)),
+            tls: part(RolloutGate::Volume, |kind| kind == Kind::MeshTLS),
             refusals: Some(Arc::new(RefusalJudge::new(catalog))),
             ..Self::in_wave(rollout, wave, catalog)
         }
     }
 
     /// Whether a stored `deny` entry names the caller of `edge`, so that its calls are no evidence for or against the changes.
-    pub(crate) fn is_denied(&self, edge: &Edge, counts: &Counts) -> bool {
+    pub(crate) fn is_denied(&self, edge: &TrafficEdge, counts: &CallCounts) -> bool {
         self.refusals.as_ref().is_some_and(|judge| judge.is_denied(edge, counts))
     }
 
     /// Returns a scope in which all calls of these callers, and all calls to these services, have the changes.
-    pub(crate) fn of_calls<'a>(callers: impl Iterator<Item = &'a Caller>, services: impl Iterator<Item = &'a Callee>) -> Self {
+    pub(crate) fn of_calls<'a>(
+        callers: impl Iterator<Item = &'a CallingWorkload>,
+        services: impl Iterator<Item = &'a CalledServicePort>,
+    ) -> Self {
         let mut group = Group::default();
         group.add(Exposure::Now);
         Self {
@@ -294,12 +297,12 @@ impl Scope {
         }
     }
 
-    pub(crate) fn in_wave(rollout: &Active, wave: usize, catalog: &Catalog) -> Self {
+    pub(crate) fn in_wave(rollout: &ActiveRollout, wave: usize, catalog: &ResourceCatalog) -> Self {
         Self::of_kinds(rollout, wave, catalog, |_| true)
     }
 
     /// Returns the scope of the changes whose kind `is_wanted` accepts.
-    fn of_kinds(rollout: &Active, wave: usize, catalog: &Catalog, is_wanted: fn(Kind) -> bool) -> Self {
+    fn of_kinds(rollout: &ActiveRollout, wave: usize, catalog: &ResourceCatalog, is_wanted: fn(Kind) -> bool) -> Self {
         let mesh = rollout.resource.mesh();
         let mut targets = if rollout.spec.is_upgrade() {
             Targets::all()
@@ -337,7 +340,7 @@ impl Scope {
                 _ => Exposure::Later,
             };
             let [calls, serves] = [&targets.outbound, &targets.inbound].map(|all| all.iter().any(|labels| has_labels(&dataplane, labels)));
-            let caller = Caller {
+            let caller = CallingWorkload {
                 zone: zone.to_owned(),
                 namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
                 workload: dataplane.reported_workload().to_owned(),
@@ -372,7 +375,7 @@ impl Scope {
     }
 
     /// Whether the rollout changes the configuration of a proxy, and in which wave.
-    pub(crate) fn of_proxy(&self, zone: &str, proxy: &Lagging) -> Exposure {
+    pub(crate) fn of_proxy(&self, zone: &str, proxy: &LaggingProxy) -> Exposure {
         let proxies = self.changed.get(zone).filter(|_| proxy.mesh == self.mesh);
         proxies.and_then(|all| all.get(&proxy.name).copied()).unwrap_or_default()
     }
@@ -384,7 +387,7 @@ impl Scope {
     }
 
     /// Notes which zones served the calls of a sample. An edge without attempts in the sample keeps what an earlier sample said.
-    pub(crate) fn follow(&mut self, sample: &Sample) {
+    pub(crate) fn follow(&mut self, sample: &TrafficSample) {
         if let Some(access) = &mut self.access {
             access.follow(sample);
         }
@@ -407,7 +410,7 @@ impl Scope {
 
     /// Whether the calls of `edge` may fail only because an upgrade replaces Pods. A call to a port that no Service lists, such as a scrape,
     /// also reaches Pods that start or terminate.
-    pub(crate) fn may_reach_unready_pods(&self, Edge { from, to, .. }: &Edge) -> bool {
+    pub(crate) fn may_reach_unready_pods(&self, TrafficEdge { from, to, .. }: &TrafficEdge) -> bool {
         let is_local = to.kind == Kind::MeshService.name() && from.zone == to.zone && !from.is_outside() && !to.port.is_empty();
         let Some(listed) = self.listed_ports.as_ref().filter(|_| is_local) else {
             return false;
@@ -415,7 +418,7 @@ impl Scope {
         match listed.get(&to.without_port()) {
             Some(ports) => !ports.contains(&to.port),
             // The statistics name a Pod without a Service after its workload.
-            None => self.callers.contains_key(&Caller {
+            None => self.callers.contains_key(&CallingWorkload {
                 zone: to.zone.clone(),
                 namespace: to.namespace.clone(),
                 workload: to.name.clone(),
@@ -424,7 +427,7 @@ impl Scope {
     }
 
     /// Adds the services that select these proxies.
-    fn add_services(&mut self, mesh: &str, serving: &[Serving], catalog: &Catalog) {
+    fn add_services(&mut self, mesh: &str, serving: &[Serving], catalog: &ResourceCatalog) {
         if serving.iter().all(|(_, exposure)| *exposure == Exposure::Never) {
             return;
         }
@@ -437,7 +440,7 @@ impl Scope {
         let (mut touched, services) = (Vec::new(), catalog.list_in(Kind::MeshService, mesh));
         let mut joined: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for service in &services {
-            if let Some(group) = service_labels::Group::of_service(service) {
+            if let Some(group) = service_labels::MultiZoneServiceKey::of_service(service) {
                 joined.entry(group).or_default().push(service);
             }
             let Ok(MeshService { selector, .. }) = service.spec() else {
@@ -475,7 +478,7 @@ impl Scope {
             };
             self.services.insert(callee(&service), *most_exposed);
             // A multi-zone service that was generated from a label is also called under the name of each member.
-            let members = service_labels::Group::of_generated(&service).and_then(|group| joined.get(&group));
+            let members = service_labels::MultiZoneServiceKey::of_generated(&service).and_then(|group| joined.get(&group));
             let names = members.into_iter().flatten().map(|member| callee(member));
             let by_zone = Arc::new(by_zone);
             self.members
@@ -483,14 +486,14 @@ impl Scope {
         }
     }
 
-    fn caller_of(&self, edge: &Edge) -> Option<&Group> {
+    fn caller_of(&self, edge: &TrafficEdge) -> Option<&Group> {
         let is_called = self.called.as_ref().is_none_or(|called| called.contains(&edge.to.name));
         self.callers.get(&edge.from).filter(|_| is_called)
     }
 
     /// Splits the calls of an edge by the zone that served them. If no attempts were reported, that is the zone in the called name.
-    fn legs<'a>(&'a self, edge: &'a Edge) -> impl Iterator<Item = Leg<'a>> {
-        let Edge { from, to, .. } = edge;
+    fn legs<'a>(&'a self, edge: &'a TrafficEdge) -> impl Iterator<Item = Leg<'a>> {
+        let TrafficEdge { from, to, .. } = edge;
         let (name, served) = (to.without_port(), self.served.get(edge));
         let (named, members) = (self.services.get(&name), served.and(self.members.get(&name)));
         let zones = served.into_iter().flatten().map(|(zone, weight)| (zone, *weight));
@@ -508,40 +511,40 @@ impl Scope {
 
     /// Whether the calling workload of `edge` has the rollout's changes, and since which wave. The other proxies that the calls go through
     /// are ignored.
-    pub(crate) fn of_caller(&self, edge: &Edge) -> Exposure {
+    pub(crate) fn of_caller(&self, edge: &TrafficEdge) -> Exposure {
         self.caller_of(edge).map(|group| group.exposure).unwrap_or_default()
     }
 
     /// Whether any proxy that the calls of `edge` go through has the rollout's changes, and since which wave. Returns the highest
     /// `Exposure` among those proxies.
-    pub(crate) fn of_edge(&self, edge: &Edge) -> Exposure {
+    pub(crate) fn of_edge(&self, edge: &TrafficEdge) -> Exposure {
         self.legs(edge).map(|leg| leg.exposure()).max().unwrap_or_default()
     }
 
     /// Whether the calls of an edge pass a proxy that has the changes.
-    pub fn has_changes(&self, edge: &Edge) -> bool {
+    pub fn has_changes(&self, edge: &TrafficEdge) -> bool {
         self.of_edge(edge).has_changes()
     }
 
     /// Whether the calls of an edge arrive at a proxy whose permissions or MeshTLS the rollout has changed.
-    pub(crate) fn has_access_changes(&self, edge: &Edge) -> bool {
+    pub(crate) fn has_access_changes(&self, edge: &TrafficEdge) -> bool {
         let has_changes = |leg: Leg<'_>| leg.groups.iter().skip(1).any(|group| group.exposure.has_changes());
         self.access.as_ref().is_some_and(|access| access.legs(edge).any(has_changes))
     }
 
     /// Whether the calls of an edge pass a proxy whose MeshTLS the rollout has changed.
-    pub(crate) fn has_tls_changes(&self, edge: &Edge) -> bool {
+    pub(crate) fn has_tls_changes(&self, edge: &TrafficEdge) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.has_changes(edge))
     }
 
     /// The estimated fraction of the calls of `edge` that go through a changed proxy. The estimate assumes that all proxies of a workload
     /// have the same load.
-    pub(crate) fn share(&self, edge: &Edge) -> f64 {
+    pub(crate) fn share(&self, edge: &TrafficEdge) -> f64 {
         self.legs(edge).map(|leg| leg.share()).sum()
     }
 
     /// Like [`Self::share`], but only for the proxies that got the changes in this wave.
-    pub(crate) fn share_of_wave(&self, edge: &Edge) -> f64 {
+    pub(crate) fn share_of_wave(&self, edge: &TrafficEdge) -> f64 {
         self.legs(edge)
             .filter(|leg| leg.exposure() == Exposure::Now)
             .map(|leg| leg.share())
@@ -549,7 +552,7 @@ impl Scope {
     }
 
     /// The number of attempts of `edge` that failed on their way to a zone, although no proxy on that way has the changes.
-    pub(crate) fn failed_elsewhere(&self, edge: &Edge, counts: &Counts) -> f64 {
+    pub(crate) fn failed_elsewhere(&self, edge: &TrafficEdge, counts: &CallCounts) -> f64 {
         let unchanged = self.legs(edge).filter(|leg| !leg.exposure().has_changes());
         unchanged
             .filter_map(|leg| counts.zones.get(leg.zone))
@@ -558,8 +561,8 @@ impl Scope {
     }
 
     /// Whether more calls of `edge` leave the caller's zone `now` than `before`, although the caller does not have the changes.
-    pub(crate) fn has_moved(&self, edge: &Edge, before: &Counts, now: &Counts) -> bool {
-        let far = |counts: &Counts| {
+    pub(crate) fn has_moved(&self, edge: &TrafficEdge, before: &CallCounts, now: &CallCounts) -> bool {
+        let far = |counts: &CallCounts| {
             let all: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
             let near = counts.zones.get(&edge.from.zone).map_or(0, |tries| tries.calls);
             (all - float(near)) / all.max(1.0)
@@ -568,6 +571,6 @@ impl Scope {
     }
 }
 
-pub(crate) fn insight<'a>(catalog: &'a Catalog, dataplane: &Resource) -> Option<&'a Arc<Resource>> {
+pub(crate) fn insight<'a>(catalog: &'a ResourceCatalog, dataplane: &Resource) -> Option<&'a Arc<Resource>> {
     catalog.get(&ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok()?)
 }

@@ -5,15 +5,15 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
+    FieldViolations, Kind, Labels, Resource, ResourceKey, Timestamp,
     duration::GoDuration,
-    kind::rollout::{Change, Gate, MAX_CHANGES, Rollout, RolloutStatus, can_change},
+    kind::rollout::{MAX_CHANGES, Rollout, RolloutChange, RolloutGate, RolloutStatus, can_change},
     labels, name,
     share::WHOLE,
 };
-use ursa_state::{Catalog, Expect, Op};
+use ursa_state::{ResourceCatalog, WriteOp, WritePrecondition};
 
-use crate::{Active, waves};
+use crate::{ActiveRollout, waves};
 
 /// Maximum number of active rollouts.
 pub const MAX_ACTIVE: usize = 8;
@@ -29,7 +29,7 @@ const LONGEST_BAKE: Duration = Duration::from_secs(12 * 3600);
 
 /// A user's request for a rollout.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct NewRollout {
     pub mesh: String,
     /// The rollout's name. If it is empty, the name of the first resource is used.
     pub name: String,
@@ -37,10 +37,10 @@ pub struct Request {
     pub waves: String,
     pub bake: Duration,
     pub min_calls: u64,
-    pub ignore: BTreeSet<Gate>,
+    pub ignore: BTreeSet<RolloutGate>,
 }
 
-impl Request {
+impl NewRollout {
     pub const BAKE: Duration = Duration::from_secs(300);
     pub const MIN_CALLS: u64 = 100;
 }
@@ -49,7 +49,7 @@ impl Request {
 #[derive(Clone, Debug)]
 pub enum Error {
     /// The request must be corrected.
-    Invalid(Violations),
+    Invalid(FieldViolations),
     /// Another rollout must end first.
     Conflict(String),
 }
@@ -58,15 +58,20 @@ pub enum Error {
 ///
 /// # Errors
 /// An [`Error`] if the request is invalid, or conflicts with another rollout.
-pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp) -> Result<(Active, Vec<Op>), Error> {
+pub fn start(
+    request: &NewRollout,
+    writes: &[WriteOp],
+    catalog: &ResourceCatalog,
+    now: Timestamp,
+) -> Result<(ActiveRollout, Vec<WriteOp>), Error> {
     // Check every write for a conflict with an active rollout. Even a write that equals the stored resource conflicts, because the other
     // rollout is about to change that resource.
-    for other in Active::all(&catalog.durable) {
-        if let Some(key) = writes.iter().map(Op::key).find(|key| other.changes(key)) {
+    for other in ActiveRollout::all(&catalog.durable) {
+        if let Some(key) = writes.iter().map(WriteOp::key).find(|key| other.changes(key)) {
             return Err(Error::Conflict(other.conflict_message(key)));
         }
     }
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     let changes = changes(&request.mesh, writes, catalog, &mut found);
     let spec = Rollout {
         changes,
@@ -88,7 +93,7 @@ pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp
 }
 
 /// Returns a rollout with the waves and gates of `request`, which changes nothing yet. Adds problems to `found`.
-pub(crate) fn spec(request: &Request, catalog: &Catalog, found: &mut Violations) -> Rollout {
+pub(crate) fn spec(request: &NewRollout, catalog: &ResourceCatalog, found: &mut FieldViolations) -> Rollout {
     let waves = waves::parse(&request.waves, &catalog.durable).unwrap_or_else(|why| {
         found.add("waves", why.to_string());
         Vec::new()
@@ -110,10 +115,10 @@ pub(crate) fn store(
     mesh: &str,
     name: &str,
     spec: Rollout,
-    mut found: Violations,
-    catalog: &Catalog,
+    mut found: FieldViolations,
+    catalog: &ResourceCatalog,
     now: Timestamp,
-) -> Result<(Active, Vec<Op>), Error> {
+) -> Result<(ActiveRollout, Vec<WriteOp>), Error> {
     let key = name::check_resource_name(name).map_err(|why| why.to_string());
     let key = key.and_then(|()| ResourceKey::new(Kind::Rollout, mesh, name).map_err(|why| why.to_string()));
     let key = match key {
@@ -124,8 +129,15 @@ pub(crate) fn store(
         }
         _ => return Err(Error::Invalid(found)),
     };
-    let labels = labels::computed(labels::Site::Global, Kind::Rollout, key.mesh(), key.name(), Labels::new(), None);
-    let mut rollout = Active {
+    let labels = labels::computed(
+        labels::WritingControlPlane::Global,
+        Kind::Rollout,
+        key.mesh(),
+        key.name(),
+        Labels::new(),
+        None,
+    );
+    let mut rollout = ActiveRollout {
         resource: Arc::new(Resource::unstored(key, labels, serde_json::to_value(&spec).unwrap_or_default())),
         spec,
         status: RolloutStatus::default(),
@@ -133,13 +145,13 @@ pub(crate) fn store(
     check_others(&rollout, catalog).map_err(Error::Conflict)?;
     rollout.status = rollout.begin_wave(rollout.spec.upgrade_after(0).unwrap_or(1), "", catalog, now);
     let mut ops = make_room(&rollout.resource.key, catalog);
-    ops.push(rollout.put(&rollout.status, Expect::Absent));
+    ops.push(rollout.put(&rollout.status, WritePrecondition::Absent));
     Ok((rollout, ops))
 }
 
 /// Converts the writes to the rollout's changes, and skips those that change nothing. Adds problems to `found`.
-fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations) -> Vec<Change> {
-    let mut changes: Vec<Change> = Vec::new();
+fn changes(mesh: &str, writes: &[WriteOp], catalog: &ResourceCatalog, found: &mut FieldViolations) -> Vec<RolloutChange> {
+    let mut changes: Vec<RolloutChange> = Vec::new();
     for write in writes.iter().filter(|write| !changes_nothing(write, catalog)) {
         let key = write.key();
         if !can_change(key.kind()) {
@@ -153,10 +165,10 @@ fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations)
             found.add(key.to_string(), "is both written and deleted");
         }
         let put = match write {
-            Op::Put(put) => Some(put),
-            Op::Delete { .. } => None,
+            WriteOp::Put(put) => Some(put),
+            WriteOp::Delete { .. } => None,
         };
-        changes.push(Change {
+        changes.push(RolloutChange {
             kind: key.kind(),
             name: key.name().to_owned(),
             labels: put.map(|put| put.labels.clone()).unwrap_or_default(),
@@ -181,16 +193,16 @@ fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations)
 }
 
 /// Whether the write would leave the store unchanged.
-fn changes_nothing(write: &Op, catalog: &Catalog) -> bool {
+fn changes_nothing(write: &WriteOp, catalog: &ResourceCatalog) -> bool {
     match (write, catalog.get(write.key())) {
-        (Op::Put(put), Some(stored)) => put.spec == stored.spec && put.labels == stored.labels,
-        (Op::Delete { .. }, None) => true,
+        (WriteOp::Put(put), Some(stored)) => put.spec == stored.spec && put.labels == stored.labels,
+        (WriteOp::Delete { .. }, None) => true,
         _ => false,
     }
 }
 
-fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
-    let others: Vec<Active> = Active::all(&catalog.durable).collect();
+fn check_others(new: &ActiveRollout, catalog: &ResourceCatalog) -> Result<(), String> {
+    let others: Vec<ActiveRollout> = ActiveRollout::all(&catalog.durable).collect();
     for other in &others {
         if other.resource.key == new.resource.key {
             return Err(format!(
@@ -208,7 +220,7 @@ fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
 }
 
 /// Returns the ops that delete ended rollouts: the one that has the same name as `new`, and the oldest ones beyond `KEPT`.
-fn make_room(new: &ResourceKey, catalog: &Catalog) -> Vec<Op> {
+fn make_room(new: &ResourceKey, catalog: &ResourceCatalog) -> Vec<WriteOp> {
     let has_ended = |stored: &&Arc<Resource>| {
         let status = stored.status::<RolloutStatus>().unwrap_or_default();
         !status.phase.is_active() && !status.going_back
@@ -219,9 +231,9 @@ fn make_room(new: &ResourceKey, catalog: &Catalog) -> Vec<Op> {
         .into_iter()
         .enumerate()
         .filter(|(age, stored)| *age >= KEPT || stored.key == *new);
-    gone.map(|(_, stored)| Op::Delete {
+    gone.map(|(_, stored)| WriteOp::Delete {
         key: stored.key.clone(),
-        expect: Expect::Version(stored.version),
+        expect: WritePrecondition::Version(stored.version),
     })
     .collect()
 }

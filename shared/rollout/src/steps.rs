@@ -8,15 +8,15 @@ use std::sync::Arc;
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp,
     kind::{
-        rollout::{self, Phase, Rollout, RolloutStatus, Wave, percent_in},
+        rollout::{self, Rollout, RolloutPhase, RolloutStatus, RolloutWave, percent_in},
         zone_insight::{RefusedResource, ZoneInsight},
     },
 };
 use ursa_questions::upgrade::is_machine;
-use ursa_state::{Catalog, Expect, Op, Put, View};
+use ursa_state::{PutOp, ResourceCatalog, StoreView, WriteOp, WritePrecondition};
 
 use crate::{
-    Scope,
+    RolloutScope,
     proxies::{MAX_REFUSING, Proxies},
     upgrade,
 };
@@ -27,7 +27,7 @@ const PODS_STAY: &str =
 
 /// A running or paused rollout.
 #[derive(Clone, Debug)]
-pub struct Active {
+pub struct ActiveRollout {
     pub resource: Arc<Resource>,
     pub spec: Rollout,
     pub status: RolloutStatus,
@@ -35,7 +35,7 @@ pub struct Active {
 
 /// The next step of a rollout. The string in a variant is the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RolloutStep {
     /// The proxies of the current wave run the changes, so the bake time (the monitoring period) begins.
     Watch,
     /// Only the message changes: it says how far the wave has come.
@@ -43,7 +43,7 @@ pub enum Step {
     Pause(String),
     /// The bake time of the wave begins again.
     Resume(String),
-    /// The next wave begins. After the last wave, this has the effect of [`Step::Commit`].
+    /// The next wave begins. After the last wave, this has the effect of [`RolloutStep::Commit`].
     Advance(String),
     /// The changes are stored, and all zones get them.
     Commit(String),
@@ -51,7 +51,7 @@ pub enum Step {
     Abort(String),
 }
 
-impl Active {
+impl ActiveRollout {
     /// Reads a stored Rollout. Returns `None` if it has ended.
     pub fn of(resource: &Arc<Resource>) -> Option<Self> {
         let (spec, status) = rollout::active(resource)?;
@@ -59,7 +59,7 @@ impl Active {
         Some(Self { resource, spec, status })
     }
 
-    pub fn all(view: &View) -> impl Iterator<Item = Self> {
+    pub fn all(view: &StoreView) -> impl Iterator<Item = Self> {
         view.list(Kind::Rollout).filter_map(Self::of)
     }
 
@@ -80,7 +80,7 @@ impl Active {
     }
 
     /// The newest wave that has begun.
-    pub fn wave(&self) -> Option<&Wave> {
+    pub fn wave(&self) -> Option<&RolloutWave> {
         self.spec.first_waves(self.status.wave).last()
     }
 
@@ -95,7 +95,7 @@ impl Active {
             return upgrade::wave_of(&self.spec, dataplane).is_some_and(|own| own <= wave);
         }
         let waves = self.spec.first_waves(wave);
-        ursa_model::share::Share::In(percent_in(waves, dataplane.zone().unwrap_or_default())).contains(dataplane)
+        ursa_model::share::RolloutShare::In(percent_in(waves, dataplane.zone().unwrap_or_default())).contains(dataplane)
     }
 
     /// Whether wave number `wave` raises the percentage of a zone's proxies that have the changes.
@@ -105,7 +105,7 @@ impl Active {
 
     /// Returns the reason why this rollout must stop, or `None`. It must stop if another writer has changed one of its resources, or if an
     /// older active rollout changes the same resource.
-    pub fn overtaken(&self, view: &View) -> Option<String> {
+    pub fn overtaken(&self, view: &StoreView) -> Option<String> {
         let changed = self.spec.changes.iter().find_map(|change| {
             let key = change.key(self.resource.mesh())?;
             (view.get(&key).map(|stored| stored.mod_revision) != change.replaces).then_some(key)
@@ -119,7 +119,7 @@ impl Active {
 
     /// The zones of the current wave that have not received the changes yet, or refuse one. An offline zone is included only if the wave lists that zone
     /// explicitly.
-    pub(crate) fn waiting_for(&self, catalog: &Catalog) -> Vec<String> {
+    pub(crate) fn waiting_for(&self, catalog: &ResourceCatalog) -> Vec<String> {
         let named = self.wave().map(|wave| wave.zones.clone()).unwrap_or_default();
         let history = catalog.durable.history_id().to_string();
         let is_changed = |one: &RefusedResource| {
@@ -153,7 +153,7 @@ impl Active {
     }
 
     /// Returns the store operations that carry out `step`. The first operation writes the Rollout resource.
-    pub fn ops(&self, step: &Step, catalog: &Catalog, now: Timestamp) -> Vec<Op> {
+    pub fn ops(&self, step: &RolloutStep, catalog: &ResourceCatalog, now: Timestamp) -> Vec<WriteOp> {
         let with = |phase, message: String| RolloutStatus {
             phase,
             message,
@@ -162,20 +162,22 @@ impl Active {
         };
         let (wave, waves) = (self.status.wave, self.spec.waves.len());
         let status = match step {
-            Step::Watch if self.spec.is_upgrade() => RolloutStatus {
+            RolloutStep::Watch if self.spec.is_upgrade() => RolloutStatus {
                 watched_since: Some(now.rfc3339()),
                 ..with(
-                    Phase::Running,
+                    RolloutPhase::Running,
                     format!("wave {wave} of {waves} runs the new version, and its calls are watched"),
                 )
             },
-            Step::Report(how) => with(Phase::Running, format!("wave {wave} of {waves}: {how}")),
-            Step::Commit(why) if self.spec.is_upgrade() => with(Phase::Succeeded, format!("the upgrade has passed its last wave: {why}")),
-            Step::RollBack(why) | Step::Abort(why) if self.spec.is_upgrade() => {
-                let phase = if matches!(step, Step::Abort(_)) {
-                    Phase::Aborted
+            RolloutStep::Report(how) => with(RolloutPhase::Running, format!("wave {wave} of {waves}: {how}")),
+            RolloutStep::Commit(why) if self.spec.is_upgrade() => {
+                with(RolloutPhase::Succeeded, format!("the upgrade has passed its last wave: {why}"))
+            }
+            RolloutStep::RollBack(why) | RolloutStep::Abort(why) if self.spec.is_upgrade() => {
+                let phase = if matches!(step, RolloutStep::Abort(_)) {
+                    RolloutPhase::Aborted
                 } else {
-                    Phase::TakenBack
+                    RolloutPhase::TakenBack
                 };
                 let has = |machines: bool| upgrade::units_in(&self.spec, wave).any(|(_, unit)| is_machine(unit) == machines);
                 let pods = if has(false) { PODS_STAY } else { "" };
@@ -184,25 +186,28 @@ impl Active {
                     ..with(phase, format!("stopped in wave {wave} of {waves}: {why}{pods}"))
                 }
             }
-            Step::Watch => RolloutStatus {
+            RolloutStep::Watch => RolloutStatus {
                 watched_since: Some(now.rfc3339()),
                 ..self.status.clone()
             },
-            Step::Pause(why) => with(Phase::Paused, format!("paused in wave {wave} of {waves}: {why}")),
-            Step::Resume(why) => with(Phase::Running, format!("wave {wave} of {waves} is watched again: {why}")),
-            Step::Advance(why) => match self.next_wave(&catalog.durable) {
+            RolloutStep::Pause(why) => with(RolloutPhase::Paused, format!("paused in wave {wave} of {waves}: {why}")),
+            RolloutStep::Resume(why) => with(RolloutPhase::Running, format!("wave {wave} of {waves} is watched again: {why}")),
+            RolloutStep::Advance(why) => match self.next_wave(&catalog.durable) {
                 Some(next) => self.begin_wave(next, why, catalog, now),
-                None => return self.ops(&Step::Commit(why.clone()), catalog, now),
+                None => return self.ops(&RolloutStep::Commit(why.clone()), catalog, now),
             },
-            Step::Commit(why) => with(Phase::Succeeded, format!("the changes are stored for all zones: {why}")),
-            Step::RollBack(why) => {
+            RolloutStep::Commit(why) => with(RolloutPhase::Succeeded, format!("the changes are stored for all zones: {why}")),
+            RolloutStep::RollBack(why) => {
                 let seconds = now.0.saturating_sub(self.status.wave_started().0) / 1000;
-                with(Phase::TakenBack, format!("rolled back after {seconds} s of wave {wave}: {why}"))
+                with(
+                    RolloutPhase::TakenBack,
+                    format!("rolled back after {seconds} s of wave {wave}: {why}"),
+                )
             }
-            Step::Abort(why) => with(Phase::Aborted, format!("aborted in wave {wave} of {waves}: {why}")),
+            RolloutStep::Abort(why) => with(RolloutPhase::Aborted, format!("aborted in wave {wave} of {waves}: {why}")),
         };
-        let mut ops = vec![self.put(&status, Expect::Version(self.resource.version))];
-        if status.phase == Phase::Succeeded {
+        let mut ops = vec![self.put(&status, WritePrecondition::Version(self.resource.version))];
+        if status.phase == RolloutPhase::Succeeded {
             ops.extend(self.writes(&catalog.durable));
         }
         ops
@@ -210,20 +215,20 @@ impl Active {
 
     /// Returns the number of the next wave that changes proxies in at least one zone. The final wave, `rest`, is skipped if earlier waves
     /// have covered all zones.
-    fn next_wave(&self, view: &View) -> Option<usize> {
+    fn next_wave(&self, view: &StoreView) -> Option<usize> {
         if self.spec.is_upgrade() {
             return self.spec.upgrade_after(self.status.wave);
         }
         (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
     }
 
-    pub(crate) fn begin_wave(&self, wave: usize, why: &str, catalog: &Catalog, now: Timestamp) -> RolloutStatus {
-        let proxies = Proxies::of(&Scope::in_wave(self, wave, catalog), catalog);
+    pub(crate) fn begin_wave(&self, wave: usize, why: &str, catalog: &ResourceCatalog, now: Timestamp) -> RolloutStatus {
+        let proxies = Proxies::of(&RolloutScope::in_wave(self, wave, catalog), catalog);
         let refusing = proxies.refusing.iter().take(MAX_REFUSING);
         let zones = upgrade::describe(&self.spec, wave);
         let why = if why.is_empty() { String::new() } else { format!(": {why}") };
         RolloutStatus {
-            phase: Phase::Running,
+            phase: RolloutPhase::Running,
             wave,
             message: format!("wave {wave} of {} ({zones}) has begun{why}", self.spec.waves.len()),
             wave_started: now.rfc3339(),
@@ -235,31 +240,33 @@ impl Active {
         }
     }
 
-    pub(crate) fn put(&self, status: &RolloutStatus, expect: Expect) -> Op {
+    pub(crate) fn put(&self, status: &RolloutStatus, expect: WritePrecondition) -> WriteOp {
         let status = serde_json::to_value(status).ok();
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             status,
             ..owned(&self.resource, expect)
         })
     }
 
-    fn writes(&self, view: &View) -> impl Iterator<Item = Op> {
+    fn writes(&self, view: &StoreView) -> impl Iterator<Item = WriteOp> {
         let mesh = self.resource.mesh();
         self.spec.changes.iter().filter_map(move |change| {
             let key = change.key(mesh)?;
-            let expect = view.get(&key).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
+            let expect = view
+                .get(&key)
+                .map_or(WritePrecondition::Absent, |stored| WritePrecondition::Version(stored.version));
             Some(
                 change
                     .resource(mesh)
-                    .map_or(Op::Delete { key, expect }, |new| Op::Put(owned(&new, expect))),
+                    .map_or(WriteOp::Delete { key, expect }, |new| WriteOp::Put(owned(&new, expect))),
             )
         })
     }
 }
 
 /// Returns the op that stores a resource as owned by its mesh, so that it is deleted with the mesh.
-fn owned(resource: &Resource, expect: Expect) -> Put {
-    Put {
+fn owned(resource: &Resource, expect: WritePrecondition) -> PutOp {
+    PutOp {
         key: resource.key.clone(),
         labels: resource.labels.clone(),
         spec: resource.spec.to_value(),

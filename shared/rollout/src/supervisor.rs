@@ -1,6 +1,6 @@
 //! Decides the next step of one rollout. Only the leader has a supervisor.
 //!
-//! It reads the stored rollout, the catalog, the zones' traffic and the time, and returns a [`Step`] if one is due. Invariants: a wave
+//! It reads the stored rollout, the catalog, the zones' traffic and the time, and returns a [`RolloutStep`] if one is due. Invariants: a wave
 //! passes only after its proxies have run it for the whole bake time, one supervisor has watched that time, and the callers have reported
 //! it, with enough calls. A rollout pauses if traffic statistics are
 //! missing, or if they cannot show the effect of the changes. A wave that changes no proxy is skipped.
@@ -9,17 +9,17 @@ use std::collections::BTreeSet;
 
 use ursa_model::{
     Timestamp,
-    kind::rollout::{Gate, Phase},
+    kind::rollout::{RolloutGate, RolloutPhase},
 };
-use ursa_questions::question::Respondent;
-use ursa_state::Catalog;
+use ursa_questions::question::QueryHandler;
+use ursa_state::ResourceCatalog;
 use ursa_traffic::ledger::RECENT;
 
 use crate::{
-    Active, Baseline, Sample, Scope, Step, blind_spots,
+    ActiveRollout, RolloutScope, RolloutStep, TrafficSample, WaveBaseline, blind_spots,
     effect::{self, Effect, Lag, STAYS_BEHIND},
     float,
-    gates::{Comparison, Finding},
+    gates::{GateComparison, GateFailure},
     proxies::Proxies,
     sample::{REPORTS_WITHIN, Statistics, seconds},
     upgrade::{Orders, stop_if_undone},
@@ -48,25 +48,25 @@ const LONGEST_SAMPLE: u64 = 3600;
 
 /// Seconds between two checks: one sixtieth of the bake time, at most `LONGEST_PAUSE`. It is zero if the bake time is shorter than one
 /// minute.
-fn pause(rollout: &Active) -> u64 {
+fn pause(rollout: &ActiveRollout) -> u64 {
     (rollout.spec.bake.0.as_secs() / 60).min(LONGEST_PAUSE)
 }
 
 /// Returns the health checks (gates) that apply to the calls of the last `age` seconds.
-pub(crate) fn gates(rollout: &Active, sample: &Sample, age: u64) -> BTreeSet<Gate> {
+pub(crate) fn gates(rollout: &ActiveRollout, sample: &TrafficSample, age: u64) -> BTreeSet<RolloutGate> {
     let least = VOLUME_AFTER.min(rollout.spec.bake.0.as_secs());
     // Check for a drop in call volume only if every zone has reported a long enough period. A zone control plane that has just started sees
     // few calls, because its proxies are still connecting.
     let has_volume = (least..=VOLUME_UNTIL).contains(&age) && sample.seconds.values().all(|seconds| *seconds >= least);
-    let all = [Gate::Failed, Gate::Refused, Gate::Slow]
+    let all = [RolloutGate::Failed, RolloutGate::Refused, RolloutGate::Slow]
         .into_iter()
-        .chain(has_volume.then_some(Gate::Volume));
+        .chain(has_volume.then_some(RolloutGate::Volume));
     all.filter(|gate| !rollout.spec.ignore.contains(gate)).collect()
 }
 
 /// Watches one rollout on the leader and decides its next step. It holds only state that a new leader can rebuild.
 #[derive(Debug, Default)]
-pub struct Supervisor {
+pub struct RolloutSupervisor {
     /// The watched wave: the revision that created the rollout, and the wave's number.
     wave: (u64, usize),
     /// The version of the stored rollout at the last look.
@@ -74,7 +74,7 @@ pub struct Supervisor {
     /// The revision that began the wave. A new leader knows it only for the first wave.
     revision: Option<u64>,
     watch: Watch,
-    baseline: Baseline,
+    baseline: WaveBaseline,
     /// When the current wave's bake time (monitoring period) began. `None` if this supervisor has not started it, for example after a
     /// leader change.
     watched_since: Option<Timestamp>,
@@ -86,9 +86,9 @@ pub struct Supervisor {
 
 /// The inputs of one check.
 struct Check<'a> {
-    rollout: &'a Active,
-    catalog: &'a Catalog,
-    zones: &'a dyn Respondent,
+    rollout: &'a ActiveRollout,
+    catalog: &'a ResourceCatalog,
+    zones: &'a dyn QueryHandler,
     now: Timestamp,
     proxies: Proxies,
     /// Empty unless this check needs it.
@@ -96,29 +96,35 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn applies(&self, gate: Gate) -> bool {
+    fn applies(&self, gate: RolloutGate) -> bool {
         !self.rollout.spec.ignore.contains(&gate)
     }
 
     /// The changed proxies that hold up the wave, if their zones have had it for `waited` seconds.
-    fn lagging(&self, scope: &Scope, waited: u64) -> Vec<Lag<'_>> {
+    fn lagging(&self, scope: &RolloutScope, waited: u64) -> Vec<Lag<'_>> {
         let lagging = self.effect.lagging(effect::least_lag(waited));
-        let counts = self.applies(Gate::Config) || waited < GUARDED_AFTER;
+        let counts = self.applies(RolloutGate::Config) || waited < GUARDED_AFTER;
         lagging
             .filter(|(zone, lag)| counts && scope.of_proxy(zone, lag).has_changes())
             .collect()
     }
 
     /// Returns the pause that is due if one of these proxies stays behind.
-    fn pause_for(&self, mut lagging: Vec<Lag<'_>>) -> Option<Step> {
-        lagging.retain(|(_, lag)| lag.seconds >= STAYS_BEHIND && self.applies(Gate::Config));
-        effect::describe(&lagging, "the changes").map(Step::Pause)
+    fn pause_for(&self, mut lagging: Vec<Lag<'_>>) -> Option<RolloutStep> {
+        lagging.retain(|(_, lag)| lag.seconds >= STAYS_BEHIND && self.applies(RolloutGate::Config));
+        effect::describe(&lagging, "the changes").map(RolloutStep::Pause)
     }
 }
 
-impl Supervisor {
+impl RolloutSupervisor {
     /// Checks a rollout, and returns the step that is due. Call it about once a second.
-    pub async fn next_step(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
+    pub async fn next_step(
+        &mut self,
+        rollout: &ActiveRollout,
+        catalog: &ResourceCatalog,
+        zones: &dyn QueryHandler,
+        now: Timestamp,
+    ) -> Option<RolloutStep> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
         if self.wave != wave {
             let baseline = Some(std::mem::take(&mut self.baseline)).filter(|_| self.wave.0 == wave.0);
@@ -129,7 +135,7 @@ impl Supervisor {
             };
             *self = Self {
                 wave,
-                baseline: baseline.map(Baseline::next_wave).unwrap_or_default(),
+                baseline: baseline.map(WaveBaseline::next_wave).unwrap_or_default(),
                 revision,
                 watch: Watch::new(now),
                 ..Self::default()
@@ -137,9 +143,9 @@ impl Supervisor {
         }
         self.version = rollout.resource.version;
         if let Some(why) = rollout.overtaken(&catalog.durable) {
-            return Some(Step::RollBack(why));
+            return Some(RolloutStep::RollBack(why));
         }
-        let is_running = rollout.status.phase == Phase::Running;
+        let is_running = rollout.status.phase == RolloutPhase::Running;
         let watched_since = rollout.status.watched_since().filter(|since| Some(*since) == self.watched_since);
         let is_delivering = is_running && watched_since.is_none();
         // Seconds since the end of the bake time.
@@ -148,7 +154,7 @@ impl Supervisor {
         if !self.watch.begin_check(is_delivering || overdue.is_some(), pause(rollout), now) {
             return None;
         }
-        let mut scope = Scope::of(rollout, catalog);
+        let mut scope = RolloutScope::of(rollout, catalog);
         scope.note_baked(self.watch.in_effect_since.map_or(0, |since| seconds(since, now)));
         let proxies = Proxies::of(&scope, catalog);
         let is_upgrade = rollout.spec.is_upgrade();
@@ -176,7 +182,7 @@ impl Supervisor {
             effect,
         };
         let refused = check.proxies.step_for_refusals(&rollout.status, &scope, &check.effect);
-        if let Some(step) = refused.filter(|_| check.applies(Gate::Config)) {
+        if let Some(step) = refused.filter(|_| check.applies(RolloutGate::Config)) {
             return Some(step);
         }
         if is_delivering && is_upgrade {
@@ -186,19 +192,19 @@ impl Supervisor {
             return Some(step);
         }
         let step = self.judge(&check, &mut scope, overdue).await?;
-        if is_upgrade && matches!(step, Step::Advance(_) | Step::Commit(_)) {
+        if is_upgrade && matches!(step, RolloutStep::Advance(_) | RolloutStep::Commit(_)) {
             return Box::pin(stop_if_undone(rollout, zones)).await.or(Some(step));
         }
         Some(step)
     }
 
     /// Upgrades more proxies of the wave, unless calls have got worse. Begins the bake time once all run the new version.
-    async fn upgrade(&mut self, check: &Check<'_>, scope: &mut Scope) -> Option<Step> {
+    async fn upgrade(&mut self, check: &Check<'_>, scope: &mut RolloutScope) -> Option<RolloutStep> {
         if let Some(step) = self.judge(check, scope, None).await {
             return Some(step);
         }
         let step = self.orders.upgrade(check.rollout, check.zones, check.now).await?;
-        if step == Step::Watch {
+        if step == RolloutStep::Watch {
             self.watch.in_effect_since.get_or_insert(check.now);
             self.watched_since = Some(check.now);
         }
@@ -207,28 +213,31 @@ impl Supervisor {
 
     /// Begins the bake time once the proxies of the wave run the changes. `waiting` names the zones that have not stored them yet. A new
     /// leader restarts the bake time.
-    fn deliver(&mut self, check: &Check<'_>, scope: &Scope, waiting: &[String]) -> Option<Step> {
+    fn deliver(&mut self, check: &Check<'_>, scope: &RolloutScope, waiting: &[String]) -> Option<RolloutStep> {
         let Check { rollout, now, .. } = *check;
         let is_late = seconds(rollout.resource.modified.max(self.watch.first_check), now) >= DELIVERY;
         if !waiting.is_empty() {
             let zones = some_of(waiting.iter().map(String::as_str));
             let why = format!("the changes have not reached {zones} within {DELIVERY} s; see `ursactl zones`");
-            return is_late.then_some(Step::Pause(why));
+            return is_late.then_some(RolloutStep::Pause(why));
         }
         let lagging = check.lagging(scope, self.watch.note_stored(now));
         if !lagging.is_empty() {
             return check.pause_for(lagging);
         }
-        if let Some(why) = check.effect.gap(|zone| scope.has_reached(zone) && check.applies(Gate::Config)) {
-            return is_late.then_some(Step::Pause(why));
+        if let Some(why) = check
+            .effect
+            .gap(|zone| scope.has_reached(zone) && check.applies(RolloutGate::Config))
+        {
+            return is_late.then_some(RolloutStep::Pause(why));
         }
         self.watch.in_effect_since.get_or_insert(now);
         self.watched_since = Some(now);
-        Some(Step::Watch)
+        Some(RolloutStep::Watch)
     }
 
     /// Checks the calls. `overdue` is set once the bake time is over.
-    async fn judge(&mut self, check: &Check<'_>, scope: &mut Scope, overdue: Option<u64>) -> Option<Step> {
+    async fn judge(&mut self, check: &Check<'_>, scope: &mut RolloutScope, overdue: Option<u64>) -> Option<RolloutStep> {
         let Check {
             rollout,
             catalog,
@@ -247,16 +256,19 @@ impl Supervisor {
             Box::pin(self.excuse_stall(rollout, scope, &mut findings, zones, now)).await;
         }
         if let Some(why) = self.confirm(check, scope, &findings).await {
-            return Some(Step::RollBack(why));
+            return Some(RolloutStep::RollBack(why));
         }
-        let watched_since = rollout.status.watched_since().filter(|_| rollout.status.phase == Phase::Running);
+        let watched_since = rollout
+            .status
+            .watched_since()
+            .filter(|_| rollout.status.phase == RolloutPhase::Running);
         let is_empty = scope.is_empty_wave() && !rollout.spec.is_upgrade();
         if is_empty && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
-            return Some(Step::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
+            return Some(RolloutStep::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
         }
         let (overdue, bake) = (overdue?, rollout.spec.bake.0.as_secs());
         // Later calls must confirm a finding, or show that it was a stall. Wait until enough of them are reported.
-        let is_slow = findings.iter().any(|finding| finding.gate == Gate::Slow);
+        let is_slow = findings.iter().any(|finding| finding.gate == RolloutGate::Slow);
         let undecided_from = self.stall_end.filter(|_| is_slow).or(self.watch.confirm_from);
         let late = sample.late(|edge| scope.has_changes(edge));
         if overdue < REPORTS_WITHIN && undecided_from.is_some_and(|from| seconds(from, now) < DECIDED_AFTER + late) {
@@ -268,7 +280,7 @@ impl Supervisor {
                 return None;
             }
             if let Some(why) = sample.missing_zone(|missing| is_named && missing == zone) {
-                return Some(Step::Pause(why));
+                return Some(RolloutStep::Pause(why));
             }
         }
         let lagging = check.lagging(scope, u64::MAX);
@@ -283,7 +295,7 @@ impl Supervisor {
             bake
         };
         if let Some(why) = sample.unreported(overdue, least, |edge| scope.has_changes(edge)) {
-            return (overdue >= REPORTS_WITHIN).then_some(Step::Pause(why));
+            return (overdue >= REPORTS_WITHIN).then_some(RolloutStep::Pause(why));
         }
         if findings.is_empty()
             && let Some(whole) = statistics.whole(bake, LONGEST_SAMPLE).await
@@ -293,14 +305,14 @@ impl Supervisor {
             findings = self.findings(scope, &sample, &gates(rollout, &sample, age));
         }
         Some(match findings.first() {
-            Some(finding) => Step::Pause(finding.text.clone()),
+            Some(finding) => RolloutStep::Pause(finding.text.clone()),
             None => last_step(check, scope, &sample),
         })
     }
 
     /// Returns a zone with changed proxies whose control plane has stopped during the wave, and has not yet counted calls for half of the
     /// bake time again. Without its calls, a wave that needs no minimum of calls would pass unwatched.
-    fn restarted_zone(&self, rollout: &Active, scope: &Scope, sample: &Sample) -> Option<&str> {
+    fn restarted_zone(&self, rollout: &ActiveRollout, scope: &RolloutScope, sample: &TrafficSample) -> Option<&str> {
         let least = (rollout.spec.bake.0.as_secs() / 2).min(RECENT / 2);
         let is_missing = |zone: &str| rollout.spec.min_calls == 0 && sample.missing.iter().any(|missing| missing.zone == zone);
         let is_short = |zone: &str| sample.seconds.get(zone).is_some_and(|seconds| *seconds < least);
@@ -308,29 +320,36 @@ impl Supervisor {
         zones.find(|zone| scope.has_reached(zone) && (is_missing(zone) || is_short(zone)))
     }
 
-    fn findings(&self, scope: &Scope, now: &Sample, gates: &BTreeSet<Gate>) -> Vec<Finding> {
+    fn findings(&self, scope: &RolloutScope, now: &TrafficSample, gates: &BTreeSet<RolloutGate>) -> Vec<GateFailure> {
         let before = &self.baseline;
-        Comparison { scope, before, now }.findings(gates)
+        GateComparison { scope, before, now }.findings(gates)
     }
 
     /// Removes findings of slow calls if a brief stall caused them. A busy machine may stop a proxy for a second, which is a large part of
     /// a short bake time.
     ///
     /// If later calls are fast, the finding is removed. The finding is attributed to the rollout only if later calls are slow too.
-    async fn excuse_stall(&mut self, rollout: &Active, scope: &Scope, findings: &mut Vec<Finding>, zones: &dyn Respondent, now: Timestamp) {
-        let is_slow = |finding: &Finding| finding.gate == Gate::Slow;
+    async fn excuse_stall(
+        &mut self,
+        rollout: &ActiveRollout,
+        scope: &RolloutScope,
+        findings: &mut Vec<GateFailure>,
+        zones: &dyn QueryHandler,
+        now: Timestamp,
+    ) {
+        let is_slow = |finding: &GateFailure| finding.gate == RolloutGate::Slow;
         if !findings.iter().any(is_slow) {
             self.stall_end = None;
             return;
         }
         let since = seconds(*self.stall_end.get_or_insert(Timestamp(now.0 + STALL * 1000)), now);
         let later = match since {
-            0 => Sample::default(),
+            0 => TrafficSample::default(),
             _ => Statistics::of(rollout, zones).last(since.min(RECENT)).await,
         };
         let (before, now) = (&self.baseline, &later);
-        let later = Comparison { scope, before, now };
-        let again = later.findings(&[Gate::Slow].into());
+        let later = GateComparison { scope, before, now };
+        let again = later.findings(&[RolloutGate::Slow].into());
         findings.retain(|finding| !is_slow(finding) || !later.is_quick(&finding.group));
         for finding in findings.iter_mut().filter(|finding| is_slow(finding)) {
             finding.blames_rollout &= again.iter().any(|again| again.group == finding.group);
@@ -338,16 +357,16 @@ impl Supervisor {
     }
 
     /// Returns the reason for a rollback, once later calls confirm a finding. A bake time below one minute needs no confirmation.
-    async fn confirm(&mut self, check: &Check<'_>, scope: &Scope, findings: &[Finding]) -> Option<String> {
+    async fn confirm(&mut self, check: &Check<'_>, scope: &RolloutScope, findings: &[GateFailure]) -> Option<String> {
         let rules = Confirmation {
             after: pause(check.rollout),
             least_ms: 1,
             needs_same_group: true,
         };
         let (before, statistics) = (&self.baseline, Statistics::of(check.rollout, check.zones));
-        let judge = |now: &Sample| {
-            let failed = findings.iter().filter(|one| one.blames_rollout && one.gate != Gate::Volume);
-            Comparison { scope, before, now }.findings(&failed.map(|one| one.gate).collect())
+        let judge = |now: &TrafficSample| {
+            let failed = findings.iter().filter(|one| one.blames_rollout && one.gate != RolloutGate::Volume);
+            GateComparison { scope, before, now }.findings(&failed.map(|one| one.gate).collect())
         };
         let (finding, _) = self.watch.confirm(findings, rules, statistics, check.now, judge).await?;
         Some(finding.text.clone())
@@ -355,24 +374,24 @@ impl Supervisor {
 }
 
 /// Ends a wave in which no call got worse. The wave passes only if the calls could have shown harm.
-fn last_step(check: &Check<'_>, scope: &Scope, sample: &Sample) -> Step {
+fn last_step(check: &Check<'_>, scope: &RolloutScope, sample: &TrafficSample) -> RolloutStep {
     let Check { rollout, catalog, .. } = *check;
     let blind_spot = || blind_spots::find(rollout, scope, sample, catalog).filter(|_| rollout.spec.min_calls > 0);
     if let Some(why) = lacks_numbers(rollout, scope, sample).or_else(blind_spot) {
-        return Step::Pause(why);
+        return RolloutStep::Pause(why);
     }
     let (before, connected) = (rollout.status.proxies, check.proxies.connected);
-    if check.applies(Gate::Proxies) && connected * 2 < before {
-        return Step::Pause(format!("only {connected} of {before} proxies with the changes are still connected"));
+    if check.applies(RolloutGate::Proxies) && connected * 2 < before {
+        return RolloutStep::Pause(format!("only {connected} of {before} proxies with the changes are still connected"));
     }
     let calls = sample.sum(|edge| scope.has_changes(edge));
-    if check.applies(Gate::Failed) && rollout.spec.min_calls > 0 && calls.failed() == calls.calls() {
-        return Step::Pause(format!(
+    if check.applies(RolloutGate::Failed) && rollout.spec.min_calls > 0 && calls.failed() == calls.calls() {
+        return RolloutStep::Pause(format!(
             "all {} calls failed, as before the wave, so its effect is not known",
             calls.calls()
         ));
     }
-    Step::Advance(format!(
+    RolloutStep::Advance(format!(
         "wave {} passed with {} calls, of which {} failed{}",
         rollout.status.wave,
         calls.calls(),
@@ -382,7 +401,7 @@ fn last_step(check: &Check<'_>, scope: &Scope, sample: &Sample) -> Step {
 }
 
 /// Returns the reason if a wave has too little traffic data to pass.
-fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<String> {
+fn lacks_numbers(rollout: &ActiveRollout, scope: &RolloutScope, sample: &TrafficSample) -> Option<String> {
     let needed = rollout.spec.min_calls;
     let is_named = |zone: &str| rollout.wave().is_some_and(|wave| wave.zones.contains(zone));
     if let Some(why) = sample.missing_zone(|zone| needed > 0 && is_named(zone)) {

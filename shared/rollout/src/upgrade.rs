@@ -6,26 +6,26 @@
 use std::collections::BTreeMap;
 
 use ursa_model::{
-    Kind, Resource, Timestamp, Violations,
+    FieldViolations, Kind, Resource, Timestamp,
     kind::rollout::{Rollout, RolloutStatus, percent_in},
     share::WHOLE,
 };
 use ursa_questions::{
-    survey::Survey,
-    upgrade::{State, ZoneUpgrade, unit_of},
+    survey::ZoneReplies,
+    upgrade::{UpgradeState, ZoneUpgrade, unit_of},
 };
-use ursa_state::{Catalog, Op};
+use ursa_state::{ResourceCatalog, WriteOp};
 
 use crate::{
-    Active,
-    start::{self, Error, Request},
+    ActiveRollout,
+    start::{self, Error, NewRollout},
     waves,
 };
 
 mod orders;
 
-pub use orders::{GoingBack, RollbackOrders};
 pub(crate) use orders::{Orders, stop_if_undone};
+pub use orders::{RollbackOrders, UpgradeRollback};
 
 /// The default name of the rollout.
 pub const NAME: &str = "upgrade-proxies";
@@ -39,11 +39,11 @@ const MAX_WARNINGS: usize = 20;
 /// # Errors
 /// An [`Error`] if the request is invalid, nothing can be upgraded, or another upgrade runs in the mesh.
 pub fn start(
-    request: &Request,
-    survey: &Survey<ZoneUpgrade>,
-    catalog: &Catalog,
+    request: &NewRollout,
+    survey: &ZoneReplies<ZoneUpgrade>,
+    catalog: &ResourceCatalog,
     now: Timestamp,
-) -> Result<(Active, Vec<Op>, Vec<String>), Error> {
+) -> Result<(ActiveRollout, Vec<WriteOp>, Vec<String>), Error> {
     let is_busy = |stored: &Resource| {
         let status = stored.status::<RolloutStatus>().unwrap_or_default();
         status.going_back || (status.phase.is_active() && stored.spec::<Rollout>().is_ok_and(|spec| spec.is_upgrade()))
@@ -54,7 +54,7 @@ pub fn start(
             "rollout {name} is still changing proxies: see `ursactl rollout status {name} --mesh {mesh}`"
         )));
     }
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     let mut spec = start::spec(request, catalog, &mut found);
     let mut warnings = left_out(survey);
     for missing in survey
@@ -66,7 +66,7 @@ pub fn start(
     }
     let mut room = MAX_UNITS;
     for zone in &survey.zones {
-        let outdated = zone.units.iter().filter(|(_, state)| matches!(state, State::Outdated(_)));
+        let outdated = zone.units.iter().filter(|(_, state)| matches!(state, UpgradeState::Outdated(_)));
         let mut outdated = Vec::from_iter(outdated.map(|(unit, _)| unit));
         if outdated.len() > room {
             let more = outdated.split_off(room).len();
@@ -96,15 +96,15 @@ pub fn start(
 }
 
 /// Returns a sentence for each zone and unit that cannot take part.
-fn left_out(survey: &Survey<ZoneUpgrade>) -> Vec<String> {
+fn left_out(survey: &ZoneReplies<ZoneUpgrade>) -> Vec<String> {
     let zones = survey
         .missing
         .iter()
         .map(|missing| format!("zone {} is left out: {}", missing.zone, missing.reason));
     let units = survey.zones.iter().flat_map(|zone| {
         zone.units.iter().filter_map(|(unit, state)| match state {
-            State::Outdated(_) | State::Done => None,
-            State::Busy(why) | State::Blocked(why) | State::Failed(why) | State::Unstaged(why) => {
+            UpgradeState::Outdated(_) | UpgradeState::Done => None,
+            UpgradeState::Busy(why) | UpgradeState::Blocked(why) | UpgradeState::Failed(why) | UpgradeState::Unstaged(why) => {
                 Some(format!("{unit} in {} is left out: {why}", zone.zone))
             }
         })

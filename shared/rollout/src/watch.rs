@@ -3,12 +3,12 @@
 //! A step is stored in the zones, then its proxies run it, and then its calls count. Later calls must confirm a finding. The supervisors
 //! choose the times, and decide what follows from the result.
 
-use ursa_model::{Timestamp, kind::rollout::Gate};
+use ursa_model::{Timestamp, kind::rollout::RolloutGate};
 use ursa_traffic::ledger::RECENT;
 
 use crate::{
-    Sample,
-    gates::Finding,
+    TrafficSample,
+    gates::GateFailure,
     sample::{Statistics, seconds},
 };
 
@@ -69,20 +69,21 @@ impl Watch {
     /// Returns the finding that causes a rollback, with the later calls in which `judge` has found it again.
     pub(crate) async fn confirm<'a>(
         &mut self,
-        findings: &'a [Finding],
+        findings: &'a [GateFailure],
         rules: Confirmation,
         statistics: Statistics<'_>,
         now: Timestamp,
-        judge: impl FnOnce(&Sample) -> Vec<Finding>,
-    ) -> Option<(&'a Finding, Sample)> {
+        judge: impl FnOnce(&TrafficSample) -> Vec<GateFailure>,
+    ) -> Option<(&'a GateFailure, TrafficSample)> {
         let Some(first) = findings.iter().find(|finding| finding.blames_rollout) else {
             self.confirm_from = None;
             return None;
         };
         // A drop in the number of calls is the cause only if no other finding explains it.
-        let is_certain = |one: &&Finding| one.blames_rollout && !one.needs_confirmation && (one.gate != Gate::Volume || *one == first);
+        let is_certain =
+            |one: &&GateFailure| one.blames_rollout && !one.needs_confirmation && (one.gate != RolloutGate::Volume || *one == first);
         if let Some(finding) = (rules.after == 0).then_some(first).or_else(|| findings.iter().find(is_certain)) {
-            return Some((finding, Sample::default()));
+            return Some((finding, TrafficSample::default()));
         }
         let from = *self.confirm_from.get_or_insert(Timestamp(now.0 + rules.after * 1000));
         if now.0 < from.0 + rules.least_ms {
@@ -90,7 +91,7 @@ impl Watch {
         }
         let later = statistics.last(seconds(from, now).min(RECENT)).await;
         let again = judge(&later);
-        let is_confirmed = |one: &&Finding| {
+        let is_confirmed = |one: &&GateFailure| {
             let mut again = again.iter().filter(|again| again.blames_rollout && again.gate == one.gate);
             one.blames_rollout && again.any(|again| !rules.needs_same_group || again.group == one.group)
         };

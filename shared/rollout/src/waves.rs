@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::{
     Kind, Labels,
-    kind::rollout::{MAX_WAVES, Wave, percent_in},
+    kind::rollout::{MAX_WAVES, RolloutWave, percent_in},
     read::nearest,
     share::WHOLE,
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 
 /// The keyword for all remaining zones.
 const REST: &str = "rest";
@@ -18,7 +18,7 @@ const REST: &str = "rest";
 const NAMED: usize = 5;
 
 /// The labels of each zone, by its name.
-pub type Zones = BTreeMap<String, Labels>;
+pub type LabelsByZone = BTreeMap<String, Labels>;
 
 /// Why a list of waves is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum Error {
 ///
 /// # Errors
 /// An [`Error`] that says why the list is invalid.
-pub fn parse(text: &str, view: &View) -> Result<Vec<Wave>, Error> {
+pub fn parse(text: &str, view: &StoreView) -> Result<Vec<RolloutWave>, Error> {
     let zones = view.list(Kind::Zone).map(|zone| (zone.name().to_owned(), zone.labels.clone()));
     parse_among(text, &zones.collect())
 }
@@ -70,15 +70,15 @@ fn separate(text: &str) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// An [`Error`] that says why the list is invalid.
-pub fn parse_among(text: &str, known: &Zones) -> Result<Vec<Wave>, Error> {
-    let mut waves: Vec<Wave> = Vec::new();
+pub fn parse_among(text: &str, known: &LabelsByZone) -> Result<Vec<RolloutWave>, Error> {
+    let mut waves: Vec<RolloutWave> = Vec::new();
     for text in separate(text) {
         let (items, percent) = words(text)?;
         let mut zones = BTreeSet::new();
         for item in items {
             zones.extend(zones_of(item, known)?);
         }
-        let wave = Wave { zones, percent };
+        let wave = RolloutWave { zones, percent };
         let adds = |zone: &str| percent_in(&waves, zone) < wave.percent;
         // Reject a wave that adds no proxies to the earlier waves. The wave `rest` lists no zones, so test it with the empty zone name,
         // which only an earlier `rest` can cover.
@@ -94,7 +94,7 @@ pub fn parse_among(text: &str, known: &Zones) -> Result<Vec<Wave>, Error> {
         return Err(Error::Empty);
     }
     if percent_in(&waves, "") < WHOLE {
-        waves.push(Wave {
+        waves.push(RolloutWave {
             zones: BTreeSet::new(),
             percent: WHOLE,
         });
@@ -127,7 +127,7 @@ fn words(text: &str) -> Result<(Vec<&str>, u8), Error> {
     }
 }
 
-fn zones_of(item: &str, zones: &Zones) -> Result<Vec<String>, Error> {
+fn zones_of(item: &str, zones: &LabelsByZone) -> Result<Vec<String>, Error> {
     if let Some((label, value)) = item.split_once('=') {
         let labelled = zones.iter().filter(|(_, labels)| labels.get(label).is_some_and(|own| own == value));
         let names: Vec<String> = labelled.map(|(name, _)| name.clone()).collect();
@@ -148,7 +148,7 @@ fn zones_of(item: &str, zones: &Zones) -> Result<Vec<String>, Error> {
 }
 
 /// Formats a wave for messages, such as `east 10%`.
-pub fn describe(wave: &Wave) -> String {
+pub fn describe(wave: &RolloutWave) -> String {
     let zones = match wave.zones.is_empty() {
         true => REST.to_owned(),
         false => some_of(wave.zones.iter().map(String::as_str)),
@@ -159,9 +159,9 @@ pub fn describe(wave: &Wave) -> String {
     }
 }
 
-/// Returns a line for each wave with all of its zones, such as `Wave 2: rest (north, west)`.
-pub fn list(waves: &[Wave], zones: &Zones) -> Vec<String> {
-    let line = |(index, wave): (usize, &Wave)| {
+/// Returns a line for each wave with all of its zones, such as `RolloutWave 2: rest (north, west)`.
+pub fn list(waves: &[RolloutWave], zones: &LabelsByZone) -> Vec<String> {
+    let line = |(index, wave): (usize, &RolloutWave)| {
         let is_new = |zone: &&String| percent_in(waves.get(..index).unwrap_or_default(), zone) < wave.percent;
         let remaining = Vec::from_iter(zones.keys().filter(is_new).map(String::as_str));
         let names = match (wave.zones.is_empty(), remaining.is_empty()) {

@@ -7,7 +7,7 @@ const SCHEMES: [&str; 2] = ["https://", "grpcs://"];
 
 /// Why a string is not a valid address. The message is meant to follow the quoted string, as in `"a" is not host:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotAddress {
+pub enum AddressError {
     #[error("is not host:port, such as cp.example.com:5682")]
     Form,
     #[error("is not host:port: it names another protocol, but the server speaks TLS; write https:// in front, or nothing")]
@@ -22,25 +22,29 @@ pub enum NotAddress {
 ///
 /// # Errors
 /// The text is neither `host:port` nor such a URL.
-pub fn parse(text: &str) -> Result<String, NotAddress> {
+pub fn parse(text: &str) -> Result<String, AddressError> {
     let text = text.trim();
     let scheme = SCHEMES
         .iter()
         .find(|scheme| text.get(..scheme.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(scheme)));
     let bare = text.get(scheme.map_or(0, |scheme| scheme.len())..).unwrap_or_default();
     if bare.contains("://") {
-        return Err(if scheme.is_some() { NotAddress::Form } else { NotAddress::Scheme });
+        return Err(if scheme.is_some() {
+            AddressError::Form
+        } else {
+            AddressError::Scheme
+        });
     }
     let bare = bare.trim_end_matches('/');
     if let Some((front, _)) = bare.split_once(['/', '?', '#']) {
-        return Err(parse(front).err().unwrap_or(NotAddress::Path));
+        return Err(parse(front).err().unwrap_or(AddressError::Path));
     }
-    let (host, port) = bare.rsplit_once(':').ok_or(NotAddress::Form)?;
+    let (host, port) = bare.rsplit_once(':').ok_or(AddressError::Form)?;
     if !is_host(host) {
-        return Err(NotAddress::Form);
+        return Err(AddressError::Form);
     }
     let is_port = port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0);
-    if is_port { Ok(bare.to_owned()) } else { Err(NotAddress::Port) }
+    if is_port { Ok(bare.to_owned()) } else { Err(AddressError::Port) }
 }
 
 /// Like [`parse`], but returns `None` instead of the error.
@@ -61,7 +65,7 @@ fn is_host(host: &str) -> bool {
 
 /// One of the servers of a control plane. Users easily mix up their ports, and then reach a server that speaks another protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Server {
+pub enum ServerKind {
     /// The REST API of any control plane.
     Api,
     /// Zone sync (KDS) of a global control plane.
@@ -70,7 +74,7 @@ pub enum Server {
     Proxies,
 }
 
-impl Server {
+impl ServerKind {
     /// Returns an error message for a user who gave the wrong address. It says that this kind of server does not listen at `address`, and
     /// names the server's default port.
     pub fn is_not_at(self, address: impl Display) -> String {
@@ -104,23 +108,23 @@ mod tests {
     #[test]
     fn invalid_address_error_gives_the_reason() {
         for (text, wanted) in [
-            ("", NotAddress::Form),
-            ("a", NotAddress::Form),
-            (":5682", NotAddress::Form),
-            ("https://a", NotAddress::Form),
-            ("https://user@a:1", NotAddress::Form),
-            ("a b:1", NotAddress::Form),
-            ("https://https://a:1", NotAddress::Form),
-            ("ä:1", NotAddress::Form),
-            ("-a:1", NotAddress::Form),
-            ("http://a:1", NotAddress::Scheme),
-            ("grpc://a:1", NotAddress::Scheme),
-            ("https://a:1/path", NotAddress::Path),
-            ("a:1?x=y", NotAddress::Path),
-            ("https://a/path", NotAddress::Form),
-            ("a:0", NotAddress::Port),
-            ("a:+5", NotAddress::Port),
-            ("a:65536", NotAddress::Port),
+            ("", AddressError::Form),
+            ("a", AddressError::Form),
+            (":5682", AddressError::Form),
+            ("https://a", AddressError::Form),
+            ("https://user@a:1", AddressError::Form),
+            ("a b:1", AddressError::Form),
+            ("https://https://a:1", AddressError::Form),
+            ("ä:1", AddressError::Form),
+            ("-a:1", AddressError::Form),
+            ("http://a:1", AddressError::Scheme),
+            ("grpc://a:1", AddressError::Scheme),
+            ("https://a:1/path", AddressError::Path),
+            ("a:1?x=y", AddressError::Path),
+            ("https://a/path", AddressError::Form),
+            ("a:0", AddressError::Port),
+            ("a:+5", AddressError::Port),
+            ("a:65536", AddressError::Port),
         ] {
             assert_eq!(parse(text), Err(wanted), "{text}");
         }
@@ -129,7 +133,7 @@ mod tests {
     #[test]
     fn wrong_port_error_names_the_expected_server_and_port() {
         assert_eq!(
-            Server::ZoneSync.is_not_at("global:5682"),
+            ServerKind::ZoneSync.is_not_at("global:5682"),
             "global:5682 is not the zone sync port of a global control plane; by default that is 5685"
         );
     }

@@ -42,7 +42,7 @@ pub enum Error {
 }
 
 /// Builds `C` from its defaults, `file`, the environment and `overrides` (flags; `None` fields do not override).
-/// `C` and its nested structs should be `#[serde(default, deny_unknown_fields)]`. A [`Secret`] may come from the file or the environment. It may not
+/// `C` and its nested structs should be `#[serde(default, deny_unknown_fields)]`. A [`RedactedValue`] may come from the file or the environment. It may not
 /// come from flags, because every user of the machine can list those.
 ///
 /// # Errors
@@ -176,9 +176,9 @@ fn read(path: &Path) -> Result<String, Error> {
 
 /// Collects everything that is wrong with a config, so that the operator reads it all at once.
 #[derive(Debug, Default)]
-pub struct Problems(Vec<String>);
+pub struct ConfigProblems(Vec<String>);
 
-impl Problems {
+impl ConfigProblems {
     /// Creates an empty list.
     pub fn new() -> Self {
         Self::default()
@@ -215,12 +215,12 @@ pub fn log_effective(config: &impl Serialize) {
 /// Printed in place of a secret.
 const REDACTED: &str = "***";
 
-/// A value that is never printed: Debug, Display and Serialize give `***`. In a config struct, use `Option<Secret<…>>` with the default
+/// A value that is never printed: Debug, Display and Serialize give `***`. In a config struct, use `Option<RedactedValue<…>>` with the default
 /// `None`. A default secret would be serialized as `***`, and deserialization rejects that text.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Secret<T>(T);
+pub struct RedactedValue<T>(T);
 
-impl<T> Secret<T> {
+impl<T> RedactedValue<T> {
     /// Wraps the value.
     pub fn new(value: T) -> Self {
         Self(value)
@@ -232,31 +232,31 @@ impl<T> Secret<T> {
     }
 }
 
-impl<T> From<T> for Secret<T> {
+impl<T> From<T> for RedactedValue<T> {
     fn from(value: T) -> Self {
         Self(value)
     }
 }
 
-impl<T> fmt::Debug for Secret<T> {
+impl<T> fmt::Debug for RedactedValue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(REDACTED)
     }
 }
 
-impl<T> fmt::Display for Secret<T> {
+impl<T> fmt::Display for RedactedValue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(REDACTED)
     }
 }
 
-impl<T> Serialize for Secret<T> {
+impl<T> Serialize for RedactedValue<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(REDACTED)
     }
 }
 
-impl<'de, T: DeserializeOwned> Deserialize<'de> for Secret<T> {
+impl<'de, T: DeserializeOwned> Deserialize<'de> for RedactedValue<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = Value::deserialize(deserializer)?;
         if value.as_str() == Some(REDACTED) {

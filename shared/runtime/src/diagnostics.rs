@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::stages::{StageEntry, Stages};
+use crate::stages::{PropagationLog, PropagationLogEntry};
 
 /// The process's metrics; components register at start, `/metrics` reads.
 pub type SharedRegistry = Arc<Mutex<Registry>>;
@@ -132,11 +132,11 @@ impl Drop for ReadinessGuard {
 struct Parts {
     readiness: Readiness,
     registry: SharedRegistry,
-    stages: Stages,
+    stages: PropagationLog,
 }
 
 /// Routes of the diagnostics port. They are served in plaintext. They show no secrets, but should not be publicly reachable.
-pub fn router(readiness: Readiness, registry: SharedRegistry, stages: Stages) -> Router {
+pub fn router(readiness: Readiness, registry: SharedRegistry, stages: PropagationLog) -> Router {
     Router::new()
         .route("/ready", get(ready))
         .route("/healthy", get(|| async { "healthy\n" }))
@@ -176,7 +176,7 @@ struct Since {
 #[derive(Serialize)]
 struct StagesAnswer {
     oldest: u64,
-    entries: Vec<StageEntry>,
+    entries: Vec<PropagationLogEntry>,
 }
 
 async fn stages_since(State(parts): State<Parts>, Query(query): Query<Since>) -> Response {
@@ -206,8 +206,8 @@ mod tests {
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
-    fn parts() -> (Router, Readiness, SharedRegistry, Stages) {
-        let (readiness, registry, stages) = (Readiness::new(), new_registry(), Stages::new(10));
+    fn parts() -> (Router, Readiness, SharedRegistry, PropagationLog) {
+        let (readiness, registry, stages) = (Readiness::new(), new_registry(), PropagationLog::new(10));
         (
             router(readiness.clone(), registry.clone(), stages.clone()),
             readiness,

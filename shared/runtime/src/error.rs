@@ -7,9 +7,9 @@ use std::fmt;
 const MAX_DEPTH: usize = 32;
 
 /// Displays `self.0` followed by its sources, separated by `": "`.
-pub struct Chain<'a>(pub &'a (dyn Error + 'static));
+pub struct ErrorChain<'a>(pub &'a (dyn Error + 'static));
 
-impl fmt::Display for Chain<'_> {
+impl fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut printed = self.0.to_string();
         f.write_str(&printed)?;
@@ -27,7 +27,7 @@ impl fmt::Display for Chain<'_> {
     }
 }
 
-impl fmt::Debug for Chain<'_> {
+impl fmt::Debug for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -50,12 +50,12 @@ mod tests {
     #[test]
     fn error_chain_prints_all_sources() {
         let error = Sample::Outer(Box::new(Sample::Inner(std::io::Error::other("disk full"))));
-        assert_eq!(Chain(&error).to_string(), "cannot read the log: segment 7: disk full");
+        assert_eq!(ErrorChain(&error).to_string(), "cannot read the log: segment 7: disk full");
     }
 
     #[test]
     fn source_that_was_printed_is_not_repeated() {
         let error = Sample::Outer(Box::new(Sample::PrintsItsSource(std::io::Error::other("disk full"))));
-        assert_eq!(Chain(&error).to_string(), "cannot read the log: segment 7: disk full");
+        assert_eq!(ErrorChain(&error).to_string(), "cannot read the log: segment 7: disk full");
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Name of the socket in the sidecar's working folder.
 pub const SOCKET: &str = "restart.sock";
-/// The request. The sidecar answers with an [`Outcome`] as JSON, and closes the connection.
+/// The request. The sidecar answers with an [`HotRestartOutcome`] as JSON, and closes the connection.
 pub const REQUEST: &[u8; 8] = b"restart\n";
 /// Time in which the new sidecar must be ready.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ pub const MAX_MESSAGE: u64 = 16 * 1024;
 /// The result of a hot restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Outcome {
+pub enum HotRestartOutcome {
     /// The new sidecar serves. The field is its process id.
     Done(u32),
     /// The two versions cannot hand over, for this reason. An ordinary restart may work.
@@ -35,14 +35,14 @@ pub fn is_offered(work_dir: &Path) -> bool {
 }
 
 /// Asks the sidecar with this working folder for a hot restart, and blocks until it has answered.
-pub fn request(work_dir: &Path) -> Outcome {
+pub fn request(work_dir: &Path) -> HotRestartOutcome {
     let Ok(mut socket) = UnixStream::connect(work_dir.join(SOCKET)) else {
-        return Outcome::Impossible("it does not run, is older than 0.5, or lacks the flag --hot-restart".to_owned());
+        return HotRestartOutcome::Impossible("it does not run, is older than 0.5, or lacks the flag --hot-restart".to_owned());
     };
-    let mut exchange = || -> io::Result<Outcome> {
+    let mut exchange = || -> io::Result<HotRestartOutcome> {
         socket.set_read_timeout(Some(TIMEOUT * 2))?;
         socket.write_all(REQUEST)?;
         Ok(serde_json::from_reader((&socket).take(MAX_MESSAGE))?)
     };
-    exchange().unwrap_or_else(|error| Outcome::Failed(format!("the running sidecar did not answer: {error}")))
+    exchange().unwrap_or_else(|error| HotRestartOutcome::Failed(format!("the running sidecar did not answer: {error}")))
 }

@@ -12,7 +12,7 @@ const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 /// The error of [`within`]: the timeout expired before the work was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not done within {0:?}")]
-pub struct Expired(pub Duration);
+pub struct DeadlineExpired(pub Duration);
 
 /// The time at which something expires. It can be renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,9 +67,11 @@ pub async fn passed(deadline: Option<&Deadline>) {
 /// Runs `future` for at most `limit`. All timeouts for peers use this function.
 ///
 /// # Errors
-/// [`Expired`] if `limit` passes first. `future` is then dropped.
-pub async fn within<F: Future>(limit: Duration, future: F) -> Result<F::Output, Expired> {
-    tokio::time::timeout(limit.min(NEVER), future).await.map_err(|_| Expired(limit))
+/// [`DeadlineExpired`] if `limit` passes first. `future` is then dropped.
+pub async fn within<F: Future>(limit: Duration, future: F) -> Result<F::Output, DeadlineExpired> {
+    tokio::time::timeout(limit.min(NEVER), future)
+        .await
+        .map_err(|_| DeadlineExpired(limit))
 }
 
 #[cfg(test)]
@@ -94,7 +96,7 @@ mod tests {
     async fn within_times_out_a_pending_future() {
         assert_eq!(within(Duration::from_secs(1), async { 7 }).await, Ok(7));
         let limit = Duration::from_secs(1);
-        assert_eq!(within(limit, std::future::pending::<()>()).await, Err(Expired(limit)));
+        assert_eq!(within(limit, std::future::pending::<()>()).await, Err(DeadlineExpired(limit)));
     }
 
     #[tokio::test(start_paused = true)]

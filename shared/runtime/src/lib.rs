@@ -6,12 +6,12 @@
 //! A typical program uses the crate like this:
 //! ```no_run
 //! # use std::time::Duration;
-//! # use ursa_runtime::tasks::{OnExit, Tasks};
+//! # use ursa_runtime::tasks::{OnExit, TaskGroup};
 //! # async fn a_service(_: ursa_runtime::CancellationToken) {}
 //! # async fn program() {
 //! ursa_runtime::tls::install_provider();
 //! ursa_runtime::telemetry::init(&Default::default());
-//! let tasks = Tasks::new();
+//! let tasks = TaskGroup::new();
 //! tasks.spawn("a-service", OnExit::Shutdown, a_service);
 //! tasks.run(Duration::from_secs(10)).await.exit();
 //! # }
@@ -50,9 +50,9 @@ pub mod version;
 pub mod web;
 
 pub use backoff::Backoff;
-pub use config::Secret;
+pub use config::RedactedValue;
 pub use diagnostics::{Readiness, ReadinessGuard, SharedRegistry};
-pub use stages::{StageEntry, Stages};
-pub use tasks::{ExitStatus, OnExit, StopReason, Tasks};
+pub use stages::{PropagationLog, PropagationLogEntry};
+pub use tasks::{ExitStatus, OnExit, StopReason, TaskGroup};
 /// The cancellation token that every task gets. It is cancelled when the task should end.
 pub use tokio_util::sync::CancellationToken;

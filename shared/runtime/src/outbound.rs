@@ -23,10 +23,10 @@ use tokio::net::TcpStream;
 use tower::{Service, ServiceExt, util::BoxCloneService};
 use tracing::warn;
 
-use crate::Secret;
-use crate::error::Chain;
+use crate::RedactedValue;
+use crate::error::ErrorChain;
 use crate::lease::within;
-use crate::progress::{MeteredStream, Progress};
+use crate::progress::{MeteredStream, TransferProgress};
 
 mod addresses;
 
@@ -34,10 +34,10 @@ mod addresses;
 const CONNECT: Duration = Duration::from_secs(10);
 
 /// An HTTP/1.1 client for requests with bodies of type `B`. Create it with [`client`].
-pub type Client<B> = hyper_util::client::legacy::Client<HttpsConnector<Connector>, B>;
+pub type OutboundHttpClient<B> = hyper_util::client::legacy::Client<HttpsConnector<TcpConnector>, B>;
 
 /// Creates a client for `https://` and `http://` addresses. `trust` decides which certificates it accepts. It sends `http://` requests directly.
-pub fn client<B>(mut trust: ClientConfig) -> Client<B>
+pub fn client<B>(mut trust: ClientConfig) -> OutboundHttpClient<B>
 where
     B: hyper::body::Body + Send,
     B::Data: Send,
@@ -45,15 +45,15 @@ where
     // The builder sets the ALPN protocols itself, and rejects a TLS configuration that already has some.
     trust.alpn_protocols.clear();
     let builder = HttpsConnectorBuilder::new().with_tls_config(trust).https_or_http().enable_http1();
-    hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(builder.wrap_connector(Connector::from_environment()))
+    hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(builder.wrap_connector(TcpConnector::from_environment()))
 }
 
 /// Converts the request headers of a configuration.
 ///
 /// # Errors
 /// A name or a value is invalid. The message never quotes a value.
-pub fn headers(configured: &BTreeMap<String, Secret<String>>) -> Result<HeaderMap, String> {
-    let header = |(name, value): (&String, &Secret<String>)| {
+pub fn headers(configured: &BTreeMap<String, RedactedValue<String>>) -> Result<HeaderMap, String> {
+    let header = |(name, value): (&String, &RedactedValue<String>)| {
         let parsed = name
             .parse::<HeaderName>()
             .ok()
@@ -65,20 +65,20 @@ pub fn headers(configured: &BTreeMap<String, Secret<String>>) -> Result<HeaderMa
 
 /// Opens TCP connections, directly or through a proxy. hyper and tonic use it as a connector.
 #[derive(Clone)]
-pub struct Connector {
+pub struct TcpConnector {
     /// The value of `HTTPS_PROXY`. It may hold a password, so it is never printed.
     proxy: String,
     /// The value of `NO_PROXY`.
     exceptions: String,
 }
 
-impl std::fmt::Debug for Connector {
+impl std::fmt::Debug for TcpConnector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connector").finish_non_exhaustive()
+        f.debug_struct("TcpConnector").finish_non_exhaustive()
     }
 }
 
-impl Connector {
+impl TcpConnector {
     /// Reads `HTTPS_PROXY` and `NO_PROXY`, or their lower-case forms. The first call logs an entry of `NO_PROXY` that can match nothing.
     pub fn from_environment() -> Self {
         let first = |names: [&str; 2]| {
@@ -122,7 +122,7 @@ impl Connector {
     }
 
     /// Returns a connector whose connections record in `progress` the time at which they last transferred data.
-    pub fn metered(self, progress: Progress) -> BoxCloneService<Uri, TokioIo<MeteredStream>, io::Error> {
+    pub fn metered(self, progress: TransferProgress) -> BoxCloneService<Uri, TokioIo<MeteredStream>, io::Error> {
         BoxCloneService::new(self.map_response(move |stream| TokioIo::new(MeteredStream::new(stream.into_inner(), progress))))
     }
 
@@ -141,7 +141,7 @@ impl Connector {
                 tunnel = tunnel.with_auth(credentials.clone());
             }
             let answer = within(timeout, tunnel.oneshot(server)).await.map_err(timed_out)?;
-            answer.map_err(|error| io::Error::other(Chain(&error).to_string()))
+            answer.map_err(|error| io::Error::other(ErrorChain(&error).to_string()))
         };
         through_proxy.await.map_err(|why| {
             let (at, advice) = (proxy.uri().authority().map_or("", |at| at.as_str()), self.advice(&host));
@@ -264,7 +264,7 @@ fn is_exception(entry: &str) -> bool {
     entry == "*" || entry.parse::<IpAddr>().is_ok() || is_host_and_port(entry.strip_prefix("*.").unwrap_or(entry))
 }
 
-impl Service<Uri> for Connector {
+impl Service<Uri> for TcpConnector {
     type Response = TokioIo<TcpStream>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
@@ -287,8 +287,8 @@ mod tests {
 
     use super::*;
 
-    fn connector(proxy: &str, exceptions: &str) -> Connector {
-        Connector {
+    fn connector(proxy: &str, exceptions: &str) -> TcpConnector {
+        TcpConnector {
             proxy: proxy.to_owned(),
             exceptions: exceptions.to_owned(),
         }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::lease::{self, Expired};
+use crate::lease::{self, DeadlineExpired};
 
 /// Maximum number of unsent bytes in the kernel's socket buffer (`TCP_NOTSENT_LOWAT`). The limit is small, so that a successful write
 /// proves that data is really being transmitted.
@@ -23,20 +23,20 @@ const BULK_BYTES: usize = 1024;
 
 /// The last time at which a connection sent or received a part of a large message. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Progress(Arc<Mutex<Instant>>);
+pub struct TransferProgress(Arc<Mutex<Instant>>);
 
-impl Default for Progress {
+impl Default for TransferProgress {
     fn default() -> Self {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
 }
 
-impl Progress {
+impl TransferProgress {
     /// Runs `call`, and gives up when no bytes have moved for `limit`.
     ///
     /// # Errors
     /// The connection stalled before the call ended.
-    pub async fn unless_stalled<F: Future>(&self, limit: Duration, call: F) -> Result<F::Output, Expired> {
+    pub async fn unless_stalled<F: Future>(&self, limit: Duration, call: F) -> Result<F::Output, DeadlineExpired> {
         let (mut call, mut wait) = (pin!(call), limit);
         loop {
             if let Ok(answer) = lease::within(wait, call.as_mut()).await {
@@ -44,7 +44,7 @@ impl Progress {
             }
             wait = limit.saturating_sub(self.age());
             if wait.is_zero() {
-                return Err(Expired(limit));
+                return Err(DeadlineExpired(limit));
             }
         }
     }
@@ -61,16 +61,16 @@ impl Progress {
     }
 }
 
-/// A TCP connection that records its [`Progress`].
+/// A TCP connection that records its [`TransferProgress`].
 #[derive(Debug)]
 pub struct MeteredStream {
     stream: TcpStream,
-    progress: Progress,
+    progress: TransferProgress,
 }
 
 impl MeteredStream {
     /// Wraps a connection, and limits its queue of unsent bytes in the kernel.
-    pub fn new(stream: TcpStream, progress: Progress) -> Self {
+    pub fn new(stream: TcpStream, progress: TransferProgress) -> Self {
         // Some sandboxes do not support `TCP_NOTSENT_LOWAT`. There, the connection looks idle while the kernel is still sending a large
         // buffered message.
         #[cfg(target_os = "linux")]
@@ -122,7 +122,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_writes_extend_the_stall_timeout_but_pings_do_not() {
         for (written, is_answered) in [(BULK_BYTES, true), (39, false)] {
-            let progress = Progress::default();
+            let progress = TransferProgress::default();
             let call = async {
                 for _ in 0..100 {
                     tokio::time::sleep(SECOND).await;

@@ -27,7 +27,7 @@ use tracing::{debug, warn};
 
 use crate::backoff::Backoff;
 use crate::lease::within;
-use crate::tasks::{OnExit, Tasks};
+use crate::tasks::{OnExit, TaskGroup};
 
 mod connection;
 mod leftover;
@@ -46,7 +46,7 @@ const TURN: Duration = Duration::from_millis(250);
 /// Limits of one listener. The defaults suit a control plane's public ports.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Limits {
+pub struct ListenerLimits {
     /// Timeout from accept to the end of the TLS handshake. Default 10 s.
     #[serde(with = "humantime_serde")]
     pub handshake_timeout: Duration,
@@ -73,12 +73,12 @@ pub struct Limits {
     /// Time that running requests get to finish after the cancellation. Default 5 s.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Duration,
-    /// Metrics of this listener. Get registered ones from [`Listeners::metrics`].
+    /// Metrics of this listener. Get registered ones from [`ListenerMetricFamilies::metrics`].
     #[serde(skip)]
-    pub metrics: Metrics,
+    pub metrics: ListenerMetrics,
 }
 
-impl Default for Limits {
+impl Default for ListenerLimits {
     fn default() -> Self {
         Self {
             handshake_timeout: Duration::from_secs(10),
@@ -90,14 +90,14 @@ impl Default for Limits {
             keepalive_interval: Duration::from_secs(15),
             keepalive_timeout: Duration::from_secs(15),
             drain_timeout: Duration::from_secs(5),
-            metrics: Metrics::default(),
+            metrics: ListenerMetrics::default(),
         }
     }
 }
 
 /// Metrics of a listener.
 #[derive(Clone, Debug, Default)]
-pub struct Metrics {
+pub struct ListenerMetrics {
     /// Connections open now.
     pub open: Gauge,
     /// Connections accepted.
@@ -116,14 +116,14 @@ struct Listener {
 
 /// The metrics of all listeners of a process. Each metric is registered once, whatever the number of listeners.
 #[derive(Clone, Debug, Default)]
-pub struct Listeners {
+pub struct ListenerMetricFamilies {
     open: Family<Listener, Gauge>,
     accepted: Family<Listener, Counter>,
     refused: Family<Listener, Counter>,
     handshakes_failed: Family<Listener, Counter>,
 }
 
-impl Listeners {
+impl ListenerMetricFamilies {
     /// Registers the metrics. Listeners are added later.
     pub fn new(registry: &mut Registry) -> Self {
         let all = Self::default();
@@ -140,9 +140,9 @@ impl Listeners {
     }
 
     /// The metrics of one listener.
-    pub fn metrics(&self, listener: &'static str) -> Metrics {
+    pub fn metrics(&self, listener: &'static str) -> ListenerMetrics {
         let listener = Listener { listener };
-        Metrics {
+        ListenerMetrics {
             open: self.open.get_or_create_owned(&listener),
             accepted: self.accepted.get_or_create_owned(&listener),
             refused: self.refused.get_or_create_owned(&listener),
@@ -163,7 +163,7 @@ pub struct ConnectionInfo {
 }
 
 /// A request extension with a token that is cancelled when the server begins to shut down. Running requests then have
-/// [`Limits::drain_timeout`] to finish. A handler that might wait longer should respond early with a partial result.
+/// [`ListenerLimits::drain_timeout`] to finish. A handler that might wait longer should respond early with a partial result.
 #[derive(Clone, Debug, Default)]
 pub struct ShutdownSignal(pub CancellationToken);
 
@@ -232,8 +232,8 @@ pub fn https(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
     app: Router,
-    limits: Limits,
-    tasks: Tasks,
+    limits: ListenerLimits,
+    tasks: TaskGroup,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -242,13 +242,26 @@ pub fn https(
 }
 
 /// Like [`https`], but in plaintext. Meant for the diagnostics port, on addresses that the operator chose for it.
-pub fn http(listener: TcpListener, app: Router, limits: Limits, tasks: Tasks, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+pub fn http(
+    listener: TcpListener,
+    app: Router,
+    limits: ListenerLimits,
+    tasks: TaskGroup,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         serve(listener, None, app, limits, tasks, cancel).await;
     })
 }
 
-async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, app: Router, limits: Limits, tasks: Tasks, cancel: CancellationToken) {
+async fn serve(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    app: Router,
+    limits: ListenerLimits,
+    tasks: TaskGroup,
+    cancel: CancellationToken,
+) {
     // Run the connection tasks in a child task group, so that the server can wait for them. The tasks ignore the group's cancellation
     // token, because running requests are allowed to finish during a shutdown.
     let tasks = tasks.child();

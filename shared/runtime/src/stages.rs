@@ -32,7 +32,7 @@ const KEPT_NS: u64 = 5 * 60 * 1_000_000_000;
 
 /// A record of the time at which a store revision reached one stage of propagation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct StageEntry {
+pub struct PropagationLogEntry {
     /// Position in this process's sequence; starts at 1, no gaps.
     pub seq: u64,
     /// The ID of the store's revision history. It changes when the store is replaced, so `revision` is comparable only between entries with
@@ -50,16 +50,16 @@ pub struct StageEntry {
 
 #[derive(Debug)]
 struct Ring {
-    entries: VecDeque<StageEntry>,
+    entries: VecDeque<PropagationLogEntry>,
     capacity: usize,
     next_seq: u64,
 }
 
 /// A shared handle to this process's ring buffer, which records when each revision reached each stage of propagation.
 #[derive(Clone, Debug)]
-pub struct Stages(Arc<Mutex<Ring>>);
+pub struct PropagationLog(Arc<Mutex<Ring>>);
 
-impl Stages {
+impl PropagationLog {
     /// A ring of at most `capacity` entries (at least 1). An entry takes about 150 bytes.
     pub fn new(capacity: usize) -> Self {
         let capacity = capacity.max(1);
@@ -76,7 +76,7 @@ impl Stages {
         self.record_at(stage, history, revision, subject, u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// As [`Stages::record`], for a stage that was reached at `at_unix_ns`.
+    /// As [`PropagationLog::record`], for a stage that was reached at `at_unix_ns`.
     pub fn record_at(&self, stage: &'static str, history: &str, revision: u64, subject: &str, at_unix_ns: u64) {
         let subject: Arc<str> = subject.into();
         let mut ring = self.0.lock();
@@ -85,13 +85,13 @@ impl Stages {
             Some(last) if *last.history == *history => last.history.clone(),
             _ => history.into(),
         };
-        let is_old = |entry: &StageEntry| at_unix_ns.saturating_sub(entry.at_unix_ns) > KEPT_NS;
+        let is_old = |entry: &PropagationLogEntry| at_unix_ns.saturating_sub(entry.at_unix_ns) > KEPT_NS;
         while ring.entries.len() >= ring.capacity || (ring.entries.len() >= ALWAYS_KEPT && ring.entries.front().is_some_and(is_old)) {
             ring.entries.pop_front();
         }
         let seq = ring.next_seq;
         ring.next_seq += 1;
-        ring.entries.push_back(StageEntry {
+        ring.entries.push_back(PropagationLogEntry {
             seq,
             history,
             revision,
@@ -103,12 +103,12 @@ impl Stages {
 
     /// Returns the sequence number of the oldest entry in the buffer, and all entries after `seq`. If the buffer is empty, returns the
     /// number that the next entry will get. If the returned number is greater than `seq + 1`, the caller has missed entries.
-    pub fn since(&self, seq: u64) -> (u64, Vec<StageEntry>) {
+    pub fn since(&self, seq: u64) -> (u64, Vec<PropagationLogEntry>) {
         self.since_at_most(seq, usize::MAX)
     }
 
-    /// Like [`Stages::since`], but returns at most `limit` entries.
-    pub fn since_at_most(&self, seq: u64, limit: usize) -> (u64, Vec<StageEntry>) {
+    /// Like [`PropagationLog::since`], but returns at most `limit` entries.
+    pub fn since_at_most(&self, seq: u64, limit: usize) -> (u64, Vec<PropagationLogEntry>) {
         let ring = self.0.lock();
         let oldest = ring.entries.front().map_or(ring.next_seq, |entry| entry.seq);
         let skip = usize::try_from(seq.saturating_add(1).saturating_sub(oldest)).unwrap_or(usize::MAX);
@@ -116,7 +116,7 @@ impl Stages {
     }
 }
 
-impl Default for Stages {
+impl Default for PropagationLog {
     /// Creates a ring for 16,384 entries, which take about 2.5 MB.
     fn default() -> Self {
         Self::new(16_384)
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn old_entries_are_evicted_by_age_above_a_minimum() {
-        let stages = Stages::new(4 * ALWAYS_KEPT);
+        let stages = PropagationLog::new(4 * ALWAYS_KEPT);
         (0..3 * ALWAYS_KEPT).for_each(|_| stages.record_at(SENT, "h", 1, "", 0));
         stages.record_at(SENT, "h", 2, "", KEPT_NS);
         assert_eq!(stages.since(0).1.len(), 3 * ALWAYS_KEPT + 1);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn entries_are_read_in_order_from_a_sequence_number() {
-        let stages = Stages::new(10);
+        let stages = PropagationLog::new(10);
         assert_eq!(stages.since(0), (1, vec![]));
         for revision in 1..=5 {
             stages.record(COMMITTED, "h1", revision, "");
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn overflow_drops_the_oldest_entries_and_readers_see_the_gap() {
-        let stages = Stages::new(3);
+        let stages = PropagationLog::new(3);
         for revision in 1..=7 {
             stages.record(BUILT, "h1", revision, "default.web");
         }
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn entries_keep_their_history_id() {
-        let stages = Stages::new(3);
+        let stages = PropagationLog::new(3);
         stages.record(STORED, "h1", 9, "");
         stages.record(STORED, "h2", 1, "");
         let histories: Vec<_> = stages.since(0).1.into_iter().map(|e| e.history.to_string()).collect();

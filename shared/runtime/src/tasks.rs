@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{Instrument, debug, error, info, warn};
 
-use crate::error::Chain;
+use crate::error::ErrorChain;
 use crate::lease::within;
 
 /// Exit code after a requested, graceful shutdown.
@@ -52,7 +52,7 @@ pub enum OnExit {
 pub enum StopReason {
     /// The process received SIGTERM or SIGINT. Contains the signal's name.
     Signal(&'static str),
-    /// [`Tasks::shutdown`] was called, or the root token was cancelled.
+    /// [`TaskGroup::shutdown`] was called, or the root token was cancelled.
     Requested,
     /// A task with [`OnExit::Shutdown`] ended.
     Ended { task: String },
@@ -118,27 +118,29 @@ struct Scope {
     parent: Option<Arc<Scope>>,
 }
 
-/// A handle to a group of tasks, used to spawn, cancel and await them. Clones refer to the same group, and [`Tasks::child`] creates a
+/// A handle to a group of tasks, used to spawn, cancel and await them. Clones refer to the same group, and [`TaskGroup::child`] creates a
 /// subgroup.
 #[derive(Clone)]
-pub struct Tasks {
+pub struct TaskGroup {
     root: Arc<Root>,
     scope: Arc<Scope>,
 }
 
-impl Default for Tasks {
+impl Default for TaskGroup {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl fmt::Debug for Tasks {
+impl fmt::Debug for TaskGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tasks").field("running", &self.running()).finish_non_exhaustive()
+        f.debug_struct("TaskGroup")
+            .field("running", &self.running())
+            .finish_non_exhaustive()
     }
 }
 
-impl Tasks {
+impl TaskGroup {
     /// Creates the owner of all tasks of a process or of a test.
     pub fn new() -> Self {
         let cancel = CancellationToken::new();
@@ -153,7 +155,7 @@ impl Tasks {
         }
     }
 
-    /// Creates a child group. It is cancelled with its parent, and the parent waits for its tasks too. [`Tasks::shutdown`] on the child ends only the child.
+    /// Creates a child group. It is cancelled with its parent, and the parent waits for its tasks too. [`TaskGroup::shutdown`] on the child ends only the child.
     pub fn child(&self) -> Self {
         Self {
             root: self.root.clone(),
@@ -176,7 +178,7 @@ impl Tasks {
         self.start(name.into(), on_exit, future.map(|()| Ended::Plain).boxed());
     }
 
-    /// Like [`Tasks::spawn`], for a task that can fail. An error is logged with its causes. After the cancellation it is logged only at DEBUG level.
+    /// Like [`TaskGroup::spawn`], for a task that can fail. An error is logged with its causes. After the cancellation it is logged only at DEBUG level.
     pub fn spawn_fallible<F, Fut, E>(&self, name: impl Into<Cow<'static, str>>, on_exit: OnExit, f: F)
     where
         F: FnOnce(CancellationToken) -> Fut,
@@ -186,7 +188,7 @@ impl Tasks {
         let future = f(self.scope.cancel.child_token());
         let future = future.map(|result| match result {
             Ok(()) => Ended::Plain,
-            Err(error) => Ended::Failed(Chain(&error).to_string()),
+            Err(error) => Ended::Failed(ErrorChain(&error).to_string()),
         });
         self.start(name.into(), on_exit, future.boxed());
     }

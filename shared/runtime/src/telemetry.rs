@@ -21,13 +21,13 @@ pub struct Config {
     /// gets as an error.
     pub level: String,
     /// Format of the log lines. Default `text`.
-    pub format: Format,
+    pub format: LogFormat,
 }
 
 /// Shape of a log line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub enum LogFormat {
     /// Human-readable text.
     #[default]
     Text,
@@ -39,7 +39,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             level: DEFAULT_LEVEL.to_owned(),
-            format: Format::Text,
+            format: LogFormat::Text,
         }
     }
 }
@@ -66,8 +66,8 @@ pub fn init(config: &Config) {
     let registry = tracing_subscriber::registry().with(filter);
     let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let installed = match config.format {
-        Format::Text => registry.with(layer.with_ansi(std::io::stderr().is_terminal())).try_init(),
-        Format::Json => registry.with(layer.json().flatten_event(true)).try_init(),
+        LogFormat::Text => registry.with(layer.with_ansi(std::io::stderr().is_terminal())).try_init(),
+        LogFormat::Json => registry.with(layer.json().flatten_event(true)).try_init(),
     };
     if installed.is_ok() {
         log_panics();
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(Config::default().check(), Ok(()));
         let wrong = Config {
             level: "ursa=loudly".into(),
-            format: Format::Json,
+            format: LogFormat::Json,
         };
         assert!(wrong.check().unwrap_err().starts_with("telemetry.level"));
         assert!(filter(&wrong).1.is_some() || std::env::var_os("RUST_LOG").is_some());
@@ -121,7 +121,7 @@ mod tests {
         init(&Config::default());
         init(&Config {
             level: "debug".into(),
-            format: Format::Json,
+            format: LogFormat::Json,
         });
     }
 }

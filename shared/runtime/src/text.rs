@@ -7,26 +7,26 @@ use std::path::Path;
 
 mod tokens;
 
-pub use tokens::{NotToken, jwt, token};
+pub use tokens::{TokenTextError, jwt, token};
 
 /// The bytes are not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not text: neither UTF-8, nor UTF-16 with a byte-order mark")]
-pub struct NotText;
+pub struct TextDecodeError;
 
 /// Decodes UTF-8, or UTF-16 with a byte-order mark as Notepad and PowerShell write it. Removes byte-order marks anywhere in the text, because files
 /// may have been concatenated. Converts CRLF to LF.
 ///
 /// # Errors
 /// The bytes are in neither encoding, or the text contains NUL.
-pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
+pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         _ => std::str::from_utf8(bytes).ok().map(str::to_owned),
     };
     // UTF-16 without a byte-order mark is often valid UTF-8 that is full of NULs.
-    let text = text.filter(|text| !text.contains('\0')).ok_or(NotText)?;
+    let text = text.filter(|text| !text.contains('\0')).ok_or(TextDecodeError)?;
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n"))
 }
 
@@ -95,7 +95,7 @@ mod tests {
             &[0xff, 0xfe, 0x00, 0xd8],
             no_mark.as_slice(),
         ] {
-            assert_eq!(decode(bytes), Err(NotText), "{bytes:?}");
+            assert_eq!(decode(bytes), Err(TextDecodeError), "{bytes:?}");
         }
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Suppresses repeated texts. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Throttle(Arc<Inner>);
+pub struct LogThrottle(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -27,13 +27,13 @@ struct LastLogged {
 }
 
 /// Lets each text pass once a minute, for up to a thousand texts.
-impl Default for Throttle {
+impl Default for LogThrottle {
     fn default() -> Self {
         Self::new(Duration::from_secs(60), 1024)
     }
 }
 
-impl Throttle {
+impl LogThrottle {
     /// Creates a throttle that lets each text pass once per `period`, and remembers at most `capacity` texts.
     pub fn new(period: Duration, capacity: usize) -> Self {
         Self(Arc::new(Inner {
@@ -73,7 +73,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn throttle_passes_a_message_once_per_period_with_bounded_memory() {
-        let throttle = Throttle::new(Duration::from_secs(60), 2);
+        let throttle = LogThrottle::new(Duration::from_secs(60), 2);
         assert_eq!((throttle.pass("a"), throttle.pass("a"), throttle.pass("a")), (Some(0), None, None));
         assert_eq!((throttle.pass("b"), throttle.pass("c")), (Some(0), None), "no room for a third");
         tokio::time::advance(Duration::from_secs(60)).await;

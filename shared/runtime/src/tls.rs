@@ -19,8 +19,8 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use time::OffsetDateTime;
 
-use crate::error::Chain;
-use crate::tasks::{OnExit, Tasks};
+use crate::error::ErrorChain;
+use crate::tasks::{OnExit, TaskGroup};
 
 mod files;
 mod pem;
@@ -31,7 +31,7 @@ mod tests;
 mod verify;
 
 pub use files::read_pem;
-pub use reason::{Cause, cause, reason};
+pub use reason::{TlsFailureCause, cause, reason};
 pub use server_ca::ServerCa;
 pub use verify::{server_verifier, server_verifier_of};
 
@@ -64,7 +64,7 @@ pub enum Error {
 
 /// Protocol versions that a server accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Versions {
+pub enum TlsVersions {
     /// TLS 1.3 alone.
     #[default]
     Tls13,
@@ -72,7 +72,7 @@ pub enum Versions {
     Tls12AndTls13,
 }
 
-impl Versions {
+impl TlsVersions {
     fn list(self) -> &'static [&'static SupportedProtocolVersion] {
         static TLS13: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
         static BOTH: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS13, &rustls::version::TLS12];
@@ -192,11 +192,11 @@ impl ServerTls {
 
     /// A server config for TLS 1.3 that offers `alpn` in this order, e.g. `["h2", "http/1.1"]`.
     pub fn server_config(&self, alpn: &[&str]) -> Arc<ServerConfig> {
-        self.server_config_for(alpn, Versions::Tls13)
+        self.server_config_for(alpn, TlsVersions::Tls13)
     }
 
     /// Like [`Self::server_config`], but for the given TLS versions.
-    pub fn server_config_for(&self, alpn: &[&str], versions: Versions) -> Arc<ServerConfig> {
+    pub fn server_config_for(&self, alpn: &[&str], versions: TlsVersions) -> Arc<ServerConfig> {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions.list())
             .expect("aws-lc-rs has cipher suites for TLS 1.2 and 1.3");
@@ -206,7 +206,7 @@ impl ServerTls {
     }
 
     /// Starts a task that checks once a minute whether the certificate must be renewed or was replaced on disk, and loads the new one.
-    pub fn keep_fresh(&self, tasks: &Tasks) {
+    pub fn keep_fresh(&self, tasks: &TaskGroup) {
         let tls = self.clone();
         tasks.spawn("tls-renewal", OnExit::Shutdown, |cancel| async move {
             let mut ticker = crate::heartbeat::every(CHECK_PERIOD, &cancel);
@@ -215,8 +215,8 @@ impl ServerTls {
                 match tokio::task::spawn_blocking(move || tls.refresh(OffsetDateTime::now_utc())).await {
                     Ok(Ok(true)) => tracing::info!("a new server certificate is in use"),
                     Ok(Ok(false)) => {}
-                    Ok(Err(error)) => tracing::error!(error = %Chain(&error), "cannot renew the server certificate"),
-                    Err(error) => tracing::error!(error = %Chain(&error), "cannot renew the server certificate"),
+                    Ok(Err(error)) => tracing::error!(error = %ErrorChain(&error), "cannot renew the server certificate"),
+                    Err(error) => tracing::error!(error = %ErrorChain(&error), "cannot renew the server certificate"),
                 }
             }
         });
@@ -269,7 +269,7 @@ pub fn client_config(ca_pem: &[u8], alpn: &[&str]) -> Result<Arc<ClientConfig>, 
 /// The crypto library has no TLS 1.3.
 pub fn client_config_by(verifier: Arc<dyn ServerCertVerifier>, alpn: &[&str]) -> Result<Arc<ClientConfig>, Error> {
     let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(Versions::Tls13.list())?
+        .with_protocol_versions(TlsVersions::Tls13.list())?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
@@ -283,7 +283,7 @@ pub fn client_config_by(verifier: Arc<dyn ServerCertVerifier>, alpn: &[&str]) ->
 /// # Errors
 /// `ca_pem` holds no certificate, or one that cannot be a root.
 pub fn public_client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, Error> {
-    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(Versions::Tls12AndTls13.list())?;
+    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(TlsVersions::Tls12AndTls13.list())?;
     let config = match ca_pem {
         Some(ca_pem) => config.dangerous().with_custom_certificate_verifier(server_verifier(ca_pem)?),
         None => {
@@ -298,7 +298,7 @@ pub fn public_client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, Error
 /// Returns one TLS record with a ClientHello for `server_name`, or `None` if that is not a DNS name. Send the record to make a proxy that
 /// routes by SNI forward the connection. The handshake is not meant to be completed.
 pub fn client_hello(server_name: &str) -> Option<Vec<u8>> {
-    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(Versions::Tls13.list());
+    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(TlsVersions::Tls13.list());
     let config = config.ok()?.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
     let mut connection = rustls::ClientConnection::new(Arc::new(config), server_name.to_owned().try_into().ok()?).ok()?;
     let mut record = Vec::new();

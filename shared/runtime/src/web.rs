@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::{HeaderMap, Method, Request, StatusCode, Uri, body::Bytes, header};
 use rustls::ClientConfig;
 
-use crate::{error::Chain, lease::within, outbound};
+use crate::{error::ErrorChain, lease::within, outbound};
 
 /// Timeout for the whole request and response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,9 +35,9 @@ pub enum Error {
 
 /// An HTTPS client for small documents. Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct Web(outbound::Client<Full<Bytes>>);
+pub struct HttpsFetcher(outbound::OutboundHttpClient<Full<Bytes>>);
 
-impl Web {
+impl HttpsFetcher {
     /// Creates a client. `trust` decides which server certificates it accepts ([`crate::tls::client_config`], [`crate::tls::public_client_config`]).
     pub fn new(trust: ClientConfig) -> Self {
         Self(outbound::client(trust))
@@ -83,7 +83,7 @@ impl Web {
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
         let exchange = async {
             let answer = self.0.request(request).await;
-            let answer = answer.map_err(|error| Error::Unreachable(of(), Chain(&error).to_string()))?;
+            let answer = answer.map_err(|error| Error::Unreachable(of(), ErrorChain(&error).to_string()))?;
             let status = answer.status();
             let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await;
             body.map(|body| (status, body.to_bytes())).map_err(|_| Error::Body(of()))

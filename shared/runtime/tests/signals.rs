@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, raise};
-use ursa_runtime::{OnExit, StopReason, Tasks};
+use ursa_runtime::{OnExit, StopReason, TaskGroup};
 
 #[tokio::test]
 async fn first_signal_shuts_down_gracefully_and_second_at_once() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("stuck", OnExit::Ignore, |_| std::future::pending());
     let cancel = tasks.cancel_token();
     let run = tokio::spawn(tasks.run(Duration::from_secs(600)));

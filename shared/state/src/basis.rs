@@ -4,7 +4,7 @@ use crate::change::Revision;
 
 /// The condition under which a write that was planned on a node's own view may be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Basis {
+pub enum CommitCondition {
     /// The view is the leader's. The write must be committed in this Raft term.
     Leader { term: u64 },
     /// The view is a follower's. The leader's view must have this revision when the write arrives.

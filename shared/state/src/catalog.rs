@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::{ALL, Tier},
+    kind::{ALL, StorageTier},
 };
 
-use crate::{observed::ObservedView, view::View};
+use crate::{observed::ObservedView, view::StoreView};
 
 /// The role of this control plane: global or zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum ControlPlaneRole {
     Global,
     Zone,
 }
 
-impl Role {
-    pub fn tier(self, kind: Kind) -> Tier {
+impl ControlPlaneRole {
+    pub fn tier(self, kind: Kind) -> StorageTier {
         match self {
             Self::Global => kind.descriptor().tier_global,
             Self::Zone => kind.descriptor().tier_zone,
@@ -28,41 +28,41 @@ impl Role {
 
 /// An immutable view of all resources: the durable tier (replicated by Raft) and the observed tier (in memory only).
 #[derive(Clone, Debug)]
-pub struct Catalog {
-    pub role: Role,
-    pub durable: View,
+pub struct ResourceCatalog {
+    pub role: ControlPlaneRole,
+    pub durable: StoreView,
     pub observed: ObservedView,
 }
 
-impl Catalog {
+impl ResourceCatalog {
     pub fn get(&self, key: &ResourceKey) -> Option<&Arc<Resource>> {
         match self.role.tier(key.kind()) {
-            Tier::Durable => self.durable.get(key),
-            Tier::Observed => self.observed.get(key),
+            StorageTier::Durable => self.durable.get(key),
+            StorageTier::Observed => self.observed.get(key),
         }
     }
 
     /// Lists all resources of a kind, ordered by mesh and name.
     pub fn list(&self, kind: Kind) -> Vec<Arc<Resource>> {
         match self.role.tier(kind) {
-            Tier::Durable => self.durable.list(kind).cloned().collect(),
-            Tier::Observed => self.observed.list(kind).cloned().collect(),
+            StorageTier::Durable => self.durable.list(kind).cloned().collect(),
+            StorageTier::Observed => self.observed.list(kind).cloned().collect(),
         }
     }
 
     /// Lists all resources of a kind in one mesh, ordered by name.
     pub fn list_in(&self, kind: Kind, mesh: &str) -> Vec<Arc<Resource>> {
         match self.role.tier(kind) {
-            Tier::Durable => self.durable.list_in(kind, mesh).cloned().collect(),
-            Tier::Observed => self.observed.list_in(kind, mesh).cloned().collect(),
+            StorageTier::Durable => self.durable.list_in(kind, mesh).cloned().collect(),
+            StorageTier::Observed => self.observed.list_in(kind, mesh).cloned().collect(),
         }
     }
 
     /// Lists the resources of the key's kind that sort after `key`, ordered by mesh and name. The key need not exist.
     pub fn after(&self, key: ResourceKey) -> Box<dyn Iterator<Item = &Arc<Resource>> + '_> {
         match self.role.tier(key.kind()) {
-            Tier::Durable => Box::new(self.durable.after(key)),
-            Tier::Observed => Box::new(self.observed.after(key)),
+            StorageTier::Durable => Box::new(self.durable.after(key)),
+            StorageTier::Observed => Box::new(self.observed.after(key)),
         }
     }
 
@@ -79,7 +79,7 @@ impl Catalog {
             Err(_) => return ALL.to_vec(),
         }
         if self.observed.sequence() != older.observed.sequence() {
-            changed.extend(ALL.iter().copied().filter(|k| self.role.tier(*k) == Tier::Observed));
+            changed.extend(ALL.iter().copied().filter(|k| self.role.tier(*k) == StorageTier::Observed));
         }
         changed.into_iter().collect()
     }

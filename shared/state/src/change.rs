@@ -82,7 +82,7 @@ pub struct GlobalRevision {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case", remote = "Self")]
-pub enum Command {
+pub enum StoreCommand {
     /// The first entry of a store, which sets its history id. Later `Init` entries change nothing.
     Init {
         history: HistoryId,
@@ -98,18 +98,18 @@ pub enum Command {
     },
 }
 
-tag_first!(Command, "command", Change(Changeset) = "change");
+tag_first!(StoreCommand, "command", Change(Changeset) = "change");
 
 /// What happens to a changeset when one of its ops is refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Mode {
+pub enum ChangesetMode {
     /// A refused op rejects the whole changeset. API writes use this.
     #[default]
     Atomic,
     /// A refused op is skipped and reported, and the others are applied. Zone sync uses this.
     Each,
-    /// Like [`Mode::Each`], but the first op is a precondition: if it is refused, the whole changeset is rejected.
+    /// Like [`ChangesetMode::Each`], but the first op is a precondition: if it is refused, the whole changeset is rejected.
     Guarded,
 }
 
@@ -119,10 +119,10 @@ pub struct Changeset {
     pub id: RequestId,
     pub at: Timestamp,
     #[serde(default)]
-    pub mode: Mode,
-    pub ops: Vec<Op>,
+    pub mode: ChangesetMode,
+    pub ops: Vec<WriteOp>,
     /// Set only in a zone's store: the revision of the global control plane up to which the zone has stored all changes once this changeset
-    /// is applied. It advances [`crate::View::global`] even when `ops` is empty.
+    /// is applied. It advances [`crate::StoreView::global`] even when `ops` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global: Option<GlobalRevision>,
     /// The user who requested the change, for the audit trail. Empty for the control plane itself.
@@ -132,21 +132,21 @@ pub struct Changeset {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case", remote = "Self")]
-pub enum Op {
-    Put(Put),
+pub enum WriteOp {
+    Put(PutOp),
     Delete {
         key: ResourceKey,
         #[serde(default)]
-        expect: Expect,
+        expect: WritePrecondition,
     },
 }
 
-tag_first!(Op, "op", Put(Put) = "put");
+tag_first!(WriteOp, "op", Put(PutOp) = "put");
 
 /// Splits ops into batches of about `max_bytes` each, in order, so that the changes of a large zone fit into log entries. A single op may exceed
 /// `max_bytes`.
-pub fn pieces(ops: impl IntoIterator<Item = Op>, max_bytes: usize) -> Vec<Vec<Op>> {
-    let mut out: Vec<Vec<Op>> = Vec::new();
+pub fn pieces(ops: impl IntoIterator<Item = WriteOp>, max_bytes: usize) -> Vec<Vec<WriteOp>> {
+    let mut out: Vec<Vec<WriteOp>> = Vec::new();
     let mut size = usize::MAX;
     for op in ops {
         let cost = op.cost();
@@ -165,7 +165,7 @@ pub fn pieces(ops: impl IntoIterator<Item = Op>, max_bytes: usize) -> Vec<Vec<Op
 /// Creates or replaces a resource. The caller must normalize the spec first, because `apply` detects a change by plain equality with the
 /// stored spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Put {
+pub struct PutOp {
     pub key: ResourceKey,
     #[serde(default)]
     pub labels: Labels,
@@ -178,13 +178,13 @@ pub struct Put {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
     #[serde(default)]
-    pub expect: Expect,
+    pub expect: WritePrecondition,
 }
 
 /// A precondition of a put or delete, checked against the resource that the operation writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Expect {
+pub enum WritePrecondition {
     #[default]
     Any,
     /// The resource must not exist.
@@ -226,7 +226,7 @@ pub enum OpResult {
 
 /// The outcome of a command. It is the same on all replicas, and for every retry with the same request id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// The store's revision after the changeset. It is unchanged if the changeset changed nothing.
     pub revision: Revision,
     /// The result of each op, in the order of the ops.
@@ -238,7 +238,7 @@ pub struct Applied {
 
 /// The change of one resource: its key, and its values before and after.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Change {
+pub struct ResourceChange {
     pub key: ResourceKey,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Arc<Resource>>,
@@ -246,7 +246,7 @@ pub struct Change {
     pub after: Option<Arc<Resource>>,
 }
 
-impl Change {
+impl ResourceChange {
     /// Whether a MeshService differs only in the list and the counts of its instances, as it does after each new Pod.
     pub fn is_of_instances(&self) -> bool {
         let (Some(before), Some(after), ursa_model::Kind::MeshService) = (&self.before, &self.after, self.key.kind()) else {
@@ -270,34 +270,34 @@ pub struct RevisionChanges {
     pub global: Option<GlobalRevision>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub actor: String,
-    pub changes: Vec<Change>,
+    pub changes: Vec<ResourceChange>,
 }
 
 impl Changeset {
     /// Creates a changeset whose ops are applied all or not at all.
-    pub fn atomic(id: RequestId, at: Timestamp, ops: Vec<Op>) -> Self {
+    pub fn atomic(id: RequestId, at: Timestamp, ops: Vec<WriteOp>) -> Self {
         Self {
             id,
             at,
-            mode: Mode::Atomic,
+            mode: ChangesetMode::Atomic,
             ops,
             ..Self::default()
         }
     }
 
     /// Creates a changeset whose ops succeed or fail independently.
-    pub fn each(id: RequestId, at: Timestamp, ops: Vec<Op>) -> Self {
+    pub fn each(id: RequestId, at: Timestamp, ops: Vec<WriteOp>) -> Self {
         Self {
             id,
             at,
-            mode: Mode::Each,
+            mode: ChangesetMode::Each,
             ops,
             ..Self::default()
         }
     }
 }
 
-impl Op {
+impl WriteOp {
     /// Estimates the op's size in the log, in bytes.
     fn cost(&self) -> usize {
         const FRAME: usize = 128;
@@ -322,7 +322,10 @@ impl Op {
 
     /// An unconditional delete.
     pub fn delete(key: ResourceKey) -> Self {
-        Self::Delete { key, expect: Expect::Any }
+        Self::Delete {
+            key,
+            expect: WritePrecondition::Any,
+        }
     }
 }
 
@@ -340,7 +343,7 @@ mod tests {
             let before = Resource::unstored(key.clone(), Labels::new(), json!({}));
             let mut after = Resource::unstored(key.clone(), Labels::from([(label.to_owned(), "abc".to_owned())]), spec);
             after.status = Some(status.into());
-            Change {
+            ResourceChange {
                 key: key.clone(),
                 before: Some(before.into()),
                 after: Some(after.into()),

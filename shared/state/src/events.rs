@@ -18,7 +18,7 @@ use ursa_model::{Kind, Labels, ResourceKey, Timestamp, hash::is_hashed_from};
 
 mod reasons;
 
-pub use reasons::{Reason, Severity};
+pub use reasons::{EventReason, EventSeverity};
 
 /// Capacity of the queue of reports that wait to be stored. Reporters never wait for the disk, so reports are dropped while the queue is
 /// full.
@@ -35,7 +35,8 @@ pub const USER: &str = "User";
 
 /// What an event is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Subject {
+#[schemars(rename = "Subject")]
+pub struct EventSubject {
     /// The kind of a resource, [`NODE`] or [`USER`].
     #[serde(default)]
     pub kind: String,
@@ -46,7 +47,7 @@ pub struct Subject {
     pub name: String,
 }
 
-impl Subject {
+impl EventSubject {
     /// A node of the control plane.
     pub fn node(id: u64) -> Self {
         Self {
@@ -86,7 +87,7 @@ impl Subject {
     }
 }
 
-impl From<&ResourceKey> for Subject {
+impl From<&ResourceKey> for EventSubject {
     fn from(key: &ResourceKey) -> Self {
         Self::named(key.kind(), key.mesh(), key.name())
     }
@@ -112,11 +113,11 @@ pub struct EventDetails {
 
 /// An event as its source reports it, before it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct NewEvent {
     pub at: Timestamp,
-    pub reason: Reason,
-    pub severity: Severity,
-    pub subject: Subject,
+    pub reason: EventReason,
+    pub severity: EventSeverity,
+    pub subject: EventSubject,
     /// The zone that the event belongs to. Empty if it belongs to none.
     pub zone: String,
     pub revision: Option<u64>,
@@ -126,9 +127,9 @@ pub struct Report {
     pub times: u64,
 }
 
-impl Report {
+impl NewEvent {
     /// Creates a report of something that happened once, at the current time.
-    pub fn new(reason: Reason, subject: Subject, message: impl AsRef<str>) -> Self {
+    pub fn new(reason: EventReason, subject: EventSubject, message: impl AsRef<str>) -> Self {
         Self {
             at: Timestamp::now(),
             reason,
@@ -145,7 +146,7 @@ impl Report {
     /// Raises the severity to `Warning`, whatever the default of the reason is.
     #[must_use]
     pub fn warning(mut self) -> Self {
-        self.severity = Severity::Warning;
+        self.severity = EventSeverity::Warning;
         self
     }
 
@@ -186,7 +187,7 @@ impl Report {
     }
 }
 
-fn dedup_hash(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64 {
+fn dedup_hash(reason: &str, subject: &EventSubject, zone: &str, message: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (reason, subject, zone, message).hash(&mut hasher);
     hasher.finish()
@@ -194,7 +195,7 @@ fn dedup_hash(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64
 
 /// A stored event. Repeated reports are merged into one event with a count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct StoredEvent {
     /// The id of the event: the time in microseconds since 1970, raised if necessary so that ids always increase. An event that happens
     /// again gets a new id.
     pub id: u64,
@@ -203,10 +204,10 @@ pub struct Event {
     /// Time of the first occurrence.
     pub first: Timestamp,
     pub count: u64,
-    pub severity: Severity,
-    /// The name of a [`Reason`]. It is a string, because another version of the program may have written it.
+    pub severity: EventSeverity,
+    /// The name of a [`EventReason`]. It is a string, because another version of the program may have written it.
     pub reason: String,
-    pub subject: Subject,
+    pub subject: EventSubject,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
     /// ID of the control plane node that recorded the event.
@@ -218,9 +219,9 @@ pub struct Event {
     pub details: Option<EventDetails>,
 }
 
-impl Event {
+impl StoredEvent {
     /// Creates the event with this `id` from its first report at `node`.
-    pub fn new(id: u64, node: u64, report: Report) -> Self {
+    pub fn new(id: u64, node: u64, report: NewEvent) -> Self {
         Self {
             id,
             time: report.at,
@@ -237,7 +238,7 @@ impl Event {
         }
     }
 
-    /// The hash that [`Report::dedup_hash`] gives for the reports of this event.
+    /// The hash that [`NewEvent::dedup_hash`] gives for the reports of this event.
     pub fn dedup_hash(&self) -> u64 {
         dedup_hash(&self.reason, &self.subject, &self.zone, &self.message)
     }
@@ -245,7 +246,7 @@ impl Event {
 
 /// Selects events. An empty field matches every event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Filter {
+pub struct EventFilter {
     /// The kind of the event's subject.
     pub kind: String,
     /// The name of the event's subject. For a synced resource, both its local name and its original name match.
@@ -254,7 +255,7 @@ pub struct Filter {
     pub mesh: String,
     /// Matches events that belong to this zone, and the Zone itself.
     pub zone: String,
-    pub severity: Option<Severity>,
+    pub severity: Option<EventSeverity>,
     pub reason: String,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
@@ -262,8 +263,8 @@ pub struct Filter {
     pub hidden: Vec<&'static str>,
 }
 
-impl Filter {
-    pub fn matches(&self, event: &Event) -> bool {
+impl EventFilter {
+    pub fn matches(&self, event: &StoredEvent) -> bool {
         let any = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
         let itself = |kind: Kind, wanted: &str| event.subject.kind == kind.name() && event.subject.name == wanted;
         any(&self.kind, &event.subject.kind)
@@ -280,31 +281,31 @@ impl Filter {
 
 /// A handle for reporting events. Clones share one queue. The default recorder discards all reports.
 #[derive(Clone, Debug)]
-pub struct Recorder(Arc<Inner>);
+pub struct EventRecorder(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     /// The zone for reports that do not name one.
     zone: String,
-    queue: mpsc::Sender<Report>,
+    queue: mpsc::Sender<NewEvent>,
     recorded: AtomicU64,
     lost: AtomicU64,
 }
 
-impl Default for Recorder {
+impl Default for EventRecorder {
     fn default() -> Self {
         Self::new().0
     }
 }
 
-impl Recorder {
+impl EventRecorder {
     /// Creates a recorder, and the receiver for the task that stores the events.
-    pub fn new() -> (Self, mpsc::Receiver<Report>) {
+    pub fn new() -> (Self, mpsc::Receiver<NewEvent>) {
         Self::in_zone("")
     }
 
-    /// Like [`Recorder::new`], for a zone control plane. Reports that name no zone are assigned to `zone`.
-    pub fn in_zone(zone: &str) -> (Self, mpsc::Receiver<Report>) {
+    /// Like [`EventRecorder::new`], for a zone control plane. Reports that name no zone are assigned to `zone`.
+    pub fn in_zone(zone: &str) -> (Self, mpsc::Receiver<NewEvent>) {
         let (queue, reports) = mpsc::channel(QUEUE);
         let inner = Inner {
             zone: zone.to_owned(),
@@ -316,7 +317,7 @@ impl Recorder {
     }
 
     /// Queues a report without blocking. If the queue is full, the report is dropped and counted.
-    pub fn record(&self, mut report: Report) {
+    pub fn record(&self, mut report: NewEvent) {
         let Inner { zone, queue, recorded, .. } = &*self.0;
         if report.zone.is_empty() {
             report.zone.clone_from(zone);
@@ -348,8 +349,8 @@ mod tests {
 
     #[test]
     fn full_queue_drops_and_counts_further_events() {
-        let (recorder, mut queue) = Recorder::new();
-        let report = Report::new(Reason::ZoneOnline, Subject::zone("east"), "");
+        let (recorder, mut queue) = EventRecorder::new();
+        let report = NewEvent::new(EventReason::ZoneOnline, EventSubject::zone("east"), "");
         for _ in 0..QUEUE + 3 {
             recorder.record(report.clone());
         }
@@ -358,41 +359,41 @@ mod tests {
         drop(queue);
         recorder.record(report.clone());
         assert_eq!(recorder.counts(), (QUEUE as u64, 3), "nobody listens: nothing is lost");
-        Recorder::default().record(report);
+        EventRecorder::default().record(report);
     }
 
     #[test]
     fn event_filters_match_by_their_fields() {
-        let proxy = Subject::named(Kind::Dataplane, "default", "web");
-        let report = Report::new(Reason::ProxyRefused, proxy, "x".repeat(5_000)).in_zone("east");
+        let proxy = EventSubject::named(Kind::Dataplane, "default", "web");
+        let report = NewEvent::new(EventReason::ProxyRefused, proxy, "x".repeat(5_000)).in_zone("east");
         assert_eq!(report.message.len(), MAX_MESSAGE);
-        let event = Event::new(1, 1, report.clone());
+        let event = StoredEvent::new(1, 1, report.clone());
         assert_eq!(event.dedup_hash(), report.dedup_hash());
         let text = |text: &str| text.to_owned();
-        let all = Filter::default();
+        let all = EventFilter::default();
         let time = event.time;
         let matching = [
-            Filter {
+            EventFilter {
                 kind: text("Dataplane"),
                 name: text("web"),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 mesh: text("default"),
                 zone: text("east"),
                 ..all.clone()
             },
-            Filter {
-                severity: Some(Severity::Warning),
+            EventFilter {
+                severity: Some(EventSeverity::Warning),
                 reason: text("ProxyRefused"),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 since: Some(time),
                 until: Some(time),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 hidden: vec!["Secret"],
                 ..all.clone()
             },
@@ -400,61 +401,61 @@ mod tests {
         ];
         assert!(matching.iter().all(|filter| filter.matches(&event)));
         let others = [
-            Filter {
+            EventFilter {
                 kind: text("Zone"),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 name: text("web-2"),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 mesh: text("other"),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 zone: text("west"),
                 ..all.clone()
             },
-            Filter {
-                severity: Some(Severity::Normal),
+            EventFilter {
+                severity: Some(EventSeverity::Normal),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 reason: text("ProxyConnected"),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 since: Some(Timestamp(time.0 + 1)),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 until: Some(Timestamp(time.0 - 1)),
                 ..all.clone()
             },
-            Filter {
+            EventFilter {
                 hidden: vec!["Dataplane"],
                 ..all.clone()
             },
         ];
         assert!(!others.iter().any(|filter| filter.matches(&event)));
-        let at_global = |kind: Kind, name: &str| super::Event {
-            subject: Subject::named(kind, "default", name),
+        let at_global = |kind: Kind, name: &str| super::StoredEvent {
+            subject: EventSubject::named(kind, "default", name),
             ..event.clone()
         };
-        let web = |event: &super::Event| {
+        let web = |event: &super::StoredEvent| {
             let (kind, name) = (event.subject.kind.clone(), text("web"));
-            Filter { kind, name, ..all.clone() }.matches(event)
+            EventFilter { kind, name, ..all.clone() }.matches(event)
         };
         let stored = ursa_model::hash::hashed("default", "web", &["east"]);
         assert!(web(&at_global(Kind::Dataplane, &stored)) && web(&at_global(Kind::MeshIdentity, &stored)));
         assert!(!web(&at_global(Kind::Dataplane, &stored.replace("web", "web-2"))));
         assert!(!web(&at_global(Kind::Secret, &stored)), "names of secrets stay as they are");
-        let itself = super::Event {
-            subject: Subject::zone("east"),
+        let itself = super::StoredEvent {
+            subject: EventSubject::zone("east"),
             zone: String::new(),
             ..event
         };
-        assert!(Filter { zone: text("east"), ..all }.matches(&itself));
+        assert!(EventFilter { zone: text("east"), ..all }.matches(&itself));
     }
 }

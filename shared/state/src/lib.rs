@@ -1,10 +1,10 @@
 //! The replicated state machine: revisions, preconditions, ownership, history and request ids. Every replica runs it, and runs it again at replay, so
 //! it is pure and deterministic: no Raft, disk, clock, randomness, floats or hash-map order.
 //!
-//! - [`change`]: [`Command`], [`Changeset`], [`Op`] and their results.
-//! - [`state`]: [`State::apply`], which applies a log entry.
+//! - [`change`]: [`StoreCommand`], [`Changeset`], [`WriteOp`] and their results.
+//! - [`state`]: [`StoreState::apply`], which applies a log entry.
 //! - [`snapshot`]: the whole state as bytes.
-//! - [`view`]: [`View`], an immutable view at one revision. All consumers read from views.
+//! - [`view`]: [`StoreView`], an immutable view at one revision. All consumers read from views.
 //! - [`history`]: stores what earlier revisions changed. [`past`] reads it.
 //! - [`recovery`]: starts a new history after a restore or the loss of a majority. [`origin`] records where it came from.
 //! - [`records`]: the records that control planes keep for themselves.
@@ -38,18 +38,18 @@ mod tagged;
 pub mod view;
 pub mod weight;
 
-pub use basis::Basis;
-pub use catalog::{Catalog, Role};
+pub use basis::CommitCondition;
+pub use catalog::{ControlPlaneRole, ResourceCatalog};
 pub use change::{
-    Applied, Change, Changeset, Command, Expect, GlobalRevision, HistoryId, Mode, Op, OpError, OpResult, Put, RequestId, Revision,
-    RevisionChanges, pieces,
+    ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, OpError, OpResult, PutOp, RequestId, ResourceChange, Revision,
+    RevisionChanges, StoreCommand, WriteOp, WritePrecondition, pieces,
 };
 pub use history::{HistorySize, MAX_BYTES, MAX_REVISIONS, RECENT};
-pub use observed::{Authority, Observed, ObservedView};
+pub use observed::{ObservedTier, ObservedView, ObservedWriteAuthority};
 pub use origin::{HistoryOrigin, OriginKind};
-pub use past::{KeyFilter, LogEntry, Operation, Past, PastError, Retention};
+pub use past::{ChangeOperation, HistoryReadError, HistoryReader, HistoryRetention, KeyFilter, LogEntry};
 pub use recovery::{GAP, RecoveryOrigin};
 pub use requests::{MAX_REQUESTS, MIN_REQUESTS, REQUEST_MILLIS};
 pub use snapshot::SnapshotError;
-pub use state::State;
-pub use view::{Compacted, View};
+pub use state::StoreState;
+pub use view::{RevisionCompacted, StoreView};

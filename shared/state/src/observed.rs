@@ -18,19 +18,19 @@ use std::{cmp::Ordering, fmt, ops::Bound, sync::Arc};
 use rpds::RedBlackTreeMapSync;
 use serde_json::Value;
 use tokio::sync::watch;
-use ursa_model::{Json, Kind, Labels, Resource, ResourceKey, Timestamp};
+use ursa_model::{CompactJson, Kind, Labels, Resource, ResourceKey, Timestamp};
 
-use crate::change::Change;
+use crate::change::ResourceChange;
 
 pub mod copy;
 mod follower;
 mod offline;
 mod subscriptions;
 
-pub use copy::{Copy, CopyAt, Fence, Holder, Merged, Update};
-pub use follower::Follower;
+pub use copy::{FencingToken, MergeOutcome, ReplicaHolder, ReplicaMeta, ReplicaPosition, ReplicaUpdate};
+pub use follower::ReplicationCursor;
 pub use offline::{OBSERVED_AS_OF, ReaderViews};
-pub use subscriptions::{Subscription, subscriptions};
+pub use subscriptions::{SubscriptionTimes, subscriptions};
 
 /// Maximum number of write batches for which the journal remembers the changed keys. A peer node that is further behind gets a zone's full
 /// state instead of a delta.
@@ -49,7 +49,7 @@ pub struct ObservedView {
     objects: RedBlackTreeMapSync<ResourceKey, Arc<Resource>>,
     /// Number of batches applied so far. A resource's `mod_revision` is the number of the batch that changed it.
     sequence: u64,
-    copies: RedBlackTreeMapSync<Zone, Copy>,
+    copies: RedBlackTreeMapSync<Zone, ReplicaMeta>,
     /// An index of the resource keys that belong to each zone.
     members: RedBlackTreeMapSync<(Zone, ResourceKey), ()>,
     /// The journal: for each batch number, the keys that the batch changed. It covers only the zones that this node serves.
@@ -87,7 +87,7 @@ impl ObservedView {
         self.objects.range((Bound::Included(key), Bound::Unbounded)).map(|(_, r)| r)
     }
 
-    /// Lists the resources of the key's kind that sort after `key`, like [`crate::View::after`].
+    /// Lists the resources of the key's kind that sort after `key`, like [`crate::StoreView::after`].
     pub fn after(&self, key: ResourceKey) -> impl Iterator<Item = &Arc<Resource>> {
         let kind = key.kind();
         let later = self.objects.range((Bound::Excluded(key), Bound::Unbounded));
@@ -96,7 +96,7 @@ impl ObservedView {
 
     /// Returns the changes to resources of one kind since the view `older`, ordered by key. The in-memory tier keeps no history, so this
     /// compares all resources of the kind. Resources that both views share need only a pointer comparison.
-    pub fn changes(&self, older: &Self, kind: Kind) -> Vec<Change> {
+    pub fn changes(&self, older: &Self, kind: Kind) -> Vec<ResourceChange> {
         let (mut before, mut after) = (older.list(kind).peekable(), self.list(kind).peekable());
         let mut found = Vec::new();
         loop {
@@ -113,7 +113,7 @@ impl ObservedView {
                 _ => false,
             };
             if let Some(either) = after.or(before).filter(|_| !same) {
-                found.push(Change {
+                found.push(ResourceChange {
                     key: either.key.clone(),
                     before: before.cloned(),
                     after: after.cloned(),
@@ -145,16 +145,16 @@ impl ObservedView {
     }
 
     /// Applies one observation. Returns whether it changed anything.
-    fn take(&mut self, at: Timestamp, observation: Observation) -> bool {
+    fn take(&mut self, at: Timestamp, observation: ObservedChange) -> bool {
         match observation {
-            Observation::Delete(key) => self.set(key, None),
-            Observation::Put {
+            ObservedChange::Delete(key) => self.set(key, None),
+            ObservedChange::Put {
                 key,
                 labels,
                 spec,
                 status,
                 owner,
-            } => self.put(at, key, labels, (spec, status.map(Json::from)), owner),
+            } => self.put(at, key, labels, (spec, status.map(CompactJson::from)), owner),
         }
     }
 
@@ -164,7 +164,7 @@ impl ObservedView {
         at: Timestamp,
         key: ResourceKey,
         labels: Labels,
-        (spec, status): (Json, Option<Json>),
+        (spec, status): (CompactJson, Option<CompactJson>),
         owner: Option<ResourceKey>,
     ) -> bool {
         let old = self.objects.get(&key);
@@ -190,20 +190,20 @@ impl ObservedView {
 
 /// One change of the observed tier.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Observation {
+pub enum ObservedChange {
     Put {
         key: ResourceKey,
         labels: Labels,
-        spec: Json,
+        spec: CompactJson,
         status: Option<Value>,
         owner: Option<ResourceKey>,
     },
     Delete(ResourceKey),
 }
 
-/// Decides whether this node may write a zone's in-memory (observed) resources. It is called while `Observed` is locked, so it must be
-/// quick, do no I/O, and not call `Observed`.
-pub trait Authority: Send + Sync + 'static {
+/// Decides whether this node may write a zone's in-memory (observed) resources. It is called while `ObservedTier` is locked, so it must be
+/// quick, do no I/O, and not call `ObservedTier`.
+pub trait ObservedWriteAuthority: Send + Sync + 'static {
     /// Returns the epoch in which this node most recently took over the sync stream of `zone`. Returns `None` if this node has not taken
     /// over the zone, or knows that another node took it over later.
     fn claimed(&self, zone: &str) -> Option<u64>;
@@ -212,26 +212,26 @@ pub trait Authority: Send + Sync + 'static {
 /// This control plane node's ID and write authority, used when several nodes replicate the in-memory resources.
 struct Node {
     id: u64,
-    authority: Arc<dyn Authority>,
+    authority: Arc<dyn ObservedWriteAuthority>,
 }
 
 /// A handle to the observed tier. Clones read and change the same data.
 #[derive(Clone)]
-pub struct Observed {
+pub struct ObservedTier {
     newest: Arc<watch::Sender<ObservedView>>,
     /// The identity of this node in its group. `None` for a single node, which accepts every write.
     node: Option<Arc<Node>>,
 }
 
-impl fmt::Debug for Observed {
+impl fmt::Debug for ObservedTier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Observed")
+        f.debug_struct("ObservedTier")
             .field("sequence", &self.newest.borrow().sequence)
             .finish_non_exhaustive()
     }
 }
 
-impl Default for Observed {
+impl Default for ObservedTier {
     fn default() -> Self {
         Self {
             newest: Arc::new(watch::Sender::new(ObservedView::default())),
@@ -240,9 +240,9 @@ impl Default for Observed {
     }
 }
 
-impl Observed {
+impl ObservedTier {
     /// Creates the tier for node `id` of a group that may have several nodes.
-    pub fn of_node(id: u64, authority: Arc<dyn Authority>) -> Self {
+    pub fn of_node(id: u64, authority: Arc<dyn ObservedWriteAuthority>) -> Self {
         Self {
             node: Some(Arc::new(Node { id, authority })),
             ..Self::default()
@@ -259,13 +259,13 @@ impl Observed {
 
     /// Applies a batch atomically. Observations that change nothing wake no subscriber. With several nodes, observations of a zone that another node
     /// serves are dropped.
-    pub fn apply(&self, at: Timestamp, batch: impl IntoIterator<Item = Observation>) {
+    pub fn apply(&self, at: Timestamp, batch: impl IntoIterator<Item = ObservedChange>) {
         self.update(at, |_| batch);
     }
 
-    /// Like [`Observed::apply`], but computes the batch from the newest view while the lock is held. Use it for read-modify-write. The
+    /// Like [`ObservedTier::apply`], but computes the batch from the newest view while the lock is held. Use it for read-modify-write. The
     /// closure must not call back into this tier.
-    pub fn update<B: IntoIterator<Item = Observation>>(&self, at: Timestamp, batch: impl FnOnce(&ObservedView) -> B) {
+    pub fn update<B: IntoIterator<Item = ObservedChange>>(&self, at: Timestamp, batch: impl FnOnce(&ObservedView) -> B) {
         self.newest.send_if_modified(|view| {
             let batch = batch(view);
             match &self.node {
@@ -275,13 +275,13 @@ impl Observed {
         });
     }
 
-    /// Merges an update from node `from`. See [`Merged`].
-    pub fn merge(&self, from: u64, update: Update) -> Merged {
-        let mut merged = Merged::Known;
+    /// Merges an update from node `from`. See [`MergeOutcome`].
+    pub fn merge(&self, from: u64, update: ReplicaUpdate) -> MergeOutcome {
+        let mut merged = MergeOutcome::Known;
         if let Some(node) = &self.node {
             self.newest.send_if_modified(|view| {
                 merged = copy::merge(view, node.id, node.authority.as_ref(), from, update);
-                merged == Merged::Taken
+                merged == MergeOutcome::Taken
             });
         }
         merged
@@ -299,7 +299,7 @@ impl Observed {
 }
 
 /// Applies a batch on a single node, which accepts every observation.
-fn write(view: &mut ObservedView, at: Timestamp, batch: impl IntoIterator<Item = Observation>) -> bool {
+fn write(view: &mut ObservedView, at: Timestamp, batch: impl IntoIterator<Item = ObservedChange>) -> bool {
     let mut changed = false;
     for observation in batch {
         changed |= view.take(at, observation);

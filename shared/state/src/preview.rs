@@ -3,24 +3,24 @@
 use ursa_model::Timestamp;
 
 use crate::{
-    change::{Change, Changeset, Command, Op, OpError, RequestId},
-    state::State,
-    view::View,
+    change::{Changeset, OpError, RequestId, ResourceChange, StoreCommand, WriteOp},
+    state::StoreState,
+    view::StoreView,
 };
 
-impl View {
+impl StoreView {
     /// Returns the view that these ops would produce, and their changes. The changes include resources that are deleted with their owner.
     ///
     /// # Errors
     /// The index of an op that would be refused, and the reason.
-    pub fn preview(&self, ops: Vec<Op>) -> Result<(View, Vec<Change>), (usize, OpError)> {
-        let mut state = State {
+    pub fn preview(&self, ops: Vec<WriteOp>) -> Result<(StoreView, Vec<ResourceChange>), (usize, OpError)> {
+        let mut state = StoreState {
             view: self.clone(),
             revision_base: self.revision,
-            ..State::default()
+            ..StoreState::default()
         };
         // Only deletes need the index of owners.
-        if ops.iter().any(|op| matches!(op, Op::Delete { .. })) {
+        if ops.iter().any(|op| matches!(op, WriteOp::Delete { .. })) {
             for owned in self.iter() {
                 if let Some(owner) = &owned.owner {
                     state.owned.insert_mut((owner.clone(), owned.key.clone()), ());
@@ -28,7 +28,7 @@ impl View {
             }
         }
         let set = Changeset::atomic(RequestId::default(), Timestamp::default(), ops);
-        if let Some(rejected) = state.apply(1, &Command::Change(set)).rejected {
+        if let Some(rejected) = state.apply(1, &StoreCommand::Change(set)).rejected {
             return Err(rejected);
         }
         let changes = state.view.changes_since(self.revision).into_iter().flatten();
@@ -43,28 +43,28 @@ mod tests {
     use ursa_model::{Kind, ResourceKey};
 
     use super::*;
-    use crate::change::{Expect, Put};
+    use crate::change::{PutOp, WritePrecondition};
 
     #[test]
     fn preview_lists_all_changes_and_applies_none() {
         let mesh = ResourceKey::mesh_itself("a").unwrap();
         let policy = ResourceKey::new(Kind::MeshTimeout, "a", "slow").unwrap();
         let put = |key: &ResourceKey, owner: Option<&ResourceKey>| {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key: key.clone(),
                 labels: Default::default(),
                 spec: json!({}),
                 status: None,
                 owner: owner.cloned(),
-                expect: Expect::Absent,
+                expect: WritePrecondition::Absent,
             })
         };
-        let empty = View::default();
+        let empty = StoreView::default();
         let (with_both, changes) = empty.preview(vec![put(&mesh, None), put(&policy, Some(&mesh))]).unwrap();
         assert!(changes.len() == 2 && with_both.get(&policy).is_some() && empty.is_empty());
-        let delete = Op::Delete {
+        let delete = WriteOp::Delete {
             key: mesh.clone(),
-            expect: Expect::Present,
+            expect: WritePrecondition::Present,
         };
         let (without, changes) = with_both.preview(vec![delete.clone()]).unwrap();
         assert!(without.is_empty() && changes.len() == 2, "what it owns goes too: {changes:?}");

@@ -1,24 +1,24 @@
 //! The records that control planes keep for themselves. Each is the text of a Config resource, because every release can store that kind.
 //!
-//! Invariants: Names and texts are stored data, so they never change. An [`Unreadable`] record is not an absent one, and stops only the work
+//! Invariants: Names and texts are stored data, so they never change. An [`UnreadableRecord`] record is not an absent one, and stops only the work
 //! that needs it.
 
 use std::sync::Arc;
 
 use serde::{Serialize, de::DeserializeOwned};
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey,
-    drain::Shift,
+    Kind, Labels, Resource, ResourceKey, ResourceOrigin,
+    drain::TrafficShift,
     hash::hashed,
     kind::config::Config,
-    labels::{Site, computed},
+    labels::{WritingControlPlane, computed},
 };
 
-use crate::{Expect, Put, View};
+use crate::{PutOp, StoreView, WritePrecondition};
 
 /// The rules for one kind of record.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct RecordRules {
     /// The name of the Config. If it ends with `-`, it is the prefix of several names.
     pub name: &'static str,
     /// Whether the global control plane sends the record to zones.
@@ -42,9 +42,9 @@ macro_rules! records {
         impl RecordKind {
             const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            pub const fn rules(self) -> Rules {
+            pub const fn rules(self) -> RecordRules {
                 match self {
-                    $(Self::$kind => Rules {
+                    $(Self::$kind => RecordRules {
                         name: $name, synced: $synced, in_history: $in_history, restored: $restored, effect: $effect, way_out: $way_out,
                     },)*
                 }
@@ -117,7 +117,7 @@ impl RecordKind {
     }
 
     /// Lists the records of this kind in the order of their names, without parsing them.
-    pub fn list(self, view: &View) -> impl Iterator<Item = &Arc<Resource>> {
+    pub fn list(self, view: &StoreView) -> impl Iterator<Item = &Arc<Resource>> {
         view.list(Kind::Config).filter(move |config| self.has_name(config.name()))
     }
 }
@@ -125,12 +125,12 @@ impl RecordKind {
 /// A record that is stored, and that this version cannot parse. The message never quotes the record, because all users may see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("The stored record {name} cannot be read, so {}", .kind.rules().effect)]
-pub struct Unreadable {
+pub struct UnreadableRecord {
     pub kind: RecordKind,
     pub name: String,
 }
 
-impl Unreadable {
+impl UnreadableRecord {
     /// Tells the user the ways out.
     pub fn advice(&self) -> String {
         format!(
@@ -150,35 +150,35 @@ pub trait StoredRecord: DeserializeOwned {
     const KIND: RecordKind;
 
     /// Parses a Config that holds a record of this kind.
-    fn parse(config: &Resource) -> Result<Self, Unreadable> {
+    fn parse(config: &Resource) -> Result<Self, UnreadableRecord> {
         let parsed = config.spec::<Config>().and_then(|spec| serde_json::from_str(&spec.config));
-        parsed.map_err(|_| Unreadable {
+        parsed.map_err(|_| UnreadableRecord {
             kind: Self::KIND,
             name: config.name().to_owned(),
         })
     }
 
     /// Reads the record of this name. Returns `None` only if there is none.
-    fn load(view: &View, name: &str) -> Result<Option<Self>, Unreadable> {
+    fn load(view: &StoreView, name: &str) -> Result<Option<Self>, UnreadableRecord> {
         get(view, name).map(|config| Self::parse(config)).transpose()
     }
 
     /// Lists the records of this kind that cannot be read.
-    fn unreadable(view: &View) -> Vec<Unreadable> {
+    fn unreadable(view: &StoreView) -> Vec<UnreadableRecord> {
         Self::KIND.list(view).filter_map(|config| Self::parse(config).err()).collect()
     }
 
     /// Builds the write of this record. The write fails if the stored record has changed since `view`.
-    fn save(&self, site: Site<'_>, name: &str, view: &View) -> Option<Put>
+    fn save(&self, site: WritingControlPlane<'_>, name: &str, view: &StoreView) -> Option<PutOp>
     where
         Self: Serialize,
     {
-        let expect = get(view, name).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
-        put(site, name, &serde_json::to_string(self).ok()?).map(|put| Put { expect, ..put })
+        let expect = get(view, name).map_or(WritePrecondition::Absent, |stored| WritePrecondition::Version(stored.version));
+        put(site, name, &serde_json::to_string(self).ok()?).map(|put| PutOp { expect, ..put })
     }
 }
 
-impl StoredRecord for Shift {
+impl StoredRecord for TrafficShift {
     const KIND: RecordKind = RecordKind::Drain;
 }
 
@@ -188,32 +188,32 @@ pub fn key(name: &str) -> Option<ResourceKey> {
 }
 
 /// Returns the Config of a record, without parsing it.
-pub fn get<'a>(view: &'a View, name: &str) -> Option<&'a Arc<Resource>> {
+pub fn get<'a>(view: &'a StoreView, name: &str) -> Option<&'a Arc<Resource>> {
     view.get(&key(name)?)
 }
 
 /// Builds a write that stores `text` whether or not the record exists. Returns `None` if the name is invalid.
-pub fn put(site: Site<'_>, name: &str, text: &str) -> Option<Put> {
-    Some(Put {
+pub fn put(site: WritingControlPlane<'_>, name: &str, text: &str) -> Option<PutOp> {
+    Some(PutOp {
         key: key(name)?,
         labels: computed(site, Kind::Config, "", name, Labels::new(), None),
         spec: serde_json::json!({"config": text}),
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
 /// Returns the zone whose drain a resource stores, or `None` for any other resource.
 pub fn drained_zone(resource: &Resource) -> Option<&str> {
-    let is_of_global = resource.kind() == Kind::Config && resource.origin() == Some(Origin::Global);
+    let is_of_global = resource.kind() == Kind::Config && resource.origin() == Some(ResourceOrigin::Global);
     resource.name().strip_prefix(RecordKind::Drain.name()).filter(|_| is_of_global)
 }
 
 #[cfg(test)]
 mod tests {
     use super::{RecordKind::*, *};
-    use crate::Op;
+    use crate::WriteOp;
 
     #[test]
     fn stored_record_names_are_unchanged() {
@@ -242,16 +242,18 @@ mod tests {
 
     #[test]
     fn unreadable_record_is_not_absent_and_an_older_reader_cannot_overwrite_it() {
-        let (name, empty) = ("ursa-zone-drain-east", View::default());
-        assert_eq!(Shift::load(&empty, name), Ok(None));
+        let (name, empty) = ("ursa-zone-drain-east", StoreView::default());
+        assert_eq!(TrafficShift::load(&empty, name), Ok(None));
         for (text, is_readable) in [(r#"{"percent":1,"newer":1}"#, true), (r#"{"percent":0.5}"#, false), ("", false)] {
-            let (view, _) = empty.preview(vec![Op::Put(put(Site::Global, name, text).unwrap())]).unwrap();
+            let (view, _) = empty
+                .preview(vec![WriteOp::Put(put(WritingControlPlane::Global, name, text).unwrap())])
+                .unwrap();
             assert_eq!(
-                [Shift::load(&view, name).is_ok(), Shift::unreadable(&view).is_empty()],
+                [TrafficShift::load(&view, name).is_ok(), TrafficShift::unreadable(&view).is_empty()],
                 [is_readable; 2]
             );
-            let stale = Shift::default().save(Site::Global, name, &empty).unwrap();
-            assert!(view.preview(vec![Op::Put(stale)]).is_err());
+            let stale = TrafficShift::default().save(WritingControlPlane::Global, name, &empty).unwrap();
+            assert!(view.preview(vec![WriteOp::Put(stale)]).is_err());
         }
     }
 }

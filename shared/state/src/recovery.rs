@@ -8,16 +8,16 @@
 use ursa_model::{ResourceKey, Timestamp};
 
 use crate::{
-    change::{Change, Changeset, HistoryId},
+    change::{Changeset, HistoryId, ResourceChange},
     origin::{HistoryOrigin, OriginKind},
-    state::State,
+    state::StoreState,
 };
 
 /// The jump in the revision number at a restore or recovery. It is larger than the number of writes that can happen between a backup and
 /// the loss of the store, so revision numbers are not reused. The round value makes the jump easy to recognize.
 pub const GAP: u64 = 1_000_000_000;
 
-/// Parameters of [`State::begin_anew`].
+/// Parameters of [`StoreState::begin_anew`].
 #[derive(Clone, Debug)]
 pub struct RecoveryOrigin {
     pub by: OriginKind,
@@ -32,7 +32,7 @@ pub struct RecoveryOrigin {
     pub forget: Vec<ResourceKey>,
 }
 
-impl State {
+impl StoreState {
     /// Returns a state that has the same resources but a new history. The first revision of that history records the restore or recovery.
     /// Request results are kept, so a retry of an already applied request still gets its first result.
     #[must_use]
@@ -55,7 +55,7 @@ impl State {
                 if let Some(owner) = &before.owner {
                     next.owned.remove_mut(&(owner.clone(), key.clone()));
                 }
-                changes.push(Change {
+                changes.push(ResourceChange {
                     key: key.clone(),
                     before: Some(before),
                     after: None,
@@ -83,23 +83,23 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Expect, Op, Put, RequestId};
+    use crate::{PutOp, RequestId, StoreCommand, WriteOp, WritePrecondition};
 
-    fn put(name: &str, id: u128, at: u64) -> Command {
-        let put = Put {
+    fn put(name: &str, id: u128, at: u64) -> StoreCommand {
+        let put = PutOp {
             key: ResourceKey::mesh_itself(name).unwrap(),
             labels: Default::default(),
             spec: serde_json::json!({}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
-        Command::Change(Changeset::atomic(RequestId(id), Timestamp(at), vec![Op::Put(put)]))
+        StoreCommand::Change(Changeset::atomic(RequestId(id), Timestamp(at), vec![WriteOp::Put(put)]))
     }
 
-    fn old() -> State {
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(7) });
+    fn old() -> StoreState {
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(7) });
         state.apply(2, &put("a", 2, 100));
         state.apply(3, &put("b", 3, 200));
         state
@@ -116,10 +116,10 @@ mod tests {
         }
     }
 
-    fn reread(state: &State) -> State {
+    fn reread(state: &StoreState) -> StoreState {
         let mut bytes = Vec::new();
         state.write_snapshot(&mut bytes).unwrap();
-        State::read_snapshot(bytes.as_slice()).unwrap()
+        StoreState::read_snapshot(bytes.as_slice()).unwrap()
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(past.view(3).unwrap().len(), 2);
         let mut state = state;
         assert_eq!(state.apply(11, &put("c", 4, 300)).revision, GAP + 11);
-        assert_eq!(state.apply(12, &Command::Init { history: HistoryId(9) }).revision, GAP + 11);
+        assert_eq!(state.apply(12, &StoreCommand::Init { history: HistoryId(9) }).revision, GAP + 11);
         assert_eq!(state.history_id(), HistoryId(8), "a history is named once");
     }
 

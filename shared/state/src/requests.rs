@@ -9,7 +9,7 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use serde::{Serialize, Serializer};
 use ursa_model::Timestamp;
 
-use crate::change::{Applied, OpResult, RequestId, Revision};
+use crate::change::{ApplyOutcome, OpResult, RequestId, Revision};
 
 /// Minimum time for which a result is kept, in milliseconds, measured by the timestamps of log entries. A proposal is retried for up to 10
 /// s, and its caller may then retry again with the same id.
@@ -46,11 +46,11 @@ struct Answered {
 pub(crate) enum Answer {
     Created(Revision),
     Updated(Revision),
-    Other(Arc<Applied>),
+    Other(Arc<ApplyOutcome>),
 }
 
 impl Answer {
-    fn of(applied: &Applied) -> Self {
+    fn of(applied: &ApplyOutcome) -> Self {
         match (&applied.results[..], &applied.rejected) {
             ([OpResult::Created], None) => Self::Created(applied.revision),
             ([OpResult::Updated], None) => Self::Updated(applied.revision),
@@ -58,13 +58,13 @@ impl Answer {
         }
     }
 
-    fn applied(&self) -> Applied {
+    fn applied(&self) -> ApplyOutcome {
         let (revision, result) = match self {
             Self::Created(revision) => (*revision, OpResult::Created),
             Self::Updated(revision) => (*revision, OpResult::Updated),
-            Self::Other(applied) => return Applied::clone(applied),
+            Self::Other(applied) => return ApplyOutcome::clone(applied),
         };
-        Applied {
+        ApplyOutcome {
             revision,
             results: vec![result],
             rejected: None,
@@ -79,12 +79,12 @@ impl Serialize for Answer {
 }
 
 impl Requests {
-    pub(crate) fn get(&self, id: &RequestId) -> Option<Applied> {
+    pub(crate) fn get(&self, id: &RequestId) -> Option<ApplyOutcome> {
         self.answers.get(id).map(Answer::applied)
     }
 
     /// Stores the result of a request. Requests without an id are not kept.
-    pub(crate) fn remember(&mut self, index: u64, id: RequestId, at: Timestamp, applied: &Applied) {
+    pub(crate) fn remember(&mut self, index: u64, id: RequestId, at: Timestamp, applied: &ApplyOutcome) {
         if id == RequestId::default() {
             return;
         }
@@ -117,9 +117,9 @@ mod tests {
     fn of(count: u64, millis_between: u64) -> Requests {
         let mut requests = Requests::default();
         for n in 1..=count {
-            let answer = Applied {
+            let answer = ApplyOutcome {
                 revision: n,
-                ..Applied::default()
+                ..ApplyOutcome::default()
             };
             requests.remember(n, RequestId(n.into()), Timestamp(1_000 + n * millis_between), &answer);
         }
@@ -145,10 +145,10 @@ mod tests {
         assert_eq!((flood.iter().count(), flood.answers.size()), (MAX_REQUESTS, MAX_REQUESTS));
         let mut ahead = of(20_000, 1);
         let before = ahead.iter().count();
-        ahead.remember(20_001, RequestId(1 << 80), Timestamp(u64::MAX), &Applied::default());
+        ahead.remember(20_001, RequestId(1 << 80), Timestamp(u64::MAX), &ApplyOutcome::default());
         assert_eq!((before, ahead.iter().count()), (20_000, MIN_REQUESTS));
         for n in 20_002..=40_000_u64 {
-            ahead.remember(n, RequestId(n.into()), Timestamp(n), &Applied::default());
+            ahead.remember(n, RequestId(n.into()), Timestamp(n), &ApplyOutcome::default());
         }
         assert!(ahead.get(&RequestId(20_002)).is_some(), "its successors are as new");
     }
@@ -162,7 +162,7 @@ mod tests {
             vec![OpResult::Created; 2],
         ];
         for results in results {
-            let applied = Applied {
+            let applied = ApplyOutcome {
                 revision: 7,
                 results,
                 rejected: None,
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn default_request_id_is_not_cached() {
         let mut requests = of(1, 1);
-        requests.remember(2, RequestId::default(), Timestamp(5), &Applied::default());
+        requests.remember(2, RequestId::default(), Timestamp(5), &ApplyOutcome::default());
         assert_eq!(requests.iter().map(|(index, ..)| index).collect::<Vec<_>>(), [1]);
     }
 }

@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, Timestamp};
 
 use crate::{
-    change::{Applied, GlobalRevision, HistoryId, RequestId, Revision, RevisionChanges},
+    change::{ApplyOutcome, GlobalRevision, HistoryId, RequestId, Revision, RevisionChanges},
     history::{Block, Damaged, History},
     origin::HistoryOrigin,
     requests::Answer,
-    state::State,
-    view::View,
+    state::StoreState,
+    view::StoreView,
 };
 
 const MAGIC: &[u8; 8] = b"URSASTAT";
@@ -59,7 +59,7 @@ impl From<Damaged> for SnapshotError {
     }
 }
 
-impl State {
+impl StoreState {
     /// Writes the snapshot document.
     pub fn write_snapshot(&self, mut out: impl Write) -> Result<(), SnapshotError> {
         let history = &self.view.history;
@@ -96,7 +96,7 @@ impl State {
         Ok(())
     }
 
-    /// Reads a snapshot that [`State::write_snapshot`] wrote in this version or an older one. Fails if the format is newer or the document
+    /// Reads a snapshot that [`StoreState::write_snapshot`] wrote in this version or an older one. Fails if the format is newer or the document
     /// is damaged.
     pub fn read_snapshot(mut input: impl Read) -> Result<Self, SnapshotError> {
         let mut begin = Vec::with_capacity(MAGIC.len());
@@ -143,14 +143,14 @@ impl State {
             });
         }
         let mut state = Self {
-            view: View {
+            view: StoreView {
                 history_id: document.history,
                 revision: document.revision,
                 time: document.time,
                 global: document.global,
                 history: History::starting_at(document.floor),
                 origin: document.origin,
-                ..View::default()
+                ..StoreView::default()
             },
             revision_base: document.revision_base,
             applied_index: document.applied_index,
@@ -237,7 +237,7 @@ struct Document {
     feature_level: u32,
     objects: Vec<Arc<Resource>>,
     changes: Vec<Arc<RevisionChanges>>,
-    requests: Vec<(u64, RequestId, Applied)>,
+    requests: Vec<(u64, RequestId, ApplyOutcome)>,
     #[serde(default)]
     request_times: Vec<Timestamp>,
     #[serde(default)]

@@ -1,27 +1,30 @@
 //! The replicated state machine.
 //!
-//! [`State::apply`] runs on every replica, and again at replay, so it must give the same result everywhere. It uses no clock, randomness, floats or
+//! [`StoreState::apply`] runs on every replica, and again at replay, so it must give the same result everywhere. It uses no clock, randomness, floats or
 //! hash-map order. It must never panic: an entry that panics would crash every replica in turn, and again after each restart. The property test in
 //! `tests/it/state.rs` checks that replay from any snapshot gives the same state, byte for byte.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use rpds::RedBlackTreeMapSync;
-use ursa_model::{Json, Resource, ResourceKey, Timestamp};
+use ursa_model::{CompactJson, Resource, ResourceKey, Timestamp};
 
 use crate::{
-    change::{Applied, Change, Changeset, Command, Expect, HistoryId, Mode, Op, OpError, OpResult, Put, Revision, RevisionChanges},
+    change::{
+        ApplyOutcome, Changeset, ChangesetMode, HistoryId, OpError, OpResult, PutOp, ResourceChange, Revision, RevisionChanges,
+        StoreCommand, WriteOp, WritePrecondition,
+    },
     requests::Requests,
-    view::View,
+    view::StoreView,
 };
 
 /// Maximum depth of a cascading delete. Kuma's ownership chains have three levels.
 const MAX_CASCADE_DEPTH: usize = 16;
 
-/// The replicated state of a store. [`State::apply`] advances it by one log entry. Cloning is cheap.
+/// The replicated state of a store. [`StoreState::apply`] advances it by one log entry. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct State {
-    pub(crate) view: View,
+pub struct StoreState {
+    pub(crate) view: StoreView,
     /// The revision of an entry is its log index plus this base.
     pub(crate) revision_base: u64,
     /// Index of the newest entry applied.
@@ -35,9 +38,9 @@ pub struct State {
 /// The resources that one changeset has written or deleted so far. Each has its value before the changeset and its newest value.
 type Touched = BTreeMap<ResourceKey, (Option<Arc<Resource>>, Option<Arc<Resource>>)>;
 
-impl State {
+impl StoreState {
     /// The view after the newest applied entry.
-    pub fn view(&self) -> &View {
+    pub fn view(&self) -> &StoreView {
         &self.view
     }
 
@@ -60,41 +63,41 @@ impl State {
     }
 
     /// Applies the entry at `index`. An index that is not newer than the newest applied one changes nothing.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
+    pub fn apply(&mut self, index: u64, command: &StoreCommand) -> ApplyOutcome {
         if index <= self.applied_index {
-            return Applied {
+            return ApplyOutcome {
                 revision: self.view.revision,
-                ..Applied::default()
+                ..ApplyOutcome::default()
             };
         }
         self.applied_index = index;
         match command {
-            Command::Init { history } => {
+            StoreCommand::Init { history } => {
                 if self.view.history_id == HistoryId::default() {
                     self.view.history_id = *history;
                 }
                 self.nothing()
             }
-            Command::Compact { floor } => {
+            StoreCommand::Compact { floor } => {
                 self.view.history.forget((*floor).min(self.view.revision));
                 self.nothing()
             }
-            Command::RaiseFeatureLevel { level } => {
+            StoreCommand::RaiseFeatureLevel { level } => {
                 self.feature_level = self.feature_level.max(*level);
                 self.nothing()
             }
-            Command::Change(set) => self.change(index, set),
+            StoreCommand::Change(set) => self.change(index, set),
         }
     }
 
-    fn nothing(&self) -> Applied {
-        Applied {
+    fn nothing(&self) -> ApplyOutcome {
+        ApplyOutcome {
             revision: self.view.revision,
-            ..Applied::default()
+            ..ApplyOutcome::default()
         }
     }
 
-    fn change(&mut self, index: u64, set: &Changeset) -> Applied {
+    fn change(&mut self, index: u64, set: &Changeset) -> ApplyOutcome {
         if let Some(first) = self.requests.get(&set.id) {
             return first;
         }
@@ -103,22 +106,22 @@ impl State {
         let at = set.at.max(self.view.time);
         // Clone the state for a rollback only if the changeset is atomic and has several ops. A single op needs no rollback, because it
         // checks its preconditions before it changes anything. Avoiding the clone lets the persistent maps be changed in place.
-        let before = (set.mode == Mode::Atomic && set.ops.len() > 1).then(|| self.clone());
+        let before = (set.mode == ChangesetMode::Atomic && set.ops.len() > 1).then(|| self.clone());
         let mut touched = Touched::new();
         let mut results = Vec::with_capacity(set.ops.len());
         let mut rejected = None;
         for (i, op) in set.ops.iter().enumerate() {
             let result = match op {
-                Op::Put(put) => self.put(put, revision, at, &mut touched),
-                Op::Delete { key, expect } => self.delete(key, *expect, &mut touched),
+                WriteOp::Put(put) => self.put(put, revision, at, &mut touched),
+                WriteOp::Delete { key, expect } => self.delete(key, *expect, &mut touched),
             };
             match result {
                 Ok(done) => results.push(done),
                 Err(err) => {
                     let whole = match set.mode {
-                        Mode::Atomic => true,
-                        Mode::Guarded => i == 0,
-                        Mode::Each => false,
+                        ChangesetMode::Atomic => true,
+                        ChangesetMode::Guarded => i == 0,
+                        ChangesetMode::Each => false,
                     };
                     if whole {
                         rejected = Some((i, err));
@@ -132,7 +135,7 @@ impl State {
             if let Some(before) = before {
                 *self = before;
             }
-            Applied {
+            ApplyOutcome {
                 revision: self.view.revision,
                 results: Vec::new(),
                 rejected,
@@ -141,12 +144,12 @@ impl State {
             // `collect` would make room for four changes, and the history keeps this list.
             let mut changes = Vec::with_capacity(touched.len());
             let changed = touched.into_iter().filter(|(_, (before, after))| before != after);
-            changes.extend(changed.map(|(key, (before, after))| Change { key, before, after }));
+            changes.extend(changed.map(|(key, (before, after))| ResourceChange { key, before, after }));
             let moves_global = set.global.is_some() && set.global != self.view.global;
             if !changes.is_empty() || moves_global {
                 self.record(revision, at, set, changes);
             }
-            Applied {
+            ApplyOutcome {
                 revision: self.view.revision,
                 results,
                 rejected: None,
@@ -156,7 +159,7 @@ impl State {
         applied
     }
 
-    pub(crate) fn record(&mut self, revision: Revision, at: Timestamp, set: &Changeset, changes: Vec<Change>) {
+    pub(crate) fn record(&mut self, revision: Revision, at: Timestamp, set: &Changeset, changes: Vec<ResourceChange>) {
         let entry = RevisionChanges {
             revision,
             at,
@@ -171,13 +174,13 @@ impl State {
         view.history.push(Arc::new(entry));
     }
 
-    fn check(&self, key: &ResourceKey, expect: Expect) -> Result<(), OpError> {
+    fn check(&self, key: &ResourceKey, expect: WritePrecondition) -> Result<(), OpError> {
         match (expect, self.view.get(key)) {
-            (Expect::Any, _) | (Expect::Absent, None) | (Expect::Present, Some(_)) => Ok(()),
-            (Expect::Absent, Some(_)) => Err(OpError::Exists(key.clone())),
-            (Expect::Present | Expect::Version(_), None) => Err(OpError::Missing(key.clone())),
-            (Expect::Version(want), Some(have)) if have.version == want => Ok(()),
-            (Expect::Version(want), Some(have)) => Err(OpError::Conflict {
+            (WritePrecondition::Any, _) | (WritePrecondition::Absent, None) | (WritePrecondition::Present, Some(_)) => Ok(()),
+            (WritePrecondition::Absent, Some(_)) => Err(OpError::Exists(key.clone())),
+            (WritePrecondition::Present | WritePrecondition::Version(_), None) => Err(OpError::Missing(key.clone())),
+            (WritePrecondition::Version(want), Some(have)) if have.version == want => Ok(()),
+            (WritePrecondition::Version(want), Some(have)) => Err(OpError::Conflict {
                 key: key.clone(),
                 have: have.version,
                 want,
@@ -185,7 +188,7 @@ impl State {
         }
     }
 
-    fn put(&mut self, put: &Put, revision: Revision, at: Timestamp, touched: &mut Touched) -> Result<OpResult, OpError> {
+    fn put(&mut self, put: &PutOp, revision: Revision, at: Timestamp, touched: &mut Touched) -> Result<OpResult, OpError> {
         self.check(&put.key, put.expect)?;
         // Take the keys of stored resources where there are any, so that all their copies share one text.
         let owner = match &put.owner {
@@ -201,8 +204,8 @@ impl State {
         };
         let old = self.view.get(&put.key).cloned();
         let key = old.as_ref().map_or(&put.key, |old| &old.key).clone();
-        let spec = Json::from(&put.spec);
-        let status = put.status.as_ref().map(Json::from).or_else(|| old.as_ref()?.status.clone());
+        let spec = CompactJson::from(&put.spec);
+        let status = put.status.as_ref().map(CompactJson::from).or_else(|| old.as_ref()?.status.clone());
         if let Some(old) = &old
             && old.spec == spec
             && old.labels == put.labels
@@ -239,7 +242,7 @@ impl State {
         Ok(done)
     }
 
-    fn delete(&mut self, key: &ResourceKey, expect: Expect, touched: &mut Touched) -> Result<OpResult, OpError> {
+    fn delete(&mut self, key: &ResourceKey, expect: WritePrecondition, touched: &mut Touched) -> Result<OpResult, OpError> {
         self.check(key, expect)?;
         if self.view.get(key).is_none() {
             return Ok(OpResult::Unchanged);

@@ -84,26 +84,26 @@ mod tests {
     use serde_json::json;
     use ursa_model::{Kind, ResourceKey};
 
-    use crate::{Changeset, Command, Expect, Op, Put};
+    use crate::{Changeset, PutOp, StoreCommand, WriteOp, WritePrecondition};
 
-    fn all() -> Vec<Command> {
+    fn all() -> Vec<StoreCommand> {
         let key = ResourceKey::new(Kind::MeshService, "m", "s").unwrap();
-        let put = Put {
+        let put = PutOp {
             key: key.clone(),
             labels: [("a".to_owned(), "b".to_owned())].into(),
             spec: json!({"op": "delete", "command": "init", "n": [1, -2, 0.1, 1e300, u64::MAX, null, "\u{1}\"é"]}),
             status: Some(json!({})),
             owner: ResourceKey::mesh_itself("m").ok(),
-            expect: Expect::Version(7),
+            expect: WritePrecondition::Version(7),
         };
-        let ops = vec![Op::Put(put), Op::delete(key)];
+        let ops = vec![WriteOp::Put(put), WriteOp::delete(key)];
         vec![
-            Command::Change(Changeset {
+            StoreCommand::Change(Changeset {
                 ops,
                 ..Changeset::default()
             }),
-            Command::Compact { floor: 3 },
-            Command::RaiseFeatureLevel { level: 4 },
+            StoreCommand::Compact { floor: 3 },
+            StoreCommand::RaiseFeatureLevel { level: 4 },
         ]
     }
 
@@ -113,10 +113,10 @@ mod tests {
         for command in all() {
             let text = serde_json::to_string(&command).unwrap();
             assert!(text.starts_with(r#"{"command":""#), "{text}");
-            assert_eq!(serde_json::from_str::<Command>(&text).unwrap(), command);
+            assert_eq!(serde_json::from_str::<StoreCommand>(&text).unwrap(), command);
             // A `Value` sorts its keys: `at` comes before `command`, and `expect` before `op`.
             let sorted = serde_json::to_string(&serde_json::to_value(&command).unwrap()).unwrap();
-            assert_eq!(serde_json::from_str::<Command>(&sorted).unwrap(), command);
+            assert_eq!(serde_json::from_str::<StoreCommand>(&sorted).unwrap(), command);
         }
     }
 
@@ -132,7 +132,7 @@ mod tests {
             r#"{"command":["change"],"ops":[]}"#,
             r#"{"ops":[]}"#,
         ] {
-            assert!(serde_json::from_str::<Command>(text).is_err(), "{text}");
+            assert!(serde_json::from_str::<StoreCommand>(text).is_err(), "{text}");
         }
     }
 }

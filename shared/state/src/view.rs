@@ -14,10 +14,10 @@ use crate::{
 
 pub(crate) type Objects = RedBlackTreeMapSync<ResourceKey, Arc<Resource>>;
 
-/// The error for a revision that is too old for the view's list of recent changes. [`View::past`] may still have the revision.
+/// The error for a revision that is too old for the view's list of recent changes. [`StoreView::past`] may still have the revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("revision {asked} is no longer kept, the oldest is {oldest}")]
-pub struct Compacted {
+pub struct RevisionCompacted {
     pub asked: Revision,
     /// The oldest revision whose later changes are still available.
     pub oldest: Revision,
@@ -25,7 +25,7 @@ pub struct Compacted {
 
 /// An immutable view of all durable resources at one revision. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct View {
+pub struct StoreView {
     pub(crate) history_id: HistoryId,
     pub(crate) revision: Revision,
     pub(crate) time: Timestamp,
@@ -35,7 +35,7 @@ pub struct View {
     pub(crate) origin: Option<Arc<HistoryOrigin>>,
 }
 
-impl View {
+impl StoreView {
     pub fn history_id(&self) -> HistoryId {
         self.history_id
     }
@@ -86,7 +86,7 @@ impl View {
         self.objects.get(key)
     }
 
-    /// Total size of the replaced and deleted values in the changes that [`View::changes_since`] can return. [`crate::weight`] defines the
+    /// Total size of the replaced and deleted values in the changes that [`StoreView::changes_since`] can return. [`crate::weight`] defines the
     /// size.
     pub fn recent_bytes(&self) -> u64 {
         self.history.recent_bytes()
@@ -120,15 +120,15 @@ impl View {
         later.map(|(_, r)| r).take_while(move |r| r.kind() == kind)
     }
 
-    /// The oldest revision that [`View::changes_since`] accepts. The newest [`crate::RECENT`] revisions are available, unless they were compacted.
+    /// The oldest revision that [`StoreView::changes_since`] accepts. The newest [`crate::RECENT`] revisions are available, unless they were compacted.
     pub fn floor(&self) -> Revision {
         self.history.recent_floor()
     }
 
-    /// Returns the changes after `revision`, oldest first. Fails if `revision` is below [`View::floor`].
-    pub fn changes_since(&self, revision: Revision) -> Result<impl Iterator<Item = &Arc<RevisionChanges>>, Compacted> {
+    /// Returns the changes after `revision`, oldest first. Fails if `revision` is below [`StoreView::floor`].
+    pub fn changes_since(&self, revision: Revision) -> Result<impl Iterator<Item = &Arc<RevisionChanges>>, RevisionCompacted> {
         if revision < self.floor() {
-            return Err(Compacted {
+            return Err(RevisionCompacted {
                 asked: revision,
                 oldest: self.floor(),
             });
@@ -137,8 +137,8 @@ impl View {
     }
 
     /// Returns the view at a recent revision. The cost grows with the number of changes since then. Fails if `revision` is below
-    /// [`View::floor`]. For a future revision, it returns this view.
-    pub fn at(&self, revision: Revision) -> Result<View, Compacted> {
+    /// [`StoreView::floor`]. For a future revision, it returns this view.
+    pub fn at(&self, revision: Revision) -> Result<StoreView, RevisionCompacted> {
         let later: Vec<&Arc<RevisionChanges>> = self.changes_since(revision)?.collect();
         let mut view = self.clone();
         let moved_global = later.iter().any(|c| c.global.is_some());

@@ -1,9 +1,9 @@
 //! Estimates the size of a resource in bytes, which is about the length of its JSON. The limits on stored data and on history use this size. The
 //! result must be the same on every machine and in every version, because `apply` uses it to decide what to pack.
 
-use ursa_model::{Json, Labels, Resource, ResourceKey, json::length};
+use ursa_model::{CompactJson, Labels, Resource, ResourceKey, json::length};
 
-use crate::Put;
+use crate::PutOp;
 
 /// The size of a resource, in bytes.
 pub fn of(resource: &Resource) -> u64 {
@@ -11,7 +11,7 @@ pub fn of(resource: &Resource) -> u64 {
 }
 
 /// The size of a resource after this put, in bytes. A put without a status keeps the stored one.
-pub fn after(put: &Put, stored: Option<&Resource>) -> u64 {
+pub fn after(put: &PutOp, stored: Option<&Resource>) -> u64 {
     names(&put.key, &put.labels) + length(&put.spec) + put.status.as_ref().map_or_else(|| stored.map_or(0, status), length)
 }
 
@@ -21,7 +21,7 @@ fn names(key: &ResourceKey, labels: &Labels) -> u64 {
 }
 
 fn status(resource: &Resource) -> u64 {
-    resource.status.as_ref().map_or(0, Json::length)
+    resource.status.as_ref().map_or(0, CompactJson::length)
 }
 
 #[cfg(test)]

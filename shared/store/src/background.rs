@@ -17,15 +17,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
-use ursa_runtime::error::Chain;
-use ursa_runtime::tasks::{OnExit, StopReason, Tasks};
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::tasks::{OnExit, StopReason, TaskGroup};
 use ursa_runtime::{Backoff, CancellationToken, heartbeat};
-use ursa_state::{HistoryId, View};
+use ursa_state::{HistoryId, StoreView};
 
 use crate::disk;
 use crate::error::OpenError;
-use crate::log::{EntryId, Failure};
-use crate::net::{Peers, Refusal, admission};
+use crate::log::{EntryId, LogFailure};
+use crate::net::{PeerRefusal, RaftPeers, admission};
 use crate::raft::SnapshotRequests;
 use crate::store::{Inner, Store};
 
@@ -36,7 +36,7 @@ const HELLO_PERIOD: Duration = Duration::from_secs(2);
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// Starts the tasks.
-pub(crate) fn spawn(store: &Store, tasks: &Tasks) {
+pub(crate) fn spawn(store: &Store, tasks: &TaskGroup) {
     let inner = store.inner();
     let run = Runner {
         tasks,
@@ -85,7 +85,7 @@ pub(crate) fn spawn(store: &Store, tasks: &Tasks) {
 }
 
 struct Runner<'a> {
-    tasks: &'a Tasks,
+    tasks: &'a TaskGroup,
     closing: &'a CancellationToken,
 }
 
@@ -136,10 +136,10 @@ async fn snapshots(inner: Weak<Inner>, snapshot_requests: Arc<SnapshotRequests>)
 /// Stops the process when the store cannot continue.
 async fn health(
     inner: Weak<Inner>,
-    mut failure: watch::Receiver<Option<Failure>>,
+    mut failure: watch::Receiver<Option<LogFailure>>,
     fatal: Arc<Notify>,
-    mut evicted: Option<watch::Receiver<Option<Refusal>>>,
-    tasks: Tasks,
+    mut evicted: Option<watch::Receiver<Option<PeerRefusal>>>,
+    tasks: TaskGroup,
 ) {
     loop {
         let told = async {
@@ -196,7 +196,7 @@ async fn leader(inner: Weak<Inner>, mut metrics: crate::raft::ServerMetrics, lea
 }
 
 /// Writes the store's history ID to the data folder as soon as the ID is known.
-async fn history(inner: Weak<Inner>, mut views: watch::Receiver<View>, tasks: Tasks, closing: CancellationToken) {
+async fn history(inner: Weak<Inner>, mut views: watch::Receiver<StoreView>, tasks: TaskGroup, closing: CancellationToken) {
     if views.wait_for(|view| view.history_id() != HistoryId::default()).await.is_err() {
         return;
     }
@@ -215,7 +215,7 @@ async fn history(inner: Weak<Inner>, mut views: watch::Receiver<View>, tasks: Ta
             return;
         }
     };
-    let error = Chain(&error).to_string();
+    let error = ErrorChain(&error).to_string();
     tracing::error!(error, "cannot store the id of the history");
     tasks.stop(StopReason::Failed {
         task: "store".to_owned(),
@@ -224,7 +224,7 @@ async fn history(inner: Weak<Inner>, mut views: watch::Receiver<View>, tasks: Ta
 }
 
 /// Sets the history id when this node is the first leader of a new group. Nothing else is written before that, see `store::submit`.
-async fn founder(inner: Weak<Inner>, views: watch::Receiver<View>, peers: Peers, closing: CancellationToken) {
+async fn founder(inner: Weak<Inner>, views: watch::Receiver<StoreView>, peers: RaftPeers, closing: CancellationToken) {
     let mut leads = peers.leader();
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     while views.borrow().history_id() == HistoryId::default() {
@@ -250,7 +250,7 @@ async fn founder(inner: Weak<Inner>, views: watch::Receiver<View>, peers: Peers,
 
 /// Grows a single-node Raft group: adds each configured member as soon as it has caught up. The operator must resolve any other difference
 /// between the configured and the actual members.
-async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, closing: CancellationToken) {
+async fn grow(inner: Weak<Inner>, peers: RaftPeers, members: BTreeMap<u64, String>, closing: CancellationToken) {
     let me = peers.node_id();
     let mut leads = peers.leader();
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
@@ -291,7 +291,7 @@ async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, 
 
 /// Periodically sends a `hello` request, which identifies this node, to the other Raft members. Each receiver checks that this node still
 /// has the data folder that the receiver has recorded for it.
-async fn hellos(peers: Peers, closing: CancellationToken) {
+async fn hellos(peers: RaftPeers, closing: CancellationToken) {
     let mut ticker = heartbeat::every_spread(HELLO_PERIOD, &closing);
     while ticker.tick().await {
         join_all(peers.others().into_iter().map(|id| greet(&peers, id))).await;
@@ -300,7 +300,7 @@ async fn hellos(peers: Peers, closing: CancellationToken) {
 
 /// Sends a `hello` request to `node`, and a second one if the answer was delayed. Followers time no other calls to each other, so a
 /// flapping link would otherwise look like a long one, and slow down elections.
-async fn greet(peers: &Peers, node: u64) {
+async fn greet(peers: &RaftPeers, node: u64) {
     let has_answered = admission::say_hello(peers, node).await.is_ok();
     if has_answered && peers.shared.round_trips.lock().was_delayed(node) {
         let _ = admission::say_hello(peers, node).await;

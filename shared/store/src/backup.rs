@@ -4,7 +4,7 @@
 //! "URSABACK"       8
 //! format           4   a newer one is refused with an error that names it
 //! length of head   4
-//! head             JSON, see [`Head`]
+//! head             JSON, see [`BackupHeader`]
 //! content          the state's own document
 //! length           8   of the content
 //! sha256          32   over everything before it
@@ -16,7 +16,7 @@
 //! - A file that is incomplete, changed or of a newer version is refused before anything is restored from it. The error says what to do.
 //! - Writing needs little memory, because the state is shared with the running store and not copied.
 //!
-//! [`Export`] writes a backup while the store runs. [`restore`] creates a new node from a backup. [`recover`] creates one from the data
+//! [`StateExport`] writes a backup while the store runs. [`restore`] creates a new node from a backup. [`recover`] creates one from the data
 //! folder of a group that lost its majority.
 mod disk;
 mod export;
@@ -34,10 +34,10 @@ use sha2::{Digest, Sha256};
 use ursa_model::Timestamp;
 use ursa_pki::age;
 use ursa_runtime::tls::ServerCa;
-use ursa_state::{HistoryId, HistoryOrigin, Revision, SnapshotError, State};
+use ursa_state::{HistoryId, HistoryOrigin, Revision, SnapshotError, StoreState};
 
 pub(crate) use disk::Overlay;
-pub use export::Export;
+pub use export::StateExport;
 use offline::raise;
 pub(crate) use offline::settle;
 pub(crate) use restore::is_finished;
@@ -55,7 +55,7 @@ const CHUNK: usize = 64 << 10;
 /// The header of a backup, which describes its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Head {
+pub struct BackupHeader {
     /// Version of the program that wrote the backup.
     pub program: String,
     pub history: HistoryId,
@@ -80,7 +80,7 @@ pub struct Head {
     pub server_ca: Option<ServerCa>,
 }
 
-impl Head {
+impl BackupHeader {
     /// Number of all resources.
     pub fn resources(&self) -> u64 {
         self.kinds.values().sum()
@@ -150,9 +150,9 @@ impl From<SnapshotError> for Error {
 ///
 /// # Errors
 /// See [`Error`].
-pub fn write(head: &Head, state: &State, recipients: &[age::Recipient], out: impl Write) -> Result<(), Error> {
+pub fn write(head: &BackupHeader, state: &StoreState, recipients: &[age::AgeRecipient], out: impl Write) -> Result<(), Error> {
     let mut out = Summed {
-        out: age::Writer::new(recipients, out)?,
+        out: age::EncryptingWriter::new(recipients, out)?,
         sum: Sha256::new(),
         written: 0,
     };
@@ -194,25 +194,25 @@ impl<W: Write> Write for Summed<W> {
 }
 
 /// A backup that is being read. Its header has been read, and the file can be decrypted. The rest of the file is not checked yet.
-pub struct Backup<R: BufRead> {
-    pub head: Head,
-    body: Body<age::Reader<R>>,
+pub struct BackupReader<R: BufRead> {
+    pub head: BackupHeader,
+    body: Body<age::DecryptingReader<R>>,
 }
 
-impl<R: BufRead> std::fmt::Debug for Backup<R> {
+impl<R: BufRead> std::fmt::Debug for BackupReader<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Backup").field("head", &self.head).finish_non_exhaustive()
+        f.debug_struct("BackupReader").field("head", &self.head).finish_non_exhaustive()
     }
 }
 
-impl<R: BufRead> Backup<R> {
+impl<R: BufRead> BackupReader<R> {
     /// Opens a backup and reads its header. Like all methods of this type, it blocks on the reader.
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn open(identities: &[age::Identity], input: R) -> Result<Self, Error> {
+    pub fn open(identities: &[age::AgeIdentity], input: R) -> Result<Self, Error> {
         let mut body = Body {
-            input: age::Reader::new(identities, input)?,
+            input: age::DecryptingReader::new(identities, input)?,
             ahead: Vec::new(),
             given: 0,
             sum: Sha256::new(),
@@ -257,8 +257,8 @@ impl<R: BufRead> Backup<R> {
     ///
     /// # Errors
     /// The file is incomplete, damaged, or of a newer version.
-    pub fn state(mut self) -> Result<State, Error> {
-        let read = State::read_snapshot(&mut self.body);
+    pub fn state(mut self) -> Result<StoreState, Error> {
+        let read = StoreState::read_snapshot(&mut self.body);
         // Parsing a damaged file often fails before the checksum is verified. Report the checksum error in that case, because it is more
         // useful than the parse error.
         let state = match read {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use ursa_state::{Changeset, Command};
+use ursa_state::{Changeset, StoreCommand};
 
 use crate::entry::EntryId;
 
@@ -32,46 +32,46 @@ const MEMBERS: u8 = 2;
 
 /// A command with its encoding. It is encoded once, by the node that proposes it, outside of the Raft core's loop.
 #[derive(Clone)]
-pub struct Proposal {
-    /// The decoded command, until [`Proposal::take_command`] has dropped it from all clones.
-    decoded: Arc<Mutex<Option<Arc<Command>>>>,
+pub struct RaftProposal {
+    /// The decoded command, until [`RaftProposal::take_command`] has dropped it from all clones.
+    decoded: Arc<Mutex<Option<Arc<StoreCommand>>>>,
     encoded: Bytes,
 }
 
-impl Proposal {
+impl RaftProposal {
     /// Encodes a command, and checks that it can be decoded again. An entry that cannot be decoded would stop every replica at its next
     /// start. The leader applies the decoded command, so it gets exactly the same values as the followers.
     ///
     /// # Errors
     /// The command cannot be written as JSON, or its JSON cannot be read back (it is nested too deeply, or has an invalid name).
-    pub fn new(command: &Command) -> Result<Self, serde_json::Error> {
+    pub fn new(command: &StoreCommand) -> Result<Self, serde_json::Error> {
         Self::at(command, FIRST)
     }
 
-    /// Like [`Proposal::new`], but uses the encoding of the feature level `level`.
+    /// Like [`RaftProposal::new`], but uses the encoding of the feature level `level`.
     ///
     /// # Errors
-    /// The errors of [`Proposal::new`].
-    pub(crate) fn at(command: &Command, level: u32) -> Result<Self, serde_json::Error> {
+    /// The errors of [`RaftProposal::new`].
+    pub(crate) fn at(command: &StoreCommand, level: u32) -> Result<Self, serde_json::Error> {
         let mut encoded = vec![version_at(level), COMMAND];
         serde_json::to_writer(&mut encoded, command)?;
         let read = serde_json::from_slice(encoded.get(2..).unwrap_or_default())?;
         Ok(Self::of(read, encoded.into()))
     }
 
-    fn of(command: Command, encoded: Bytes) -> Self {
+    fn of(command: StoreCommand, encoded: Bytes) -> Self {
         let decoded = Arc::new(Mutex::new(Some(Arc::new(command))));
         Self { decoded, encoded }
     }
 
-    /// Decodes a proposal that [`Proposal::new`] encoded on another node.
+    /// Decodes a proposal that [`RaftProposal::new`] encoded on another node.
     ///
     /// # Errors
     /// The bytes are not a valid encoded command.
     pub fn decode(encoded: Bytes) -> Result<Self, String> {
-        match Payload::decode(&encoded)? {
-            Payload::Command(Self { decoded, .. }) => Ok(Self { decoded, encoded }),
-            Payload::Blank | Payload::Members(_) => Err("it is not a command".to_owned()),
+        match EntryPayload::decode(&encoded)? {
+            EntryPayload::Command(Self { decoded, .. }) => Ok(Self { decoded, encoded }),
+            EntryPayload::Blank | EntryPayload::Members(_) => Err("it is not a command".to_owned()),
         }
     }
 
@@ -84,22 +84,22 @@ impl Proposal {
     ///
     /// # Errors
     /// The encoding has changed in memory since it was first decoded.
-    pub fn command(&self) -> Result<Arc<Command>, serde_json::Error> {
+    pub fn command(&self) -> Result<Arc<StoreCommand>, serde_json::Error> {
         let kept = self.decoded.lock().clone();
         kept.map_or_else(|| self.decode_again(), Ok)
     }
 
-    /// Like [`Proposal::command`], and frees the decoded form, which takes several times the memory of the encoding. The log's cache
+    /// Like [`RaftProposal::command`], and frees the decoded form, which takes several times the memory of the encoding. The log's cache
     /// keeps an applied entry only to send it to other nodes.
     ///
     /// # Errors
-    /// The errors of [`Proposal::command`].
-    pub(crate) fn take_command(&self) -> Result<Arc<Command>, serde_json::Error> {
+    /// The errors of [`RaftProposal::command`].
+    pub(crate) fn take_command(&self) -> Result<Arc<StoreCommand>, serde_json::Error> {
         let kept = self.decoded.lock().take();
         kept.map_or_else(|| self.decode_again(), Ok)
     }
 
-    fn decode_again(&self) -> Result<Arc<Command>, serde_json::Error> {
+    fn decode_again(&self) -> Result<Arc<StoreCommand>, serde_json::Error> {
         serde_json::from_slice(self.encoded.get(2..).unwrap_or_default()).map(Arc::new)
     }
 
@@ -112,49 +112,49 @@ impl Proposal {
     /// bugs.
     #[cfg(feature = "defects")]
     pub(crate) fn under_new_id(&self) -> Self {
-        let Ok(Command::Change(mut set)) = self.command().map(Arc::unwrap_or_clone) else {
+        let Ok(StoreCommand::Change(mut set)) = self.command().map(Arc::unwrap_or_clone) else {
             return self.clone();
         };
         set.id = ursa_state::RequestId(uuid::Uuid::new_v4().as_u128());
-        Self::new(&Command::Change(set)).unwrap_or_else(|_| self.clone())
+        Self::new(&StoreCommand::Change(set)).unwrap_or_else(|_| self.clone())
     }
 }
 
 /// Leaves out the command's content, because this text appears in the program's log and the content may be a Secret.
-impl fmt::Display for Proposal {
+impl fmt::Display for RaftProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.command().as_deref() {
-            Ok(Command::Init { history }) => write!(f, "init {history}"),
-            Ok(Command::Change(Changeset { id, ops, .. })) => write!(f, "changeset {id} of {} ops", ops.len()),
-            Ok(Command::Compact { floor }) => write!(f, "compact to {floor}"),
-            Ok(Command::RaiseFeatureLevel { level }) => write!(f, "feature level {level}"),
+            Ok(StoreCommand::Init { history }) => write!(f, "init {history}"),
+            Ok(StoreCommand::Change(Changeset { id, ops, .. })) => write!(f, "changeset {id} of {} ops", ops.len()),
+            Ok(StoreCommand::Compact { floor }) => write!(f, "compact to {floor}"),
+            Ok(StoreCommand::RaiseFeatureLevel { level }) => write!(f, "feature level {level}"),
             Err(_) => f.write_str("a damaged command"),
         }
     }
 }
 
-impl fmt::Debug for Proposal {
+impl fmt::Debug for RaftProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl PartialEq for Proposal {
+impl PartialEq for RaftProposal {
     fn eq(&self, other: &Self) -> bool {
         self.encoded == other.encoded
     }
 }
 
 // openraft requires serde on its data types. Nothing is stored or sent in this form.
-impl Serialize for Proposal {
+impl Serialize for RaftProposal {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.command().map_err(serde::ser::Error::custom)?.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Proposal {
+impl<'de> Deserialize<'de> for RaftProposal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::new(&Command::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+        Self::new(&StoreCommand::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
@@ -180,7 +180,7 @@ impl MemberAddress {
 
 /// Members of a group. There are two sets of voters while the membership changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Members {
+pub struct RaftMembers {
     pub voters: Vec<BTreeSet<u64>>,
     /// Voters and learners.
     pub nodes: BTreeMap<u64, MemberAddress>,
@@ -190,7 +190,7 @@ pub struct Members {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMembers {
     pub since: Option<EntryId>,
-    pub members: Members,
+    pub members: RaftMembers,
 }
 
 /// Version of the command encoding at a feature level.
@@ -213,14 +213,14 @@ fn is_known(version: u8) -> bool {
 
 /// The content of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Payload {
+pub enum EntryPayload {
     /// The empty entry that a newly elected leader appends first.
     Blank,
-    Command(Proposal),
-    Members(Members),
+    Command(RaftProposal),
+    Members(RaftMembers),
 }
 
-impl Payload {
+impl EntryPayload {
     /// Encodes this payload for storage in the log.
     pub fn encode(&self) -> Bytes {
         match self {
@@ -234,7 +234,7 @@ impl Payload {
         }
     }
 
-    /// Reverses [`Payload::encode`].
+    /// Reverses [`EntryPayload::encode`].
     ///
     /// # Errors
     /// A message that says what is wrong with the bytes.
@@ -243,7 +243,7 @@ impl Payload {
             [VERSION, BLANK] => Ok(Self::Blank),
             [version, COMMAND, json @ ..] if is_known(*version) => {
                 let command = serde_json::from_slice(json).map_err(|error| format!("the command cannot be read: {error}"))?;
-                Ok(Self::Command(Proposal::of(command, Bytes::copy_from_slice(bytes))))
+                Ok(Self::Command(RaftProposal::of(command, Bytes::copy_from_slice(bytes))))
             }
             [VERSION, MEMBERS, json @ ..] => serde_json::from_slice(json)
                 .map(Self::Members)
@@ -265,36 +265,36 @@ mod tests {
 
     #[test]
     fn taken_command_is_freed_in_all_clones_and_can_be_read_again() {
-        let command = Command::Compact { floor: 7 };
-        let proposal = Proposal::new(&command).unwrap();
+        let command = StoreCommand::Compact { floor: 7 };
+        let proposal = RaftProposal::new(&command).unwrap();
         let cached = proposal.clone();
         let taken = proposal.take_command().unwrap();
         assert_eq!((&*taken, Arc::strong_count(&taken)), (&command, 1));
         assert_eq!(*cached.take_command().unwrap(), command);
     }
 
-    fn golden(payload: &Payload, text: &str) {
+    fn golden(payload: &EntryPayload, text: &str) {
         let bytes = payload.encode();
         assert_eq!(&bytes[..1], [VERSION]);
         assert_eq!(std::str::from_utf8(&bytes[2..]).unwrap(), text);
-        assert_eq!(&Payload::decode(&bytes).unwrap(), payload);
+        assert_eq!(&EntryPayload::decode(&bytes).unwrap(), payload);
     }
 
-    fn command(command: Command) -> Payload {
-        Payload::Command(Proposal::new(&command).unwrap())
+    fn command(command: StoreCommand) -> EntryPayload {
+        EntryPayload::Command(RaftProposal::new(&command).unwrap())
     }
 
     /// Later versions must be able to read these encodings. Add new cases here, but never change an existing one.
     #[test]
     fn payloads_match_their_golden_bytes() {
-        golden(&Payload::Blank, "");
+        golden(&EntryPayload::Blank, "");
         golden(
-            &command(Command::Init { history: HistoryId(10) }),
+            &command(StoreCommand::Init { history: HistoryId(10) }),
             r#"{"command":"init","history":"0000000000000000000000000000000a"}"#,
         );
-        golden(&command(Command::Compact { floor: 7 }), r#"{"command":"compact","floor":7}"#);
+        golden(&command(StoreCommand::Compact { floor: 7 }), r#"{"command":"compact","floor":7}"#);
         golden(
-            &command(Command::RaiseFeatureLevel { level: 2 }),
+            &command(StoreCommand::RaiseFeatureLevel { level: 2 }),
             r#"{"command":"raise_feature_level","level":2}"#,
         );
         let set = Changeset {
@@ -302,7 +302,7 @@ mod tests {
             actor: "me".to_owned(),
             ..Changeset::default()
         };
-        let expected = command(Command::Change(set.clone()));
+        let expected = command(StoreCommand::Change(set.clone()));
         let bytes = expected.encode();
         let text = std::str::from_utf8(&bytes[2..]).unwrap();
         assert!(
@@ -310,47 +310,47 @@ mod tests {
             "{text}"
         );
         assert!(text.ends_with(r#","mode":"atomic","ops":[],"actor":"me"}"#), "{text}");
-        let members = Members {
+        let members = RaftMembers {
             voters: vec![BTreeSet::from([1, 2])],
             nodes: BTreeMap::from([(1, MemberAddress::at("a:1")), (2, MemberAddress::default())]),
         };
         golden(
-            &Payload::Members(members),
+            &EntryPayload::Members(members),
             r#"{"voters":[[1,2]],"nodes":{"1":{"address":"a:1"},"2":{"address":""}}}"#,
         );
         let moved = MemberAddress {
             moved: true,
             ..MemberAddress::at("b:1")
         };
-        let members = Members {
+        let members = RaftMembers {
             voters: vec![BTreeSet::from([1])],
             nodes: BTreeMap::from([(1, moved)]),
         };
         golden(
-            &Payload::Members(members),
+            &EntryPayload::Members(members),
             r#"{"voters":[[1]],"nodes":{"1":{"address":"b:1","moved":true}}}"#,
         );
     }
 
     #[test]
     fn unknown_payload_version_or_kind_is_named_in_the_error() {
-        assert!(Payload::decode(&[]).unwrap_err().contains("empty"));
-        assert!(Payload::decode(&[2, 0]).unwrap_err().contains("version 2"));
-        assert!(Payload::decode(&[1, 9]).unwrap_err().contains("kind 9"));
-        assert!(Payload::decode(b"\x01\x01{").unwrap_err().contains("command cannot be read"));
+        assert!(EntryPayload::decode(&[]).unwrap_err().contains("empty"));
+        assert!(EntryPayload::decode(&[2, 0]).unwrap_err().contains("version 2"));
+        assert!(EntryPayload::decode(&[1, 9]).unwrap_err().contains("kind 9"));
+        assert!(EntryPayload::decode(b"\x01\x01{").unwrap_err().contains("command cannot be read"));
     }
 
     #[test]
     fn command_that_would_not_decode_is_rejected() {
         let delete = |key| {
-            Command::Change(Changeset {
-                ops: vec![ursa_state::Op::delete(key)],
+            StoreCommand::Change(Changeset {
+                ops: vec![ursa_state::WriteOp::delete(key)],
                 ..Changeset::default()
             })
         };
-        assert!(Proposal::new(&delete(ResourceKey::mesh_itself("default").unwrap())).is_ok());
+        assert!(RaftProposal::new(&delete(ResourceKey::mesh_itself("default").unwrap())).is_ok());
         assert!(
-            Proposal::new(&delete(ResourceKey::first(Kind::Mesh, ""))).is_err(),
+            RaftProposal::new(&delete(ResourceKey::first(Kind::Mesh, ""))).is_err(),
             "a key without a name"
         );
     }
@@ -361,7 +361,7 @@ mod tests {
             actor: "hunter2".to_owned(),
             ..Changeset::default()
         };
-        let proposal = Proposal::new(&Command::Change(set)).unwrap();
+        let proposal = RaftProposal::new(&StoreCommand::Change(set)).unwrap();
         assert!(!format!("{proposal} {proposal:?}").contains("hunter2"));
     }
 }

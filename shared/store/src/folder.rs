@@ -21,7 +21,7 @@ use ursa_runtime::lock::{self, DataLock};
 use ursa_state::HistoryId;
 use uuid::Uuid;
 
-use crate::disk::{self, Disk};
+use crate::disk::{self, FileSystem};
 
 /// The layout version that this program writes. Version 2 added the folder's id and its start count, and version 3 added encryption. Older
 /// folders are upgraded.
@@ -90,10 +90,10 @@ struct Node {
     encrypted: bool,
 }
 
-/// A data folder that this process has locked. `Folder::open` returns the lock separately, and the log's writer holds it.
+/// A data folder that this process has locked. `DataFolder::open` returns the lock separately, and the log's writer holds it.
 #[derive(Debug)]
-pub struct Folder {
-    disk: Arc<dyn Disk>,
+pub struct DataFolder {
+    disk: Arc<dyn FileSystem>,
     dir: PathBuf,
     node: Node,
     lock: WeakLock,
@@ -145,12 +145,12 @@ impl Node {
     }
 }
 
-impl Folder {
+impl DataFolder {
     /// Opens and locks the folder, and creates it if it is missing. Blocks on the disk.
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, node_id: u64) -> Result<(Self, Option<Arc<DataLock>>), Error> {
+    pub fn open(disk: Arc<dyn FileSystem>, dir: &Path, node_id: u64) -> Result<(Self, Option<Arc<DataLock>>), Error> {
         let io = |action, path: &Path| {
             let path = path.to_owned();
             move |source| Error::Io { action, path, source }
@@ -246,7 +246,7 @@ impl Folder {
     }
 
     /// The disk of the folder.
-    pub fn disk(&self) -> &Arc<dyn Disk> {
+    pub fn disk(&self) -> &Arc<dyn FileSystem> {
         &self.disk
     }
 
@@ -362,7 +362,7 @@ impl Folder {
     }
 }
 
-fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Error> {
+fn read(disk: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, Error> {
     match disk::read_file(disk, path, MAX_FILE) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -374,7 +374,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-fn has_log(disk: &dyn Disk, dir: &Path) -> bool {
+fn has_log(disk: &dyn FileSystem, dir: &Path) -> bool {
     disk.list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(".log")))
 }
 
@@ -385,8 +385,8 @@ mod tests {
 
     const DIR: &str = "/node";
 
-    fn open(disk: &SimDisk, node_id: u64) -> Result<Folder, Error> {
-        Folder::open(Arc::new(disk.clone()), Path::new(DIR), node_id).map(|(folder, _)| folder)
+    fn open(disk: &SimDisk, node_id: u64) -> Result<DataFolder, Error> {
+        DataFolder::open(Arc::new(disk.clone()), Path::new(DIR), node_id).map(|(folder, _)| folder)
     }
 
     #[test]

@@ -19,7 +19,7 @@
 //! ```no_run
 //! # use std::sync::Arc;
 //! # use ursa_store::{Store, StoreConfig, disk::RealDisk};
-//! # async fn example(tasks: ursa_runtime::Tasks, set: ursa_state::Changeset) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example(tasks: ursa_runtime::TaskGroup, set: ursa_state::Changeset) -> Result<(), Box<dyn std::error::Error>> {
 //! let store = Store::open(StoreConfig::new("/var/lib/ursa/store", 1), Arc::new(RealDisk), &tasks).await?;
 //! let applied = store.propose(set).await?;
 //! assert!(store.view().revision() >= applied.revision);
@@ -58,10 +58,10 @@ mod tests;
 
 pub use error::{Error, OpenError};
 pub use folder::{holds_node, node_in};
-pub use level::Levels;
-pub use net::{ClusterConfig, NodeTls, PeerNode, PeerStatus, Peers, QuorumContact, Refusal, lease_for};
-pub use raft::Timings;
-pub use seal::{Encryption, Kek, KeyId};
+pub use level::FeatureLevelRange;
+pub use net::{ClusterConfig, NodeTls, PeerNode, PeerRefusal, PeerStatus, QuorumContact, RaftPeers, lease_for};
+pub use raft::RaftTimings;
+pub use seal::{EncryptionSettings, KeyEncryptionKey, KeyId};
 pub use store::leader_write::LeaderWriteError;
-pub use store::members::{Ledger as MemberLedger, MemberChange, MemberDone, MemberError, Objection};
-pub use store::{EncryptionStatus, FirstStart, Role, Store, StoreConfig, StoreStatus};
+pub use store::members::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError, MembershipLedger};
+pub use store::{EncryptionStatus, FirstStart, RaftRole, Store, StoreConfig, StoreStatus};

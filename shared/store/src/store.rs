@@ -28,24 +28,24 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use ursa_runtime::CancellationToken;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{self, Deadline};
-use ursa_runtime::tasks::Tasks;
-use ursa_state::{Command, HistoryId, Revision, View};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::{HistoryId, Revision, StoreCommand, StoreView};
 
 use crate::backup;
 use crate::codec::MemberAddress;
-use crate::disk::Disk;
+use crate::disk::FileSystem;
 use crate::error::{Error, OpenError};
-use crate::folder::Folder;
-use crate::level::Levels;
-use crate::local::Local;
-use crate::log::{self, EntryId, Log};
+use crate::folder::DataFolder;
+use crate::level::FeatureLevelRange;
+use crate::local::LocalDb;
+use crate::log::{self, EntryId, WriteAheadLog};
 use crate::net::wire::Barrier;
-use crate::net::{ClusterConfig, Contact, PeerStatus, Peers, QuorumContact};
-use crate::raft::{self, Confirmed, Entries, Entry, Raft, Timings};
-use crate::seal::{Encryption, Keys};
-use crate::snapshot::Snapshots;
+use crate::net::{ClusterConfig, Contact, PeerStatus, QuorumContact, RaftPeers};
+use crate::raft::{self, Confirmed, Entries, Entry, Raft, RaftTimings};
+use crate::seal::{DataKeyRing, EncryptionSettings};
+use crate::snapshot::SnapshotFolder;
 
 pub(crate) use cluster::is_address;
 pub use encryption::EncryptionStatus;
@@ -74,9 +74,9 @@ pub struct StoreConfig {
     /// What the node does on its first start. The default is [`FirstStart::Found`].
     pub first_start: FirstStart,
     /// The Raft timeouts and intervals, and how often snapshots are made.
-    pub timings: Timings,
+    pub timings: RaftTimings,
     /// Size settings of the Raft log.
-    pub log: log::Options,
+    pub log: log::LogOptions,
     /// Maximum size of an encoded changeset, in bytes. The default is 3 MiB, which fits into one gRPC message of 4 MiB together with its
     /// overhead.
     pub max_changeset_bytes: usize,
@@ -93,15 +93,15 @@ pub struct StoreConfig {
     pub recovery_timeout: Duration,
     /// Encryption at rest. By default, keys are generated at the first start and kept in the data folder. `None` turns encryption off, and
     /// a folder that is already encrypted is then refused.
-    pub encryption: Option<Encryption>,
+    pub encryption: Option<EncryptionSettings>,
     /// Returns the feature level that the stored resources need. It runs every two seconds, so it must be quick. Default: the first level.
-    pub needed_level: fn(&View) -> u32,
+    pub needed_level: fn(&StoreView) -> u32,
     /// For tests: a transport to use instead of the real network connections to the other members.
     #[cfg(any(test, debug_assertions))]
-    pub transport: Option<Arc<dyn crate::testing::Transport>>,
+    pub transport: Option<Arc<dyn crate::testing::PeerTransport>>,
     /// For tests: the range of feature levels that the node supports, instead of the range of this build.
     #[cfg(any(test, debug_assertions))]
-    pub levels: Levels,
+    pub levels: FeatureLevelRange,
 }
 
 impl StoreConfig {
@@ -112,34 +112,34 @@ impl StoreConfig {
             node_id,
             cluster: None,
             first_start: FirstStart::default(),
-            timings: Timings::default(),
-            log: log::Options::default(),
+            timings: RaftTimings::default(),
+            log: log::LogOptions::default(),
             max_changeset_bytes: 3 << 20,
             max_bytes: 2 << 30,
             propose_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(5),
             recovery_timeout: Duration::from_secs(60),
-            encryption: Some(Encryption::default()),
+            encryption: Some(EncryptionSettings::default()),
             needed_level: |_| crate::level::FIRST,
             #[cfg(any(test, debug_assertions))]
             transport: None,
             #[cfg(any(test, debug_assertions))]
-            levels: Levels::BUILT,
+            levels: FeatureLevelRange::BUILT,
         }
     }
 
     /// The feature levels that this program knows.
-    pub(crate) fn levels(&self) -> Levels {
+    pub(crate) fn levels(&self) -> FeatureLevelRange {
         #[cfg(any(test, debug_assertions))]
         return self.levels;
         #[cfg(not(any(test, debug_assertions)))]
-        Levels::BUILT
+        FeatureLevelRange::BUILT
     }
 }
 
 /// Role of this node in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     Leader,
     Follower,
     Candidate,
@@ -153,7 +153,7 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoreStatus {
     pub node_id: u64,
-    pub role: Role,
+    pub role: RaftRole,
     pub term: u64,
     pub leader: Option<u64>,
     /// All members with their addresses.
@@ -172,7 +172,7 @@ pub struct StoreStatus {
     /// The feature level of the group, as far as this node has applied the log. The next field, `levels`, is the range that this program
     /// supports.
     pub level: u32,
-    pub levels: Levels,
+    pub levels: FeatureLevelRange,
     /// Whether this node has applied everything that it had stored before its start.
     pub recovered: bool,
     /// Whether this node has been admitted to the Raft group. Until then, it neither votes nor counts towards a majority.
@@ -184,7 +184,7 @@ pub struct StoreStatus {
     /// How long this leader has had uncommitted entries without committing any. It is zero on other nodes.
     pub commit_wait: Duration,
     /// The Raft timeouts and intervals that apply now, see [`Store::timings`].
-    pub timings: Timings,
+    pub timings: RaftTimings,
     /// The longest round trip between any two members.
     pub longest_round_trip: Duration,
     /// Why the disk of this node refuses writes, if it does.
@@ -210,27 +210,27 @@ type Barriers = BTreeMap<(u64, u64), Arc<coalesce::Coalescer<Barrier>>>;
 
 pub(crate) struct Inner {
     pub(crate) config: StoreConfig,
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) folder: Arc<Mutex<Folder>>,
+    pub(crate) disk: Arc<dyn FileSystem>,
+    pub(crate) folder: Arc<Mutex<DataFolder>>,
     pub(crate) raft: Raft,
-    pub(crate) log: Log<Entry>,
+    pub(crate) log: WriteAheadLog<Entry>,
     confirmed: Arc<Confirmed>,
     /// Why the disk refuses writes at the moment, if it does.
-    pub(crate) refused: watch::Receiver<Option<log::Refused>>,
+    pub(crate) refused: watch::Receiver<Option<log::DiskWriteRefused>>,
     /// The term in which this node leads, and the deadline by which all followers should have responded in that term.
     all_had_time: Mutex<Option<(u64, Deadline)>>,
-    pub(crate) snapshots: Arc<Snapshots>,
-    views: watch::Receiver<View>,
+    pub(crate) snapshots: Arc<SnapshotFolder>,
+    views: watch::Receiver<StoreView>,
     watchers: Weak<watchers::Watchers>,
     applied: watch::Receiver<Option<EntryId>>,
     level: watch::Receiver<u32>,
     /// The other members, or `None` in a single-node group.
-    pub(crate) peers: Option<Peers>,
+    pub(crate) peers: Option<RaftPeers>,
     pub(crate) leader: watch::Sender<Option<u64>>,
     contact: watch::Receiver<QuorumContact>,
-    pub(crate) local: Option<Local>,
+    pub(crate) local: Option<LocalDb>,
     pub(crate) size: Arc<size::Size>,
-    pub(crate) keys: Keys,
+    pub(crate) keys: DataKeyRing,
     pub(crate) encryption: encryption::Progress,
     recovered: watch::Sender<bool>,
     /// Cancelled by [`Store::shutdown`].
@@ -268,7 +268,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`OpenError`]. The store refuses to open rather than lose acknowledged data.
-    pub fn open(config: StoreConfig, disk: Arc<dyn Disk>, tasks: &Tasks) -> BoxFuture<'_, Result<Self, OpenError>> {
+    pub fn open(config: StoreConfig, disk: Arc<dyn FileSystem>, tasks: &TaskGroup) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
             let identity = cluster::identity(&config)?;
             let (at, on) = (config.clone(), disk.clone());
@@ -303,8 +303,8 @@ impl Store {
             let entries = Entries::new(log.clone(), confirmed.clone(), disk.clone());
             let encryption = encryption::Progress::new(&keys);
             let started = raft::start(config.node_id, &config.timings, entries, machine, peers.clone()).await;
-            let raft = started.map_err(|error| OpenError::Start(Chain(&error).to_string()))?;
-            let local = Local::open(&*disk, &folder, &keys, refused.clone());
+            let raft = started.map_err(|error| OpenError::Start(ErrorChain(&error).to_string()))?;
+            let local = LocalDb::open(&*disk, &folder, &keys, refused.clone());
             let store = Self {
                 inner: Arc::new(Inner {
                     config,
@@ -357,7 +357,7 @@ impl Store {
     /// Creates the group if there is none. In a single-node group, this node then becomes leader without waiting for an election timeout.
     async fn form_alone(&self) -> Result<(), OpenError> {
         let Inner { raft, config, .. } = &*self.inner;
-        let failed = |error: &(dyn std::error::Error + 'static)| OpenError::Start(Chain(error).to_string());
+        let failed = |error: &(dyn std::error::Error + 'static)| OpenError::Start(ErrorChain(error).to_string());
         let is_member = raft.is_initialized().await.map_err(|error| failed(&error))?;
         if !is_member && config.first_start == FirstStart::Found {
             raft.initialize(BTreeMap::from([(config.node_id, MemberAddress::default())]))
@@ -404,7 +404,7 @@ impl Store {
     /// Assigns a random id to the store's revision history, unless the history already has an id.
     pub(crate) async fn begin_history(&self) -> Result<(), Error> {
         let history = HistoryId(uuid::Uuid::new_v4().as_u128());
-        self.submit(&Command::Init { history }).await?;
+        self.submit(&StoreCommand::Init { history }).await?;
         tracing::info!(history = %self.view().history_id(), "a new history begins");
         Ok(())
     }
@@ -435,12 +435,12 @@ impl Store {
     }
 
     /// The newest view on this node. It may lag behind the rest of the group; compare its revision to see by how much.
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> StoreView {
         self.inner.views.borrow().clone()
     }
 
     /// Returns a watch of the newest view. A slow receiver skips intermediate views.
-    pub fn subscribe(&self) -> watch::Receiver<View> {
+    pub fn subscribe(&self) -> watch::Receiver<StoreView> {
         self.inner.views.clone()
     }
 
@@ -448,7 +448,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Unavailable`] at the deadline, [`Error::Stopped`].
-    pub fn wait_applied(&self, revision: Revision, deadline: Deadline) -> BoxFuture<'_, Result<View, Error>> {
+    pub fn wait_applied(&self, revision: Revision, deadline: Deadline) -> BoxFuture<'_, Result<StoreView, Error>> {
         Box::pin(async move {
             let mut views = self.inner.views.clone();
             let applied = views.wait_for(|view| view.revision() >= revision);
@@ -472,18 +472,18 @@ impl Store {
         let contact = *self.inner.contact.borrow();
         let peers = self.inner.peers.as_ref();
         let role = match (&metrics.running_state, metrics.state) {
-            _ if self.inner.core_ended.load(Ordering::Acquire) => Role::Stopped,
-            (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
-            (Ok(()), ServerState::Leader) => Role::Leader,
-            (Ok(()), ServerState::Follower) => Role::Follower,
-            (Ok(()), ServerState::Candidate) => Role::Candidate,
-            (Ok(()), ServerState::Learner) => Role::Learner,
+            _ if self.inner.core_ended.load(Ordering::Acquire) => RaftRole::Stopped,
+            (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
+            (Ok(()), ServerState::Leader) => RaftRole::Leader,
+            (Ok(()), ServerState::Follower) => RaftRole::Follower,
+            (Ok(()), ServerState::Candidate) => RaftRole::Candidate,
+            (Ok(()), ServerState::Learner) => RaftRole::Learner,
         };
         StoreStatus {
             node_id: metrics.id,
             role,
             term: metrics.current_term,
-            leader: metrics.current_leader.filter(|_| role != Role::Stopped),
+            leader: metrics.current_leader.filter(|_| role != RaftRole::Stopped),
             voters: metrics.membership_config.membership().get_joint_config().clone(),
             members: self.members_of(metrics.membership_config.membership().nodes()),
             history: view.history_id(),
@@ -510,7 +510,7 @@ impl Store {
             bytes: self.inner.size.bytes(),
             max_bytes: self.inner.config.max_bytes,
             disk_free: self.inner.disk.free(&self.inner.config.data_dir),
-            peers: peers.map(Peers::status).unwrap_or_default(),
+            peers: peers.map(RaftPeers::status).unwrap_or_default(),
         }
     }
 
@@ -527,7 +527,7 @@ impl Store {
     }
 
     /// The node's own database. `None` on a simulated disk.
-    pub fn local(&self) -> Option<&Local> {
+    pub fn local(&self) -> Option<&LocalDb> {
         self.inner.local.as_ref()
     }
 
@@ -556,7 +556,7 @@ impl Store {
         if self.inner.closing.is_cancelled() {
             return Some("it was closed".to_owned());
         }
-        if let Some(refusal) = self.inner.peers.as_ref().and_then(Peers::evicted) {
+        if let Some(refusal) = self.inner.peers.as_ref().and_then(RaftPeers::evicted) {
             return Some(refusal.to_string());
         }
         if let Some(failure) = &*self.inner.log.failure().borrow() {
@@ -565,7 +565,7 @@ impl Store {
         let metrics = self.inner.raft.metrics();
         let running = metrics.borrow_watched().running_state.clone();
         match running {
-            Err(fatal) => Some(Chain(&fatal).to_string()),
+            Err(fatal) => Some(ErrorChain(&fatal).to_string()),
             // The Raft core has stopped without reporting an error, which means that it panicked.
             Ok(()) if self.inner.core_ended.load(Ordering::Acquire) => Some("its Raft core has stopped because of a bug".to_owned()),
             Ok(()) => None,

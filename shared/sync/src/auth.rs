@@ -12,10 +12,10 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_model::{Kind, Resource, ZoneName, kind::secret::Secret};
 pub use ursa_pki::token::stored::ZONE_KEY_PREFIX as SIGNING_KEY_PREFIX;
-use ursa_pki::token::{Family, Verifier, Verifiers, Version, ZoneClaims};
-use ursa_state::View;
+use ursa_pki::token::{SecretsVersion, TokenSecretFamily, TokenVerifier, VerifierCache, ZoneClaims};
+use ursa_state::StoreView;
 
-use crate::ports::{Denied, ZoneAuth};
+use crate::ports::{ZoneAuth, ZoneAuthDenied};
 
 /// The scope that a token must include, if it lists any scopes.
 const SCOPE: &str = "cp";
@@ -23,14 +23,14 @@ const SCOPE: &str = "cp";
 /// Checks zone tokens with the keys that are in the store at that moment.
 #[derive(Clone, Debug)]
 pub struct TokenAuth {
-    views: watch::Receiver<View>,
+    views: watch::Receiver<StoreView>,
     required: bool,
-    keys: Arc<Verifiers<ZoneClaims>>,
+    keys: Arc<VerifierCache<ZoneClaims>>,
 }
 
 impl TokenAuth {
     /// Creates an authenticator that requires a token from every zone.
-    pub fn required(views: watch::Receiver<View>) -> Self {
+    pub fn required(views: watch::Receiver<StoreView>) -> Self {
         Self {
             views,
             required: true,
@@ -40,7 +40,7 @@ impl TokenAuth {
 
     /// Creates an authenticator that also accepts zones without a token, for unmodified Kuma zones that cannot send one. Access to the port
     /// must then be restricted by the network. A token that is sent is still checked.
-    pub fn optional(views: watch::Receiver<View>) -> Self {
+    pub fn optional(views: watch::Receiver<StoreView>) -> Self {
         Self {
             views,
             required: false,
@@ -49,10 +49,10 @@ impl TokenAuth {
     }
 
     /// Returns the verifier for zone tokens, with the signing keys and revocations that `view` contains.
-    fn keys(&self, view: &View) -> Arc<Verifier<ZoneClaims>> {
-        let family = Family::zone();
+    fn keys(&self, view: &StoreView) -> Arc<TokenVerifier<ZoneClaims>> {
+        let family = TokenSecretFamily::zone();
         let secrets = || view.list(Kind::GlobalSecret).filter(|s| family.purpose(s.name()).is_some());
-        let version = Version {
+        let version = SecretsVersion {
             history: view.history_id().0,
             revisions: secrets().map(|secret| secret.mod_revision).collect(),
         };
@@ -68,30 +68,30 @@ impl TokenAuth {
 }
 
 impl ZoneAuth for TokenAuth {
-    fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied> {
+    fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), ZoneAuthDenied> {
         let Some(token) = token else {
-            return if self.required { Err(Denied::Missing) } else { Ok(()) };
+            return if self.required { Err(ZoneAuthDenied::Missing) } else { Ok(()) };
         };
         let view = self.views.borrow().clone();
         let valid = self
             .keys(&view)
             .validate(token, OffsetDateTime::now_utc())
-            .map_err(|error| Denied::Invalid(error.to_string()))?;
+            .map_err(|error| ZoneAuthDenied::Invalid(error.to_string()))?;
         if valid.claims.zone != zone.as_str() {
-            return Err(Denied::OtherZone {
+            return Err(ZoneAuthDenied::OtherZone {
                 token_zone: valid.claims.zone.chars().take(64).collect(),
             });
         }
         if !valid.claims.scope.is_empty() && !valid.claims.scope.iter().any(|s| s == SCOPE) {
-            return Err(Denied::Invalid("its scope does not include \"cp\"".into()));
+            return Err(ZoneAuthDenied::Invalid("its scope does not include \"cp\"".into()));
         }
         Ok(())
     }
 
-    fn revoked(&self, token: &str, accepted: OffsetDateTime) -> Option<Denied> {
+    fn revoked(&self, token: &str, accepted: OffsetDateTime) -> Option<ZoneAuthDenied> {
         let view = self.views.borrow().clone();
         let error = self.keys(&view).validate(token, accepted).err()?;
-        Some(Denied::Invalid(error.to_string()))
+        Some(ZoneAuthDenied::Invalid(error.to_string()))
     }
 }
 
@@ -100,16 +100,16 @@ mod tests {
     use super::*;
     use crate::testing::Memory;
     use std::time::Duration;
-    use ursa_model::labels::Site;
+    use ursa_model::labels::WritingControlPlane;
     use ursa_pki::token::{SigningKey, issue};
-    use ursa_state::Role;
+    use ursa_state::ControlPlaneRole;
 
     #[test]
     fn token_is_checked_with_the_keys_of_the_store() {
-        let memory = Memory::new(Role::Global, 1);
+        let memory = Memory::new(ControlPlaneRole::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();
-            memory.put(Site::Global, Kind::GlobalSecret, "", name, spec);
+            memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", name, spec);
         };
         let key = SigningKey::generate().unwrap();
         put("zone-token-signing-key-2", &key.private_pem());
@@ -128,30 +128,30 @@ mod tests {
         assert_eq!(auth.check(&east, Some(&token("east", &["ingress", "cp"], "2").token)), Ok(()));
         assert!(matches!(
             auth.check(&east, Some(&token("east", &["ingress"], "2").token)),
-            Err(Denied::Invalid(_))
+            Err(ZoneAuthDenied::Invalid(_))
         ));
         assert!(matches!(
             auth.check(&east, Some(&token("east", &[], "3").token)),
-            Err(Denied::Invalid(_))
+            Err(ZoneAuthDenied::Invalid(_))
         ));
         assert_eq!(
             auth.check(&east, Some(&token("west", &[], "2").token)),
-            Err(Denied::OtherZone { token_zone: "west".into() })
+            Err(ZoneAuthDenied::OtherZone { token_zone: "west".into() })
         );
-        assert_eq!(auth.check(&east, None), Err(Denied::Missing));
+        assert_eq!(auth.check(&east, None), Err(ZoneAuthDenied::Missing));
         let optional = TokenAuth::optional(memory.views());
         assert_eq!(optional.check(&east, None), Ok(()));
         assert!(optional.check(&east, Some("x")).is_err(), "a token that is sent must be good");
         put("zone-token-revocations", &good.jti);
-        assert!(matches!(auth.check(&east, Some(&good.token)), Err(Denied::Invalid(_))));
+        assert!(matches!(auth.check(&east, Some(&good.token)), Err(ZoneAuthDenied::Invalid(_))));
     }
 
     #[test]
     fn keys_are_read_once_until_a_secret_of_theirs_changes() {
-        let memory = Memory::new(Role::Global, 1);
+        let memory = Memory::new(ControlPlaneRole::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();
-            memory.put(Site::Global, Kind::GlobalSecret, "", name, spec);
+            memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", name, spec);
         };
         let (old, new) = (SigningKey::generate().unwrap(), SigningKey::generate().unwrap());
         let name = "zone-token-signing-key-1";

@@ -5,11 +5,11 @@
 //!
 //! Invariants:
 //! - On one node, at most one stream per zone and sync direction has the winning claim.
-//! - Nodes that have received each other's claims agree on which claim is the newest and wins ([`Claim::fence`]).
+//! - Nodes that have received each other's claims agree on which claim is the newest and wins ([`StreamClaim::fence`]).
 //! - A stream that was replaced by a newer one reads and stores nothing new.
 //!
-//! Each node sends all its claims ([`Claims::own`]) to every other node whenever they change, and receives theirs with [`Claims::learn`].
-//! [`Claims::node_gone`] reports a node that is dead or unreachable. [`Claims::owner`] names the node that is responsible for the resources
+//! Each node sends all its claims ([`StreamClaims::own`]) to every other node whenever they change, and receives theirs with [`StreamClaims::learn`].
+//! [`StreamClaims::node_gone`] reports a node that is dead or unreachable. [`StreamClaims::owner`] names the node that is responsible for the resources
 //! that a zone reports.
 //!
 //! Claims do not go through Raft. While two nodes are partitioned, a zone may have a stream to each, with different fencing tokens. When the
@@ -45,12 +45,12 @@ pub enum StreamKind {
 }
 
 /// A zone and a sync direction. Only one stream at a time may represent the zone in that direction.
-pub type Slot = (ZoneName, StreamKind);
+pub type StreamSlot = (ZoneName, StreamKind);
 
 /// The record that a stream wants to represent a zone in one sync direction. It is sent to all nodes of the global, and the newest claim
 /// wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct StreamClaim {
     pub zone: ZoneName,
     pub kind: StreamKind,
     /// The node that serves the stream.
@@ -66,9 +66,9 @@ pub struct Claim {
     pub epoch: u64,
 }
 
-impl Claim {
+impl StreamClaim {
     /// The zone and kind of stream that the claim applies to.
-    pub fn slot(&self) -> Slot {
+    pub fn slot(&self) -> StreamSlot {
         (self.zone.clone(), self.kind)
     }
 
@@ -80,7 +80,7 @@ impl Claim {
 
 /// Why a stream may not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum ClaimRefused {
     /// Two processes claim to be one zone.
     #[error(
         "another control plane of zone {zone} (instance {incumbent:?}) is connected and stays: control planes with this zone name replaced \
@@ -94,38 +94,38 @@ pub enum Refused {
 
 /// The claims of all nodes, as this node knows them. Clones share the same state.
 #[derive(Clone)]
-pub struct Claims(Arc<Shared>);
+pub struct StreamClaims(Arc<Shared>);
 
 struct Shared {
     node: Arc<str>,
     table: Mutex<Table>,
-    own: watch::Sender<Arc<[Claim]>>,
+    own: watch::Sender<Arc<[StreamClaim]>>,
 }
 
 #[derive(Default)]
 struct Table {
-    own: BTreeMap<Slot, Vec<Own>>,
-    remote: BTreeMap<Arc<str>, BTreeMap<Slot, Remote>>,
-    swaps: BTreeMap<Slot, VecDeque<Instant>>,
+    own: BTreeMap<StreamSlot, Vec<Own>>,
+    remote: BTreeMap<Arc<str>, BTreeMap<StreamSlot, Remote>>,
+    swaps: BTreeMap<StreamSlot, VecDeque<Instant>>,
 }
 
 /// The claim with which a stream on this node represents its zone. The record is kept until the stream has ended.
 struct Own {
-    claim: Claim,
+    claim: StreamClaim,
     lost: CancellationToken,
     gone: CancellationToken,
 }
 
 struct Remote {
-    claim: Claim,
+    claim: StreamClaim,
     /// Cancelled when the node that serves this stream no longer lists the stream's claim.
     gone: CancellationToken,
 }
 
 /// A stream's right to represent a zone. It ends when it is dropped, or when a newer stream takes over.
 pub struct ClaimGuard {
-    claims: Claims,
-    claim: Claim,
+    claims: StreamClaims,
+    claim: StreamClaim,
     /// Cancelled when a newer stream took over, here or at another node.
     pub lost: CancellationToken,
     gone: CancellationToken,
@@ -137,9 +137,9 @@ pub struct ClaimGuard {
     pub remote_predecessors: Vec<CancellationToken>,
 }
 
-impl fmt::Debug for Claims {
+impl fmt::Debug for StreamClaims {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Claims").field(&self.0.node).finish()
+        f.debug_tuple("StreamClaims").field(&self.0.node).finish()
     }
 }
 
@@ -152,7 +152,7 @@ impl fmt::Debug for ClaimGuard {
 impl Table {
     /// Returns the claim of the stream that currently represents this zone and sync direction. It is the newest claim among the streams
     /// that are known to be alive.
-    fn holder(&self, slot: &Slot) -> Option<&Claim> {
+    fn holder(&self, slot: &StreamSlot) -> Option<&StreamClaim> {
         let own = self
             .own
             .get(slot)
@@ -166,7 +166,7 @@ impl Table {
 
     /// Records a takeover: one zone process replaces the stream of another process with the same zone name. Returns `false` if there were
     /// already `MAX_SWAPS` takeovers within `SWAP_WINDOW`.
-    fn swap(&mut self, slot: &Slot, now: Instant) -> bool {
+    fn swap(&mut self, slot: &StreamSlot, now: Instant) -> bool {
         let swaps = self.swaps.entry(slot.clone()).or_default();
         swaps.retain(|at| now.duration_since(*at) < SWAP_WINDOW);
         if swaps.len() >= MAX_SWAPS {
@@ -177,7 +177,7 @@ impl Table {
     }
 
     /// Cancels this node's streams for this zone and sync direction, except the stream with the newest claim.
-    fn end_older(&mut self, slot: &Slot) {
+    fn end_older(&mut self, slot: &StreamSlot) {
         let Some(newest) = self.holder(slot).cloned() else { return };
         for own in self.own.get(slot).into_iter().flatten() {
             if own.claim.fence() < newest.fence() {
@@ -194,11 +194,11 @@ impl Table {
     }
 }
 
-fn is_other(claim: &Claim, instance: &str) -> bool {
+fn is_other(claim: &StreamClaim, instance: &str) -> bool {
     instance.is_empty() || claim.instance.as_ref() != instance
 }
 
-impl Claims {
+impl StreamClaims {
     /// Creates an empty table of claims. `node` identifies this process among all nodes. It must be unique, and should change with every
     /// start.
     pub fn new(node: impl Into<Arc<str>>) -> Self {
@@ -215,13 +215,13 @@ impl Claims {
 
     /// Returns a watch of the claims of this node's zone streams. Send them to the other nodes whenever they change. The claim of a
     /// replaced stream stays in the list until that stream has stored its last data.
-    pub fn own(&self) -> watch::Receiver<Arc<[Claim]>> {
+    pub fn own(&self) -> watch::Receiver<Arc<[StreamClaim]>> {
         self.0.own.subscribe()
     }
 
     /// Returns the claim of the zone's current ZoneToGlobal stream, across all known nodes. The node that serves this stream is responsible
     /// for the resources that the zone reports.
-    pub fn owner(&self, zone: &ZoneName) -> Option<Claim> {
+    pub fn owner(&self, zone: &ZoneName) -> Option<StreamClaim> {
         self.0.table.lock().holder(&(zone.clone(), StreamKind::ZoneToGlobal)).cloned()
     }
 
@@ -229,21 +229,21 @@ impl Claims {
     /// that the zone sent. Unmodified Kuma zones send neither, so each of their streams counts as coming from a new process.
     ///
     /// # Errors
-    /// [`Refused`] if the new stream may not replace the zone's current stream. The current stream then continues.
-    pub fn claim(&self, zone: &ZoneName, kind: StreamKind, instance: &str, session: u64) -> Result<ClaimGuard, Refused> {
+    /// [`ClaimRefused`] if the new stream may not replace the zone's current stream. The current stream then continues.
+    pub fn claim(&self, zone: &ZoneName, kind: StreamKind, instance: &str, session: u64) -> Result<ClaimGuard, ClaimRefused> {
         let mut table = self.0.table.lock();
         let slot = (zone.clone(), kind);
         let holder = table.holder(&slot).cloned();
         if let Some(holder) = &holder {
             if is_other(holder, instance) {
                 if !table.swap(&slot, Instant::now()) {
-                    return Err(Refused::Contested {
+                    return Err(ClaimRefused::Contested {
                         zone: zone.clone(),
                         incumbent: holder.instance.clone(),
                     });
                 }
             } else if session < holder.session {
-                return Err(Refused::Late {
+                return Err(ClaimRefused::Late {
                     zone: zone.clone(),
                     session,
                 });
@@ -255,7 +255,7 @@ impl Claims {
             .max()
             .unwrap_or(0);
         let clock = Timestamp::now().0;
-        let claim = Claim {
+        let claim = StreamClaim {
             zone: zone.clone(),
             kind,
             node: self.0.node.clone(),
@@ -285,7 +285,7 @@ impl Claims {
     }
 
     /// Replaces all known claims of another node.
-    pub fn learn(&self, node: &str, claims: impl IntoIterator<Item = Claim>) {
+    pub fn learn(&self, node: &str, claims: impl IntoIterator<Item = StreamClaim>) {
         if node == self.0.node.as_ref() {
             return;
         }
@@ -293,7 +293,7 @@ impl Claims {
         let now = Instant::now();
         let node: Arc<str> = node.into();
         let mut old = table.remote.remove(&node).unwrap_or_default();
-        let mut new: BTreeMap<Slot, Remote> = BTreeMap::new();
+        let mut new: BTreeMap<StreamSlot, Remote> = BTreeMap::new();
         for claim in claims.into_iter().take(MAX_CLAIMS).filter(|c| c.node == node) {
             let slot = claim.slot();
             // If the node lists several claims for one zone and direction, keep the newest. The streams with older claims are about to end.
@@ -319,7 +319,7 @@ impl Claims {
         for known in old.values() {
             known.gone.cancel();
         }
-        let slots: BTreeSet<Slot> = new.keys().cloned().collect();
+        let slots: BTreeSet<StreamSlot> = new.keys().cloned().collect();
         if !new.is_empty() {
             table.remote.insert(node, new);
         }
@@ -343,7 +343,7 @@ impl Claims {
 }
 
 impl ClaimGuard {
-    pub fn claim(&self) -> &Claim {
+    pub fn claim(&self) -> &StreamClaim {
         &self.claim
     }
 }

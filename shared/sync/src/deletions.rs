@@ -16,10 +16,10 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use ursa_model::{Kind, Resource, ResourceKey, Timestamp, wire::Incoming};
+use ursa_model::{Kind, Resource, ResourceKey, Timestamp, wire::IncomingResource};
 use ursa_runtime::lease::Deadline;
 
-use crate::receiver::{Event, PendingDeletions, Wait};
+use crate::receiver::{DeletionHoldReason, PendingDeletions, ReceiverEvent};
 
 /// The peer name under which a zone tracks the global, which is its only peer.
 pub const GLOBAL: &str = "global";
@@ -36,7 +36,7 @@ pub fn is_kept(zone: &Resource) -> bool {
 
 /// All pending deletions, by peer. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Deletions(Arc<Mutex<BTreeMap<Arc<str>, PeerState>>>);
+pub struct DeletionRegistry(Arc<Mutex<BTreeMap<Arc<str>, PeerState>>>);
 
 #[derive(Debug, Default)]
 struct PeerState {
@@ -56,9 +56,9 @@ struct PeerState {
 
 #[derive(Debug)]
 struct KindDeletions {
-    wait: Wait,
+    wait: DeletionHoldReason,
     keys: BTreeMap<ResourceKey, Deletion>,
-    from_backup: Arc<BTreeMap<ResourceKey, Incoming>>,
+    from_backup: Arc<BTreeMap<ResourceKey, IncomingResource>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,28 +78,28 @@ pub struct PendingDeletionInfo {
     pub kind: Kind,
     pub keys: Vec<ResourceKey>,
     /// The versions from a backup, for those keys whose confirmation stores a resource.
-    pub from_backup: Arc<BTreeMap<ResourceKey, Incoming>>,
-    pub wait: Wait,
+    pub from_backup: Arc<BTreeMap<ResourceKey, IncomingResource>>,
+    pub wait: DeletionHoldReason,
     /// When the earliest of these pending deletions began, which is when the resource was found missing from the peer's initial sync.
     pub since: Timestamp,
     /// When the earliest of these pending deletions will be carried out. It is set only while the grace period runs.
     pub ends: Option<Timestamp>,
     /// Whether the peer has an open sync stream. Without one, the grace period is paused and the operator cannot confirm deletions.
     pub connected: bool,
-    /// Whether the operator has chosen to keep these resources ([`Deletions::keep`]).
+    /// Whether the operator has chosen to keep these resources ([`DeletionRegistry::keep`]).
     pub kept: bool,
 }
 
 /// Why the operator's request to confirm pending deletions failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotConfirmed {
+pub enum ConfirmDeletionError {
     #[error("no removals of {0} are held here")]
     NothingHeld(String),
     #[error("{0} is not connected here; pending deletions can be confirmed after it reconnects")]
     NotConnected(String),
 }
 
-impl Deletions {
+impl DeletionRegistry {
     /// All pending deletions, by peer and kind.
     pub fn list(&self) -> Vec<PendingDeletionInfo> {
         let all = self.0.lock();
@@ -107,7 +107,9 @@ impl Deletions {
             let (name, connected, kept) = (name.clone(), peer.open, peer.kept);
             let listed = peer.kinds.iter().map(move |(kind, of)| {
                 let ends = of.keys.values().filter_map(|h| h.ends).min();
-                let ends = ends.filter(|_| of.wait == Wait::Grace).map(|ends| after(ends.remaining()));
+                let ends = ends
+                    .filter(|_| of.wait == DeletionHoldReason::Grace)
+                    .map(|ends| after(ends.remaining()));
                 PendingDeletionInfo {
                     peer: name.clone(),
                     kind: *kind,
@@ -128,10 +130,10 @@ impl Deletions {
     /// Carries out the pending deletions of one kind, or of all kinds, at the operator's request. Returns their number.
     ///
     /// # Errors
-    /// [`NotConfirmed`]
-    pub fn confirm(&self, peer: &str, kind: Option<Kind>) -> Result<usize, NotConfirmed> {
+    /// [`ConfirmDeletionError`]
+    pub fn confirm(&self, peer: &str, kind: Option<Kind>) -> Result<usize, ConfirmDeletionError> {
         let mut all = self.0.lock();
-        let nothing = || NotConfirmed::NothingHeld(peer.to_owned());
+        let nothing = || ConfirmDeletionError::NothingHeld(peer.to_owned());
         let found = all.get_mut(peer).ok_or_else(nothing)?;
         let kinds = found.kinds.iter().filter(|(of, _)| kind.is_none_or(|kind| kind == **of));
         let count = kinds.map(|(_, of)| of.keys.len()).sum();
@@ -139,7 +141,7 @@ impl Deletions {
             return Err(nothing());
         }
         if !found.open {
-            return Err(NotConfirmed::NotConnected(peer.to_owned()));
+            return Err(ConfirmDeletionError::NotConnected(peer.to_owned()));
         }
         found.confirmed.insert(kind);
         found.wake.notify_one();
@@ -214,7 +216,7 @@ impl PeerState {
 /// One stream's handle to the pending deletions of its peer. Dropping it pauses the grace periods.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    deletions: Deletions,
+    deletions: DeletionRegistry,
     peer: Arc<str>,
     number: u64,
     grace: Duration,
@@ -267,15 +269,15 @@ impl Stream {
 
     /// Waits until the grace period of a pending deletion ends, or until the operator decides on the deletions. While `kept` returns
     /// `true`, grace periods do not end. Cancel-safe.
-    pub(crate) async fn next(&self, kept: &(dyn Fn() -> bool + Sync)) -> Event {
+    pub(crate) async fn next(&self, kept: &(dyn Fn() -> bool + Sync)) -> ReceiverEvent {
         loop {
             let look = |peer: &mut PeerState| {
                 if let Some(kind) = peer.confirmed.pop_first() {
-                    return Ok(Event::Confirmed(kind));
+                    return Ok(ReceiverEvent::Confirmed(kind));
                 }
                 let due = peer.due(self.grace);
                 if !due.is_empty() && !peer.kept && !kept() {
-                    return Ok(Event::GraceOver(due));
+                    return Ok(ReceiverEvent::GraceOver(due));
                 }
                 Err((peer.wake.clone(), peer.earliest()))
             };
@@ -320,19 +322,19 @@ mod tests {
     const GRACE: Duration = Duration::from_secs(60);
     const NEVER: &(dyn Fn() -> bool + Sync) = &|| false;
 
-    fn deletions(names: &[&str], wait: Wait) -> PendingDeletions {
+    fn deletions(names: &[&str], wait: DeletionHoldReason) -> PendingDeletions {
         let keys = names.iter().map(|name| key(Kind::MeshService, "default", name)).collect();
         PendingDeletions::new(keys, wait)
     }
 
     fn note(stream: &Stream, process: &str, names: &[&str]) {
-        stream.note(process, Kind::MeshService, &deletions(names, Wait::Grace));
+        stream.note(process, Kind::MeshService, &deletions(names, DeletionHoldReason::Grace));
     }
 
     /// Waits up to `time` seconds for a grace period to end, and returns the names of the affected resources.
     async fn due(stream: &Stream, time: u64) -> Vec<String> {
         match within(Duration::from_secs(time), stream.next(NEVER)).await {
-            Ok(Event::GraceOver(keys)) => keys.iter().map(|key| key.name().to_owned()).collect(),
+            Ok(ReceiverEvent::GraceOver(keys)) => keys.iter().map(|key| key.name().to_owned()).collect(),
             Ok(other) => panic!("{other:?}"),
             Err(_) => Vec::new(),
         }
@@ -341,7 +343,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn grace_period_continues_on_a_reconnect_of_the_same_process() {
         for (second, left) in [("one", 20), ("two", 60), ("", 60)] {
-            let deletions = Deletions::default();
+            let deletions = DeletionRegistry::default();
             let stream = deletions.open("east", GRACE);
             note(&stream, "one", &["a"]);
             assert!(due(&stream, 40).await.is_empty());
@@ -359,7 +361,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn returned_resource_leaves_the_pending_deletions() {
-        let deletions = Deletions::default();
+        let deletions = DeletionRegistry::default();
         let stream = deletions.open("east", GRACE);
         note(&stream, "one", &["a", "b"]);
         assert!(due(&stream, 30).await.is_empty());
@@ -379,15 +381,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn operator_can_keep_or_confirm_pending_deletions() {
-        let deletions = Deletions::default();
-        let nothing = NotConfirmed::NothingHeld("east".to_owned());
+        let deletions = DeletionRegistry::default();
+        let nothing = ConfirmDeletionError::NothingHeld("east".to_owned());
         assert_eq!(deletions.confirm("east", None), Err(nothing.clone()));
         let stream = deletions.open("east", GRACE);
         assert_eq!(deletions.confirm("east", None), Err(nothing.clone()));
         note(&stream, "one", &["a", "b"]);
         assert_eq!(deletions.confirm("east", Some(Kind::Mesh)), Err(nothing));
         assert_eq!(deletions.confirm("east", Some(Kind::MeshService)), Ok(2));
-        assert!(matches!(stream.next(NEVER).await, Event::Confirmed(Some(Kind::MeshService))));
+        assert!(matches!(
+            stream.next(NEVER).await,
+            ReceiverEvent::Confirmed(Some(Kind::MeshService))
+        ));
         assert!(stream.next(NEVER).now_or_never().is_none(), "once");
 
         // While the operator has chosen to keep the resources, nothing is deleted when the grace period ends.
@@ -396,12 +401,18 @@ mod tests {
         deletions.keep("east", false);
         assert!(within(GRACE * 3, stream.next(&|| true)).await.is_err());
         let listed = &deletions.list()[0];
-        assert_eq!((listed.keys.len(), listed.wait, listed.connected), (2, Wait::Grace, true));
+        assert_eq!(
+            (listed.keys.len(), listed.wait, listed.connected),
+            (2, DeletionHoldReason::Grace, true)
+        );
         assert!(listed.ends.is_some_and(|ends| ends > listed.since));
         assert_eq!(due(&stream, 61).await, ["a", "b"]);
 
         drop(stream);
-        assert_eq!(deletions.confirm("east", None), Err(NotConfirmed::NotConnected("east".to_owned())));
+        assert_eq!(
+            deletions.confirm("east", None),
+            Err(ConfirmDeletionError::NotConnected("east".to_owned()))
+        );
         // The operator confirms the deletions, but a new stream replaces the old one before they are carried out. The confirmation must not
         // apply to either stream.
         let stream = deletions.open("east", GRACE);

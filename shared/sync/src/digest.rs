@@ -12,21 +12,23 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use ursa_model::{Kind, Labels, Resource, ResourceKey, kind as kinds, kind::Tier};
-use ursa_state::{Catalog, HistoryId, Revision, Role};
+use ursa_model::{Kind, Labels, Resource, ResourceKey, kind as kinds, kind::StorageTier};
+use ursa_state::{ControlPlaneRole, HistoryId, ResourceCatalog, Revision};
 
-use crate::scope::Site;
+use crate::scope::ReceiverRole;
 
 /// Hash of one resource.
-pub type Hash = u128;
+pub type ResourceHash = u128;
 
 /// Whether both ends of a sync stream keep a digest for this resource kind. Kinds that one end holds only in memory have none.
 pub fn is_covered(kind: Kind) -> bool {
-    [Role::Global, Role::Zone].iter().all(|role| role.tier(kind) == Tier::Durable)
+    [ControlPlaneRole::Global, ControlPlaneRole::Zone]
+        .iter()
+        .all(|role| role.tier(kind) == StorageTier::Durable)
 }
 
 /// Hash of a resource as a receiver stores it.
-pub fn hash(key: &ResourceKey, labels: &Labels, spec: &Value) -> Hash {
+pub fn hash(key: &ResourceKey, labels: &Labels, spec: &Value) -> ResourceHash {
     let mut hasher = Sha256::new();
     for text in [key.kind().name(), key.mesh(), key.name()] {
         feed_text(&mut hasher, text);
@@ -37,7 +39,7 @@ pub fn hash(key: &ResourceKey, labels: &Labels, spec: &Value) -> Hash {
     }
     feed(&mut hasher, spec);
     let digest = hasher.finalize();
-    digest.iter().take(16).fold(0, |hash, byte| hash << 8 | Hash::from(*byte))
+    digest.iter().take(16).fold(0, |hash, byte| hash << 8 | ResourceHash::from(*byte))
 }
 
 /// Hashes a text with its length first, so that different pairs of texts never give the same bytes.
@@ -79,29 +81,29 @@ fn feed(hasher: &mut Sha256, value: &Value) {
 
 /// The digest of a set of resources: the sum of their hashes. Resources that the receiver rejects are summed separately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum {
-    total: Hash,
+pub struct ResourceSetDigest {
+    total: ResourceHash,
     /// The number of resources in the set that an Ursa receiver rejects. `refused_sum` is the sum of their hashes. That sum is needed
     /// because the receiver may have stored these resources earlier, when it still accepted them.
     refused: usize,
-    refused_sum: Hash,
+    refused_sum: ResourceHash,
 }
 
-impl Sum {
-    pub(crate) fn add(&mut self, hash: Stored) {
+impl ResourceSetDigest {
+    pub(crate) fn add(&mut self, hash: ReceiveDecision) {
         match hash {
-            Stored::Taken(hash) => self.total = self.total.wrapping_add(hash),
-            Stored::Refused(hash) => {
+            ReceiveDecision::Taken(hash) => self.total = self.total.wrapping_add(hash),
+            ReceiveDecision::Refused(hash) => {
                 self.refused += 1;
                 self.refused_sum = self.refused_sum.wrapping_add(hash);
             }
         }
     }
 
-    pub(crate) fn remove(&mut self, hash: Stored) {
+    pub(crate) fn remove(&mut self, hash: ReceiveDecision) {
         match hash {
-            Stored::Taken(hash) => self.total = self.total.wrapping_sub(hash),
-            Stored::Refused(hash) => {
+            ReceiveDecision::Taken(hash) => self.total = self.total.wrapping_sub(hash),
+            ReceiveDecision::Refused(hash) => {
                 self.refused = self.refused.saturating_sub(1);
                 self.refused_sum = self.refused_sum.wrapping_sub(hash);
             }
@@ -130,13 +132,13 @@ impl Sum {
 
     /// Returns the digest that the receiver should have. Returns `None` if the receiver rejects some resources of the set, because the
     /// sender then cannot know what the receiver has stored.
-    pub(crate) fn known(self) -> Option<Hash> {
+    pub(crate) fn known(self) -> Option<ResourceHash> {
         (self.refused == 0).then_some(self.total)
     }
 
     /// Whether a receiver with the digest `sum` is in sync with this set. The receiver must have every resource that it accepts. Of the
     /// resources that it rejects, it must have either none, or unchanged copies of all.
-    pub(crate) fn is_held_by(self, sum: Hash) -> bool {
+    pub(crate) fn is_held_by(self, sum: ResourceHash) -> bool {
         sum == self.total || sum == self.total.wrapping_add(self.refused_sum)
     }
 
@@ -147,35 +149,35 @@ impl Sum {
 
 /// What a receiver does with a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stored {
+pub enum ReceiveDecision {
     /// The receiver stores the resource, with this hash.
-    Taken(Hash),
+    Taken(ResourceHash),
     /// The receiver refuses the resource. The hash is that of the sender's copy.
-    Refused(Hash),
+    Refused(ResourceHash),
 }
 
 /// Formats a hash as 32 hexadecimal digits.
-pub(crate) fn format(hash: Hash) -> String {
+pub(crate) fn format(hash: ResourceHash) -> String {
     // Zero has a fast path, because most kinds are empty and `format!` pads one character at a time.
     if hash == 0 { "0".repeat(32) } else { format!("{hash:032x}") }
 }
 
 /// The reverse of `format`. `None` for any other text.
-pub(crate) fn parse(text: &str) -> Option<Hash> {
+pub(crate) fn parse(text: &str) -> Option<ResourceHash> {
     let digits = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    digits.then(|| Hash::from_str_radix(text, 16).ok())?
+    digits.then(|| ResourceHash::from_str_radix(text, 16).ok())?
 }
 
 /// Digests of the stored resources that came from one peer. They are updated incrementally as the store changes.
 #[derive(Clone, Debug)]
 pub struct StoredDigests {
-    site: Site,
+    site: ReceiverRole,
     at: Option<(HistoryId, Revision)>,
-    sums: BTreeMap<Kind, Sum>,
+    sums: BTreeMap<Kind, ResourceSetDigest>,
 }
 
 impl StoredDigests {
-    pub fn new(site: Site) -> Self {
+    pub fn new(site: ReceiverRole) -> Self {
         Self {
             site,
             at: None,
@@ -185,7 +187,7 @@ impl StoredDigests {
 
     /// Updates the digests to the state in `catalog`. If the store's history still has all changes since the last update, only those
     /// changes are processed. Otherwise the digests are computed from scratch.
-    pub fn update(&mut self, catalog: &Catalog) {
+    pub fn update(&mut self, catalog: &ResourceCatalog) {
         let view = &catalog.durable;
         let now = (view.history_id(), view.revision());
         let known = self
@@ -196,10 +198,13 @@ impl StoredDigests {
             Some(Ok(changes)) => {
                 for change in changes.flat_map(|c| &c.changes) {
                     if let Some(before) = change.before.as_deref().and_then(|r| self.count(r)) {
-                        self.sums.entry(change.key.kind()).or_default().remove(Stored::Taken(before));
+                        self.sums
+                            .entry(change.key.kind())
+                            .or_default()
+                            .remove(ReceiveDecision::Taken(before));
                     }
                     if let Some(after) = change.after.as_deref().and_then(|r| self.count(r)) {
-                        self.sums.entry(change.key.kind()).or_default().add(Stored::Taken(after));
+                        self.sums.entry(change.key.kind()).or_default().add(ReceiveDecision::Taken(after));
                     }
                 }
             }
@@ -207,7 +212,7 @@ impl StoredDigests {
                 self.sums.clear();
                 for resource in kinds::ALL.iter().filter(|k| is_covered(**k)).flat_map(|k| view.list(*k)) {
                     if let Some(hash) = self.count(resource) {
-                        self.sums.entry(resource.kind()).or_default().add(Stored::Taken(hash));
+                        self.sums.entry(resource.kind()).or_default().add(ReceiveDecision::Taken(hash));
                     }
                 }
             }
@@ -216,17 +221,17 @@ impl StoredDigests {
 
     /// Returns the hash that `resource` contributes to the digests. Returns `None` if the resource did not come from the peer, or if its
     /// kind has no digest.
-    fn count(&self, resource: &Resource) -> Option<Hash> {
+    fn count(&self, resource: &Resource) -> Option<ResourceHash> {
         (is_covered(resource.kind()) && self.site.owns(resource)).then(|| hash(&resource.key, &resource.labels, &resource.spec.value()))
     }
 
     /// Digest of one kind.
-    pub fn sum(&self, kind: Kind) -> Hash {
+    pub fn sum(&self, kind: Kind) -> ResourceHash {
         self.sums.get(&kind).map_or(0, |s| s.total)
     }
 
     /// Digest of several kinds together.
-    pub fn total(&self, kinds: impl IntoIterator<Item = Kind>) -> Hash {
+    pub fn total(&self, kinds: impl IntoIterator<Item = Kind>) -> ResourceHash {
         kinds.into_iter().fold(0, |total, kind| total.wrapping_add(self.sum(kind)))
     }
 }
@@ -264,8 +269,8 @@ mod tests {
         /// A digest that was updated step by step equals one that is computed from scratch, and only the peer's resources count.
         #[test]
         fn incremental_digest_equals_a_fresh_one(steps in proptest::collection::vec((0..6_usize, 0..3_u8, any::<bool>(), any::<bool>()), 1..40)) {
-            let memory = Memory::new(Role::Zone, 1);
-            let mut tally = StoredDigests::new(Site::Zone);
+            let memory = Memory::new(ControlPlaneRole::Zone, 1);
+            let mut tally = StoredDigests::new(ReceiverRole::Zone);
             for (slot, variant, delete, look) in steps {
                 let name = format!("a{slot}");
                 if delete {
@@ -280,7 +285,7 @@ mod tests {
                 }
             }
             tally.update(&memory.catalog());
-            let mut fresh = StoredDigests::new(Site::Zone);
+            let mut fresh = StoredDigests::new(ReceiverRole::Zone);
             fresh.update(&memory.catalog());
             prop_assert_eq!(tally.sum(Kind::MeshZoneAddress), fresh.sum(Kind::MeshZoneAddress));
             memory.delete(Kind::MeshZoneAddress, "default", "a0");

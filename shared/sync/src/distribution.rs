@@ -1,10 +1,10 @@
 //! An immutable snapshot of the resources to send to one class of peers, with a log of the changes since earlier snapshots. A class is a
 //! group of peers that get the same encoded resources. All streams of the class share the snapshot.
 //!
-//! Each catalog gives one [`Distribution`]. The code does no I/O and reads no clock. A changed resource is mapped and encoded once per class,
+//! Each catalog gives one [`KdsSnapshot`]. The code does no I/O and reads no clock. A changed resource is mapped and encoded once per class,
 //! regardless of the number of connected zones. A stream keeps only a clone of the snapshot that it sent last.
 //!
-//! While a rollout applies a change to some zones only, zones of one class see different content, see [`Distribution::seen_by`]. Each step
+//! While a rollout applies a change to some zones only, zones of one class see different content, see [`KdsSnapshot::seen_by`]. Each step
 //! of a rollout is logged as a change of the affected resources, so the sequence numbers and the log are valid for every zone.
 
 use std::{
@@ -20,15 +20,18 @@ use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync;
 use ursa_model::{
     Kind, ResourceKey,
-    kind::{ALL, Tier},
+    kind::{ALL, StorageTier},
 };
-use ursa_state::{Catalog, GlobalRevision, Revision};
+use ursa_state::{GlobalRevision, ResourceCatalog, Revision};
 
 use crate::{
-    digest::{self, Sum},
-    mapping::{Class, Context, Entry, Problem, Recipient, WireKey, down::is_enabled, map, trust::Bindings},
+    digest::{self, ResourceSetDigest},
+    mapping::{
+        EncodedKdsResource, MappingContext, MappingProblem, PeerClass, SyncRecipient, WireKey, down::is_enabled, map,
+        trust::TrustDomainOwners,
+    },
     overlay::Overlay,
-    peer::Features,
+    peer::PeerFeatures,
 };
 
 /// Maximum number of changes in the log. A stream that is further behind compares two snapshots instead, which is slower but gives the same
@@ -36,7 +39,7 @@ use crate::{
 const MAX_LOG: usize = 4096;
 
 /// The digests of the resources of one kind, grouped by the features that a peer must support to receive those resources.
-type Sums = BTreeMap<Features, Sum>;
+type Sums = BTreeMap<PeerFeatures, ResourceSetDigest>;
 
 /// A summary of one resource kind in a snapshot: the sequence number of its last change, and the digests of its resources.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +55,7 @@ struct OfKind {
 }
 
 impl OfKind {
-    fn count(&mut self, entry: &Entry, change: fn(&mut Sum, digest::Stored)) {
+    fn count(&mut self, entry: &EncodedKdsResource, change: fn(&mut ResourceSetDigest, digest::ReceiveDecision)) {
         let (zones, of_zones) = match entry.only.as_deref() {
             Some(only) => (only, &mut self.for_zone),
             None => {
@@ -67,11 +70,11 @@ impl OfKind {
         }
     }
 
-    /// Returns the digest of the entries that pass [`Recipient::sees`].
-    fn sum(&self, recipient: &Recipient) -> Sum {
+    /// Returns the digest of the entries that pass [`SyncRecipient::sees`].
+    fn sum(&self, recipient: &SyncRecipient) -> ResourceSetDigest {
         let seen = |sums: &Sums| {
             let seen = sums.iter().filter(|(needs, _)| recipient.features.contains(**needs));
-            seen.fold(Sum::default(), |all, (_, sum)| all.plus(*sum))
+            seen.fold(ResourceSetDigest::default(), |all, (_, sum)| all.plus(*sum))
         };
         let own = recipient.zone.as_ref().and_then(|zone| self.by_zone.get(zone));
         let limited = recipient.zone.as_ref().and_then(|zone| self.for_zone.get(zone));
@@ -81,14 +84,14 @@ impl OfKind {
     }
 }
 
-/// An immutable snapshot of the encoded resources to send to one `Class` of peers. Cheap to clone.
+/// An immutable snapshot of the encoded resources to send to one `PeerClass` of peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Distribution {
-    /// The id of the `Distributor` that made this snapshot. Sequence numbers can be compared only between snapshots with the same id.
+pub struct KdsSnapshot {
+    /// The id of the `KdsSnapshotBuilder` that made this snapshot. Sequence numbers can be compared only between snapshots with the same id.
     lineage: u64,
     at: GlobalRevision,
     sequence: u64,
-    entries: RedBlackTreeMapSync<WireKey, Arc<Entry>>,
+    entries: RedBlackTreeMapSync<WireKey, Arc<EncodedKdsResource>>,
     kinds: Arc<BTreeMap<Kind, OfKind>>,
     log: RedBlackTreeMapSync<u64, Arc<[WireKey]>>,
     /// The log no longer contains the changes up to and including this sequence number.
@@ -99,7 +102,7 @@ pub struct Distribution {
     overlaid: Arc<Mutex<BTreeMap<Vec<u8>, Self>>>,
 }
 
-impl Distribution {
+impl KdsSnapshot {
     /// The store's revision that the snapshot shows.
     pub fn at(&self) -> GlobalRevision {
         self.at
@@ -112,7 +115,7 @@ impl Distribution {
 
     /// Returns this snapshot as the recipient sees it, with the changes of every rollout that has reached its zone.
     #[must_use]
-    pub fn seen_by(&self, recipient: &Recipient) -> Self {
+    pub fn seen_by(&self, recipient: &SyncRecipient) -> Self {
         let percents: Vec<u8> = self.overlays.iter().map(|overlay| overlay.percent_for(recipient)).collect();
         if percents.iter().all(|percent| *percent == 0) {
             return self.clone();
@@ -138,12 +141,12 @@ impl Distribution {
         }
     }
 
-    pub fn get(&self, key: &WireKey) -> Option<&Arc<Entry>> {
+    pub fn get(&self, key: &WireKey) -> Option<&Arc<EncodedKdsResource>> {
         self.entries.get(key)
     }
 
     /// All entries of a kind, ordered by name.
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&WireKey, &Arc<Entry>)> {
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&WireKey, &Arc<EncodedKdsResource>)> {
         let start: WireKey = (kind, "".into());
         self.entries
             .range((Bound::Included(start), Bound::Unbounded))
@@ -151,19 +154,19 @@ impl Distribution {
     }
 
     /// Returns the digest of the resources of a kind that the recipient sees. Returns `None` if the recipient will refuse some of them.
-    pub fn sum(&self, kind: Kind, recipient: &Recipient) -> Option<digest::Hash> {
+    pub fn sum(&self, kind: Kind, recipient: &SyncRecipient) -> Option<digest::ResourceHash> {
         self.whole_sum(kind, recipient).known()
     }
 
-    fn whole_sum(&self, kind: Kind, recipient: &Recipient) -> Sum {
+    fn whole_sum(&self, kind: Kind, recipient: &SyncRecipient) -> ResourceSetDigest {
         self.kinds.get(&kind).map(|of_kind| of_kind.sum(recipient)).unwrap_or_default()
     }
 
     /// Returns a snapshot of the resources that a peer already has, if the peer's digest `sum` for these kinds matches this snapshot.
     /// Resources that the peer rejects are left out, so that they are sent again. Returns `None` if the digest does not match.
-    pub fn held_by(&self, kinds: &[Kind], recipient: &Recipient, sum: digest::Hash) -> Option<Self> {
+    pub fn held_by(&self, kinds: &[Kind], recipient: &SyncRecipient, sum: digest::ResourceHash) -> Option<Self> {
         let whole = kinds.iter().map(|kind| self.whole_sum(*kind, recipient));
-        let whole = whole.fold(Sum::default(), Sum::plus);
+        let whole = whole.fold(ResourceSetDigest::default(), ResourceSetDigest::plus);
         if !whole.is_held_by(sum) {
             return None;
         }
@@ -172,7 +175,7 @@ impl Distribution {
             let refused = self
                 .entries
                 .iter()
-                .filter(|((kind, _), entry)| kinds.contains(kind) && matches!(entry.hash, digest::Stored::Refused(_)));
+                .filter(|((kind, _), entry)| kinds.contains(kind) && matches!(entry.hash, digest::ReceiveDecision::Refused(_)));
             let refused: Vec<WireKey> = refused.map(|(wire, _)| wire.clone()).collect();
             // Give the modified snapshot a new `lineage` id, so that `changed_since` does not use the log of changes, which does not apply
             // to it.
@@ -183,15 +186,15 @@ impl Distribution {
     }
 
     /// Sets or removes an entry. The change gets the next sequence number.
-    fn set(&mut self, wire: &WireKey, entry: Option<Arc<Entry>>) {
+    fn set(&mut self, wire: &WireKey, entry: Option<Arc<EncodedKdsResource>>) {
         let of_kind = Arc::make_mut(&mut self.kinds).entry(wire.0).or_default();
         of_kind.changed = self.sequence + 1;
         if let Some(old) = self.entries.get(wire) {
-            of_kind.count(old, Sum::remove);
+            of_kind.count(old, ResourceSetDigest::remove);
         }
         match entry {
             Some(new) => {
-                of_kind.count(&new, Sum::add);
+                of_kind.count(&new, ResourceSetDigest::add);
                 self.entries.insert_mut(wire.clone(), new);
             }
             None => {
@@ -227,53 +230,53 @@ fn lineage() -> u64 {
 
 /// Removes from `keys` every Zone resource whose enabled state is the same in `old` and `new`. A Zone resource also changes whenever the
 /// zone connects to another node, but such a change does not affect what other zones see.
-fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &Catalog, new: &Catalog) {
+fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &ResourceCatalog, new: &ResourceCatalog) {
     keys.retain(|key| key.kind() != Kind::Zone || is_enabled(old, key.name()) != is_enabled(new, key.name()));
 }
 
-/// Keeps the `Distribution` for one `Class` of peers up to date as the store changes.
+/// Keeps the `KdsSnapshot` for one `PeerClass` of peers up to date as the store changes.
 #[derive(Clone, Debug)]
-pub struct Distributor {
-    class: Class,
-    catalog: Option<Catalog>,
-    trust: Bindings,
-    by_source: BTreeMap<ResourceKey, Arc<Entry>>,
+pub struct KdsSnapshotBuilder {
+    class: PeerClass,
+    catalog: Option<ResourceCatalog>,
+    trust: TrustDomainOwners,
+    by_source: BTreeMap<ResourceKey, Arc<EncodedKdsResource>>,
     /// Resources that are not sent because another resource maps to the same name on the wire. The resource with the smallest key in the
     /// store is sent. The others are kept here, in case that resource is removed.
-    waiting: BTreeMap<WireKey, BTreeMap<ResourceKey, Arc<Entry>>>,
-    problems: BTreeMap<ResourceKey, Problem>,
-    current: Distribution,
+    waiting: BTreeMap<WireKey, BTreeMap<ResourceKey, Arc<EncodedKdsResource>>>,
+    problems: BTreeMap<ResourceKey, MappingProblem>,
+    current: KdsSnapshot,
 }
 
-impl Distributor {
-    /// Creates a distributor. It is empty until the first [`Distributor::update`].
-    pub fn new(class: Class) -> Self {
+impl KdsSnapshotBuilder {
+    /// Creates a distributor. It is empty until the first [`KdsSnapshotBuilder::update`].
+    pub fn new(class: PeerClass) -> Self {
         Self {
             class,
             catalog: None,
-            trust: Bindings::default(),
+            trust: TrustDomainOwners::default(),
             by_source: BTreeMap::new(),
             waiting: BTreeMap::new(),
             problems: BTreeMap::new(),
-            current: Distribution {
+            current: KdsSnapshot {
                 lineage: lineage(),
-                ..Distribution::default()
+                ..KdsSnapshot::default()
             },
         }
     }
 
     /// The newest snapshot; `None` before the first update.
-    pub fn current(&self) -> Option<&Distribution> {
+    pub fn current(&self) -> Option<&KdsSnapshot> {
         self.catalog.as_ref().map(|_| &self.current)
     }
 
     /// Resources that should be sent but cannot be, by key.
-    pub fn problems(&self) -> &BTreeMap<ResourceKey, Problem> {
+    pub fn problems(&self) -> &BTreeMap<ResourceKey, MappingProblem> {
         &self.problems
     }
 
     /// Updates the snapshot to a newer catalog. The cost depends on the number of changes, and not on the number of resources.
-    pub fn update(&mut self, catalog: Catalog) -> Distribution {
+    pub fn update(&mut self, catalog: ResourceCatalog) -> KdsSnapshot {
         let suspects = self.suspects(&catalog);
         self.take(catalog, suspects)
     }
@@ -281,7 +284,7 @@ impl Distributor {
     /// Rebuilds the snapshot as it was at the earlier revision `at`. Resources that are kept only in memory have no history, so their
     /// current state is used. Returns `None` if `at` is from another history, if the changes since then are no longer known, or if there
     /// are more than `max_changes`, so that sending everything is cheaper. It costs one step per change, plus a copy of the index.
-    pub fn at(&self, at: GlobalRevision, max_changes: usize) -> Option<Distribution> {
+    pub fn at(&self, at: GlobalRevision, max_changes: usize) -> Option<KdsSnapshot> {
         let catalog = self.catalog.as_ref()?;
         let newest = catalog.durable.at_global();
         if at.history != newest.history || at.revision > newest.revision {
@@ -297,7 +300,7 @@ impl Distributor {
             return None;
         }
         let durable = catalog.durable.at(at.revision).ok()?;
-        let older = Catalog {
+        let older = ResourceCatalog {
             durable,
             ..catalog.clone()
         };
@@ -307,7 +310,7 @@ impl Distributor {
         suspects.retain(|key| self.depends_on(key.kind()));
         if suspects.is_empty() {
             let at = older.durable.at_global();
-            return Some(Distribution {
+            return Some(KdsSnapshot {
                 at,
                 ..self.current.clone()
             });
@@ -318,15 +321,15 @@ impl Distributor {
     }
 
     /// Keys that changed after `revision`; `None` if that is no longer known.
-    fn changed_keys(&self, newer: &Catalog, revision: Revision) -> Option<BTreeSet<ResourceKey>> {
+    fn changed_keys(&self, newer: &ResourceCatalog, revision: Revision) -> Option<BTreeSet<ResourceKey>> {
         let changes = newer.durable.changes_since(revision).ok()?;
         Some(changes.flat_map(|c| c.changes.iter().map(|c| c.key.clone())).collect())
     }
 
     /// Converts the resources in `suspects` to their wire form again, from this catalog, and returns the new snapshot.
-    fn take(&mut self, catalog: Catalog, suspects: BTreeSet<ResourceKey>) -> Distribution {
+    fn take(&mut self, catalog: ResourceCatalog, suspects: BTreeSet<ResourceKey>) -> KdsSnapshot {
         if suspects.iter().any(|key| key.kind() == Kind::MeshTrust) || self.catalog.is_none() {
-            self.trust = Bindings::of(&catalog);
+            self.trust = TrustDomainOwners::of(&catalog);
         }
         let mut touched: BTreeSet<WireKey> = BTreeSet::new();
         let mut replaced = self.current.overlays.iter().flat_map(Overlay::sources);
@@ -337,7 +340,7 @@ impl Distributor {
             let entry = match catalog.get(&key) {
                 None => None,
                 Some(resource) => match map(
-                    &Context {
+                    &MappingContext {
                         catalog: &catalog,
                         trust: &self.trust,
                     },
@@ -378,9 +381,9 @@ impl Distributor {
 
     /// Rebuilds the overlays, which hold the resources that running rollouts send instead of the stored ones. If an overlay was added,
     /// removed or extended to more zones, its resources are marked as changed.
-    fn follow_rollouts(&mut self, catalog: &Catalog, touched: &mut BTreeSet<WireKey>) {
+    fn follow_rollouts(&mut self, catalog: &ResourceCatalog, touched: &mut BTreeSet<WireKey>) {
         let trust = &self.trust;
-        let new: Arc<[Overlay]> = Overlay::all(&Context { catalog, trust }, &self.class).into();
+        let new: Arc<[Overlay]> = Overlay::all(&MappingContext { catalog, trust }, &self.class).into();
         let old = std::mem::replace(&mut self.current.overlays, new.clone());
         self.current.overlaid = Arc::default();
         let gone = old.iter().filter(|overlay| !new.contains(overlay));
@@ -394,11 +397,11 @@ impl Distributor {
 
     /// Whether a change to a resource of this kind can affect what this class of peers receives.
     fn depends_on(&self, kind: Kind) -> bool {
-        self.class.sends(kind) || (kind == Kind::Rollout && matches!(self.class, Class::ToZones { .. }))
+        self.class.sends(kind) || (kind == Kind::Rollout && matches!(self.class, PeerClass::ToZones { .. }))
     }
 
     /// Returns the keys of the resources whose wire form may have changed in the catalog `new`.
-    fn suspects(&self, new: &Catalog) -> BTreeSet<ResourceKey> {
+    fn suspects(&self, new: &ResourceCatalog) -> BTreeSet<ResourceKey> {
         let Some(old) = &self.catalog else { return self.everything(new) };
         if old.durable.history_id() != new.durable.history_id() || new.durable.revision() < old.durable.revision() {
             return self.everything(new);
@@ -407,9 +410,9 @@ impl Distributor {
             return self.everything(new);
         };
         if let Some(keys) = new.observed.changed_keys(&old.observed) {
-            out.extend(keys.filter(|key| new.role.tier(key.kind()) == Tier::Observed).cloned());
+            out.extend(keys.filter(|key| new.role.tier(key.kind()) == StorageTier::Observed).cloned());
         } else {
-            for kind in self.class.kinds().filter(|k| new.role.tier(*k) == Tier::Observed) {
+            for kind in self.class.kinds().filter(|k| new.role.tier(*k) == StorageTier::Observed) {
                 let seen = old.observed.sequence();
                 out.extend(new.observed.list(kind).filter(|r| r.mod_revision > seen).map(|r| r.key.clone()));
                 out.extend(self.sources(kind).filter(|key| new.observed.get(key).is_none()));
@@ -421,7 +424,7 @@ impl Distributor {
         out
     }
 
-    fn everything(&self, catalog: &Catalog) -> BTreeSet<ResourceKey> {
+    fn everything(&self, catalog: &ResourceCatalog) -> BTreeSet<ResourceKey> {
         let kinds = ALL.iter().copied().filter(|kind| self.depends_on(*kind));
         let mut all: BTreeSet<ResourceKey> = kinds.flat_map(|k| catalog.list(k)).map(|r| r.key.clone()).collect();
         all.extend(self.current.overlays.iter().flat_map(Overlay::sources).cloned());
@@ -439,7 +442,7 @@ impl Distributor {
 
     /// Adds to `out` the resources that depend on a changed resource in `out`. Enabling or disabling a Zone changes which of its resources
     /// other zones see. A MeshTrust can decide whether another MeshTrust is sent.
-    fn add_dependants(&self, out: &mut BTreeSet<ResourceKey>, catalog: &Catalog) {
+    fn add_dependants(&self, out: &mut BTreeSet<ResourceKey>, catalog: &ResourceCatalog) {
         let zones: BTreeSet<String> = out.iter().filter(|k| k.kind() == Kind::Zone).map(|k| k.name().to_owned()).collect();
         if !zones.is_empty() {
             for kind in self.class.kinds().filter(|k| k.descriptor().flags.across_zones()) {
@@ -450,13 +453,13 @@ impl Distributor {
                 out.extend(theirs.filter(|r| r.zone().is_none_or(|z| zones.contains(z))).map(|r| r.key.clone()));
             }
         }
-        if out.iter().any(|k| k.kind() == Kind::MeshTrust) && matches!(self.class, Class::ToZones { .. }) {
+        if out.iter().any(|k| k.kind() == Kind::MeshTrust) && matches!(self.class, PeerClass::ToZones { .. }) {
             out.extend(catalog.list(Kind::MeshTrust).iter().map(|r| r.key.clone()));
         }
     }
 
     /// Replaces the wire form of one resource, or removes it if `entry` is `None`.
-    fn place(&mut self, source: ResourceKey, entry: Option<Entry>, touched: &mut BTreeSet<WireKey>) {
+    fn place(&mut self, source: ResourceKey, entry: Option<EncodedKdsResource>, touched: &mut BTreeSet<WireKey>) {
         let old = self.by_source.get(&source).cloned();
         if let (Some(old), Some(new)) = (&old, &entry)
             && (&old.name, &old.version, &old.from, &old.only, old.needs) == (&new.name, &new.version, &new.from, &new.only, new.needs)

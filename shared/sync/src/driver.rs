@@ -11,13 +11,13 @@ use tonic::Status;
 use ursa_model::ResourceKey;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use crate::{
     deletions,
-    distribution::Distribution,
-    receiver::{self, Batch, Close, Receiver},
-    sender::{self, Sender},
+    distribution::KdsSnapshot,
+    receiver::{self, KdsReceiver, ReceivedBatch, StreamCloseReason},
+    sender::{self, KdsSender},
 };
 
 /// Capacity of the queue of messages that the transport has not written yet.
@@ -38,7 +38,7 @@ pub(crate) enum End {
     PeerClosed,
     /// The transport or the peer reports an error.
     Transport(Status),
-    Closed(Close),
+    Closed(StreamCloseReason),
     /// This end's store is closed: the process is shutting down.
     SourceGone,
 }
@@ -51,15 +51,15 @@ impl End {
             Self::PeerClosed => Status::cancelled("the peer closed the stream"),
             Self::Transport(status) if status.code() == tonic::Code::Ok => Status::cancelled("the peer closed the stream"),
             Self::Transport(status) => Status::new(status.code(), status.message()),
-            Self::Closed(close @ Close::Protocol(_)) => Status::invalid_argument(close.to_string()),
-            Self::Closed(close @ Close::Store(_)) => Status::unavailable(close.to_string()),
+            Self::Closed(close @ StreamCloseReason::Protocol(_)) => Status::invalid_argument(close.to_string()),
+            Self::Closed(close @ StreamCloseReason::Store(_)) => Status::unavailable(close.to_string()),
         }
     }
 }
 
 /// A source of content. The first call returns the current content, and later calls wait for newer content. Cancel-safe.
 pub(crate) trait Contents: Send {
-    fn next(&mut self) -> impl Future<Output = Option<Distribution>> + Send;
+    fn next(&mut self) -> impl Future<Output = Option<KdsSnapshot>> + Send;
 }
 
 /// Where messages go: a bounded queue that the transport reads, and a function that converts messages to its type.
@@ -71,18 +71,18 @@ pub(crate) struct Wire<M, T> {
 enum Item {
     Message(DeltaDiscoveryResponse),
     /// A report for the sender's `observe` callback. It is delivered once all messages before it in the queue have been sent.
-    Report(sender::Report),
+    Report(sender::SenderReport),
 }
 
-/// Runs a [`Sender`] until its stream ends. `first` holds the requests that were already read. `slowdown` returns the factor by which
+/// Runs a [`KdsSender`] until its stream ends. `first` holds the requests that were already read. `slowdown` returns the factor by which
 /// [`HEARTBEAT`] is multiplied.
 pub(crate) async fn run_sender<T: Send>(
-    mut sender: Sender,
+    mut sender: KdsSender,
     first: Vec<DeltaDiscoveryRequest>,
     inbound: impl Stream<Item = Result<DeltaDiscoveryRequest, Status>> + Send,
     mut contents: impl Contents,
     wire: Wire<DeltaDiscoveryResponse, T>,
-    mut observe: impl FnMut(sender::Report) + Send,
+    mut observe: impl FnMut(sender::SenderReport) + Send,
     slowdown: impl Fn() -> u32 + Send,
 ) -> End {
     let mut inbound = pin!(inbound);
@@ -90,14 +90,15 @@ pub(crate) async fn run_sender<T: Send>(
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     let mut retry: Option<Deadline> = None;
     let mut heartbeat = Deadline::after(HEARTBEAT);
-    let mut events: VecDeque<sender::Event> = first.into_iter().map(sender::Event::Request).collect();
+    let mut events: VecDeque<sender::SenderEvent> = first.into_iter().map(sender::SenderEvent::Request).collect();
     let mut refusing = (Vec::new(), false);
     sender.pace();
     loop {
         for event in events.drain(..) {
             let actions = sender.handle(event);
             // Report refusals first, so that nobody takes a stored revision for complete while a part of it is refused.
-            let is_nack = |action: &sender::Action| matches!(action, sender::Action::Report(sender::Report::Nacked { .. }));
+            let is_nack =
+                |action: &sender::SenderAction| matches!(action, sender::SenderAction::Report(sender::SenderReport::Nacked { .. }));
             if !refusing.0.is_empty() || actions.iter().any(is_nack) {
                 let mut all = sender.refused_own();
                 let now = (
@@ -107,16 +108,16 @@ pub(crate) async fn run_sender<T: Send>(
                 if now != refusing {
                     refusing = now.clone();
                     let (resources, has_more) = now;
-                    observe(sender::Report::Refusing { resources, has_more });
+                    observe(sender::SenderReport::Refusing { resources, has_more });
                 }
             }
             for action in actions {
                 match action {
-                    sender::Action::Send(message) => queue.push_back(Item::Message(message)),
-                    sender::Action::Report(report @ (sender::Report::Sent { .. } | sender::Report::SentUpTo(_))) => {
+                    sender::SenderAction::Send(message) => queue.push_back(Item::Message(message)),
+                    sender::SenderAction::Report(report @ (sender::SenderReport::Sent { .. } | sender::SenderReport::SentUpTo(_))) => {
                         queue.push_back(Item::Report(report));
                     }
-                    sender::Action::Report(report) => observe(report),
+                    sender::SenderAction::Report(report) => observe(report),
                 }
             }
         }
@@ -134,7 +135,7 @@ pub(crate) async fn run_sender<T: Send>(
             }
         }
         if queue.is_empty() && sender.wants_room() {
-            events.push_back(sender::Event::Room);
+            events.push_back(sender::SenderEvent::Room);
             continue;
         }
         tokio::select! {
@@ -146,21 +147,21 @@ pub(crate) async fn run_sender<T: Send>(
                 }
             }
             request = inbound.next() => match request {
-                Some(Ok(request)) => events.push_back(sender::Event::Request(request)),
+                Some(Ok(request)) => events.push_back(sender::SenderEvent::Request(request)),
                 Some(Err(status)) => return End::Transport(status),
                 None => return End::PeerClosed,
             },
             content = contents.next(), if queue.is_empty() => match content {
-                Some(content) => events.push_back(sender::Event::Content(content)),
+                Some(content) => events.push_back(sender::SenderEvent::Content(content)),
                 None => return End::SourceGone,
             },
             () = heartbeat.passed() => {
                 heartbeat = Deadline::after(HEARTBEAT.saturating_mul(slowdown()));
-                events.push_back(sender::Event::Heartbeat);
+                events.push_back(sender::SenderEvent::Heartbeat);
             }
             () = passed(retry), if retry.is_some() => {
                 retry = None;
-                events.push_back(sender::Event::Retry);
+                events.push_back(sender::SenderEvent::Retry);
             }
         }
     }
@@ -180,8 +181,8 @@ pub(crate) type Outcome = Result<Vec<(ResourceKey, String)>, String>;
 /// Stores the batches that a receiver produces.
 pub(crate) trait Applier: Send {
     /// Returns the newest state of the store. It includes every batch for which `apply` has completed.
-    fn catalog(&self) -> Catalog;
-    fn apply(&self, batch: Box<Batch>) -> BoxFuture<'static, Outcome>;
+    fn catalog(&self) -> ResourceCatalog;
+    fn apply(&self, batch: Box<ReceivedBatch>) -> BoxFuture<'static, Outcome>;
 }
 
 /// Signals for the receiver's loop from outside its stream.
@@ -196,15 +197,15 @@ pub(crate) struct Signals<'a, F> {
     pub(crate) stop: F,
 }
 
-/// Runs a [`Receiver`] until its stream ends. `opening` holds the first messages to send. If it is `None`, the receiver produces them
+/// Runs a [`KdsReceiver`] until its stream ends. `opening` holds the first messages to send. If it is `None`, the receiver produces them
 /// itself.
 pub(crate) async fn run_receiver<T: Send>(
-    mut receiver: Receiver,
-    opening: Option<Vec<receiver::Action>>,
+    mut receiver: KdsReceiver,
+    opening: Option<Vec<receiver::ReceiverAction>>,
     inbound: impl Stream<Item = Result<DeltaDiscoveryResponse, Status>> + Send,
     applier: impl Applier,
     wire: Wire<DeltaDiscoveryRequest, T>,
-    mut observe: impl FnMut(receiver::Report) + Send,
+    mut observe: impl FnMut(receiver::ReceiverReport) + Send,
     signals: Signals<'_, impl Future<Output = ()> + Send>,
 ) -> End {
     let mut inbound = pin!(inbound);
@@ -219,21 +220,21 @@ pub(crate) async fn run_receiver<T: Send>(
     let mut storing: Option<BoxFuture<'static, Outcome>> = None;
     let mut actions = match opening {
         Some(actions) => actions,
-        None => receiver.handle(receiver::Event::Start, &applier.catalog()),
+        None => receiver.handle(receiver::ReceiverEvent::Start, &applier.catalog()),
     };
     let end = loop {
         let mut close = None;
         for action in actions.drain(..) {
             match action {
-                receiver::Action::Send(message) => queue.push_back(message),
-                receiver::Action::Apply(batch) => storing = Some(applier.apply(batch)),
-                receiver::Action::Report(report) => {
-                    if let receiver::Report::PendingDeletions { kind, deletions: pending } = &report {
+                receiver::ReceiverAction::Send(message) => queue.push_back(message),
+                receiver::ReceiverAction::Apply(batch) => storing = Some(applier.apply(batch)),
+                receiver::ReceiverAction::Report(report) => {
+                    if let receiver::ReceiverReport::PendingDeletions { kind, deletions: pending } = &report {
                         deletions.note(&process(), *kind, pending);
                     }
                     observe(report);
                 }
-                receiver::Action::Close(why) => close = Some(why),
+                receiver::ReceiverAction::Close(why) => close = Some(why),
             }
         }
         if let Some(why) = close {
@@ -245,8 +246,8 @@ pub(crate) async fn run_receiver<T: Send>(
             stored = stored(&mut storing), if storing.is_some() => {
                 storing = None;
                 match stored {
-                    Ok(refused) => receiver::Event::Stored { refused },
-                    Err(why) => receiver::Event::Failed(why),
+                    Ok(refused) => receiver::ReceiverEvent::Stored { refused },
+                    Err(why) => receiver::ReceiverEvent::Failed(why),
                 }
             }
             permit = wire.outbound.reserve(), if !queue.is_empty() => {
@@ -258,7 +259,7 @@ pub(crate) async fn run_receiver<T: Send>(
             }
             // Stop reading while the peer does not read its ACKs, so that the queue of ACKs stays bounded.
             response = inbound.next(), if receiver.has_room() && queue.len() < OUTBOUND_QUEUE => match response {
-                Some(Ok(response)) => receiver::Event::Response(response),
+                Some(Ok(response)) => receiver::ReceiverEvent::Response(response),
                 Some(Err(status)) => break End::Transport(status),
                 None => break End::PeerClosed,
             },
@@ -292,8 +293,8 @@ mod tests {
             End::SourceGone,
             End::Transport(Status::ok("")),
             End::Transport(Status::internal("x")),
-            End::Closed(Close::Protocol(String::new())),
-            End::Closed(Close::Store(String::new())),
+            End::Closed(StreamCloseReason::Protocol(String::new())),
+            End::Closed(StreamCloseReason::Store(String::new())),
         ];
         assert!(ends.iter().all(|end| end.status().code() != tonic::Code::Ok));
     }

@@ -1,8 +1,8 @@
 //! Zone sync for global and zone control planes. It implements Kuma's discovery service (KDS), and is identical on the wire. The protocol logic is
 //! in state machines without I/O, which the stream tasks drive.
 //!
-//! The path of a change: store -> [`Source`] -> [`distribution::Distributor`] (maps, filters and encodes once per class of peers) ->
-//! [`sender::Sender`] (one per stream) -> the wire -> [`receiver::Receiver`] -> [`Sink`] -> the other store. No step waits for a timer.
+//! The path of a change: store -> [`ResourceSource`] -> [`distribution::KdsSnapshotBuilder`] (maps, filters and encodes once per class of peers) ->
+//! [`sender::KdsSender`] (one per stream) -> the wire -> [`receiver::KdsReceiver`] -> [`ChangesetSink`] -> the other store. No step waits for a timer.
 //!
 //! - [`mapping`]: the form in which a resource is sent to a peer, and whether it is sent at all. It does no I/O.
 //! - [`distribution`]: a snapshot of the encoded resources for a group of peers, with a log of recent changes. It does no I/O.
@@ -58,12 +58,12 @@ mod storing;
 mod testing;
 
 pub use auth::TokenAuth;
-pub use claims::Claims;
+pub use claims::StreamClaims;
 pub use client::{ClientConfig, ClientParts, ClientStatus, KdsClient};
-pub use deletions::Deletions;
-pub use metrics::Metrics;
-pub use ports::{Alone, Denied, Quorum, Sink, SinkError, Source, ZoneAuth};
-pub use server::{Group, KdsServer, ServerConfig, ServerParts};
+pub use deletions::DeletionRegistry;
+pub use metrics::SyncMetrics;
+pub use ports::{ChangesetSink, QuorumMonitor, ResourceSource, SingleNodeQuorum, SinkError, ZoneAuth, ZoneAuthDenied};
+pub use server::{GlobalNodeGroup, KdsServer, ServerConfig, ServerParts};
 
 /// The `type_url` of a progress marker. A marker says that all changes up to the revision in `system_version_info` were sent before it. It is sent
 /// only to peers that subscribed to it, which Kuma never does.

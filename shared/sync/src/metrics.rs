@@ -21,7 +21,7 @@ pub struct KindLabel {
 
 /// The metrics of zone sync, used both at the global and in zones. Clones share them. A zone uses its own name as the `zone_name` label.
 #[derive(Clone, Debug, Default)]
-pub struct Metrics {
+pub struct SyncMetrics {
     /// Open streams that carry resources.
     pub active: Family<ZoneLabel, Gauge>,
     /// Responses that were refused in whole or in part, by the peer or here.
@@ -51,7 +51,7 @@ pub struct Metrics {
     pub reconnects: Counter,
 }
 
-impl Metrics {
+impl SyncMetrics {
     /// Registers all metrics of zone sync.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("kds_zone_active_connections", "Sync streams open now", self.active.clone());

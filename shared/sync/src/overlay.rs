@@ -2,31 +2,31 @@
 //! that a wave has reached get these resources.
 //!
 //! The entries are computed from a catalog without I/O, and encoded once for all zones of a class. Zones get ordinary resources and need not
-//! know about rollouts. Only a wave for a percentage of the proxies needs [`Features::ROLLOUT_SHARES`]. Zones without that feature are skipped
+//! know about rollouts. Only a wave for a percentage of the proxies needs [`PeerFeatures::ROLLOUT_SHARES`]. Zones without that feature are skipped
 //! in such a wave. A [`RolloutRecord`] travels with the resources.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::rollout::{self, Change, Wave, percent_in},
-    share::{self, Share, WHOLE},
+    kind::rollout::{self, RolloutChange, RolloutWave, percent_in},
+    share::{self, RolloutShare, WHOLE},
 };
 
 use crate::{
-    mapping::{Class, Context, Entry, Recipient, WireKey, map},
-    peer::Features,
+    mapping::{EncodedKdsResource, MappingContext, PeerClass, SyncRecipient, WireKey, map},
+    peer::PeerFeatures,
     rollout_record::RolloutRecord,
 };
 
 /// The entries that replace the stored ones, by wire name. `None` means that the zone gets no resource of that name.
-pub(crate) type Replacements = BTreeMap<WireKey, Option<Arc<Entry>>>;
+pub(crate) type Replacements = BTreeMap<WireKey, Option<Arc<EncodedKdsResource>>>;
 
 /// The resources that one running rollout sends instead of the stored ones, and the zones that get them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Overlay {
     /// The stages (waves) of the rollout that have begun. They determine which zones get the changes.
-    waves: Vec<Wave>,
+    waves: Vec<RolloutWave>,
     by_percent: BTreeMap<u8, Replacements>,
     /// The stored resources that the rollout replaces.
     sources: Vec<ResourceKey>,
@@ -34,7 +34,7 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     /// The overlays of all running rollouts.
-    pub(crate) fn all(context: &Context<'_>, class: &Class) -> Vec<Self> {
+    pub(crate) fn all(context: &MappingContext<'_>, class: &PeerClass) -> Vec<Self> {
         let of = |stored: &Arc<Resource>| {
             let (spec, status) = rollout::active(stored)?;
             let (mesh, waves) = (stored.mesh(), spec.first_waves(status.wave));
@@ -60,9 +60,9 @@ impl Overlay {
     }
 
     /// Per cent of the recipient's proxies that get the changes.
-    pub(crate) fn percent_for(&self, recipient: &Recipient) -> u8 {
+    pub(crate) fn percent_for(&self, recipient: &SyncRecipient) -> u8 {
         let percent = recipient.zone.as_ref().map_or(0, |zone| percent_in(&self.waves, zone));
-        match percent == WHOLE || recipient.features.contains(Features::ROLLOUT_SHARES) {
+        match percent == WHOLE || recipient.features.contains(PeerFeatures::ROLLOUT_SHARES) {
             true => percent,
             false => 0,
         }
@@ -86,14 +86,14 @@ impl Overlay {
 
 /// Returns the entries to send instead of the stored resource that `change` modifies. If only a percentage of the proxies gets the change,
 /// the stored resource is still sent under another name, for the remaining proxies.
-fn replace(context: &Context<'_>, class: &Class, rollout: &Resource, change: &Change, percent: u8) -> Replacements {
+fn replace(context: &MappingContext<'_>, class: &PeerClass, rollout: &Resource, change: &RolloutChange, percent: u8) -> Replacements {
     let mesh = rollout.mesh();
     // The new version is as old as its rollout, so a zone can tell whether it comes from a backup.
     let new = change.resource(mesh).map(|new| Resource {
         mod_revision: rollout.create_revision,
         ..new
     });
-    let entry = |resource: &Resource, share: Option<Share>| {
+    let entry = |resource: &Resource, share: Option<RolloutShare>| {
         let mut resource = resource.clone();
         resource
             .labels
@@ -106,8 +106,12 @@ fn replace(context: &Context<'_>, class: &Class, rollout: &Resource, change: &Ch
     let is_share = percent < WHOLE;
     let mut replacements = Replacements::new();
     replacements.extend(stored.and_then(|old| entry(old, None)).map(|(name, _)| (name, None)));
-    replacements.extend(stored.filter(|_| is_share).and_then(|old| entry(old, Some(Share::Out(percent)))));
-    replacements.extend(new.and_then(|new| entry(&new, is_share.then_some(Share::In(percent)))));
+    replacements.extend(
+        stored
+            .filter(|_| is_share)
+            .and_then(|old| entry(old, Some(RolloutShare::Out(percent)))),
+    );
+    replacements.extend(new.and_then(|new| entry(&new, is_share.then_some(RolloutShare::In(percent)))));
     replacements
 }
 

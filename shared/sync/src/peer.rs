@@ -1,6 +1,6 @@
 //! What is known of the peer: its features, its release line, and the node metadata in which both ends announce them.
 //!
-//! This module reads [`Features`] and the [`ReleaseLine`] from the peer's node metadata and gRPC metadata, and builds the metadata to send. An
+//! This module reads [`PeerFeatures`] and the [`ReleaseLine`] from the peer's node metadata and gRPC metadata, and builds the metadata to send. An
 //! extension of Ursa is used only if the peer announced it.
 //!
 //! **Negotiation.** A zone announces features in the gRPC metadata `features` of every call, and in the node metadata of its first requests. A global
@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use prost_types::{ListValue, Struct, Value, value};
 use tonic::metadata::MetadataMap;
-use ursa_model::{ZoneName, capabilities::Release};
+use ursa_model::{ZoneName, capabilities::UrsaRelease};
 use ursa_proto::discovery::Node;
 
 /// gRPC response header (global to zone) that lists features, comma separated.
@@ -58,14 +58,14 @@ pub fn heartbeat(answer: &MetadataMap) -> Duration {
 
 /// The zones that have not confirmed that they stored a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Zones {
+pub struct UnconfirmedZones {
     /// Zones that are connected, and will report when they have stored the revision.
     pub behind: Vec<ZoneName>,
     /// Zones that are offline, or do not report their progress.
     pub silent: Vec<ZoneName>,
 }
 
-impl Zones {
+impl UnconfirmedZones {
     /// Writes the zones into the metadata of a response. A very long list is truncated.
     pub fn write(&self, out: &mut MetadataMap) {
         for (header, zones) in [(BEHIND_HEADER, &self.behind), (SILENT_HEADER, &self.silent)] {
@@ -92,9 +92,9 @@ impl Zones {
 
 /// A set of features.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Features(u16);
+pub struct PeerFeatures(u16);
 
-impl Features {
+impl PeerFeatures {
     /// The peer uses hashed names in both directions.
     pub const HASH_SUFFIX: Self = Self(1);
     /// The peer supports HostnameGenerators that select MeshMultiZoneServices.
@@ -192,17 +192,17 @@ pub enum ReleaseLine {
     V2,
     /// Kuma 3.
     V3,
-    Ursa(Release),
+    Ursa(UrsaRelease),
 }
 
 impl ReleaseLine {
     /// The line of this build, whose zones get every resource as it is stored.
-    pub const OURS: Self = Self::Ursa(Release::CURRENT);
+    pub const OURS: Self = Self::Ursa(UrsaRelease::CURRENT);
 
     /// Returns the release whose protecting fields the zone knows. Kuma knows no more of them than the first release.
-    pub fn release(self) -> Release {
+    pub fn release(self) -> UrsaRelease {
         match self {
-            Self::V2 | Self::V3 => Release::V0_1,
+            Self::V2 | Self::V3 => UrsaRelease::V0_1,
             Self::Ursa(release) => release,
         }
     }
@@ -210,8 +210,8 @@ impl ReleaseLine {
 
 /// The features and version that a peer announced in the `Node` of its first request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
-    pub features: Features,
+pub struct PeerInfo {
+    pub features: PeerFeatures,
     /// `version.kumaCp`, for the ZoneInsight: version, git tag, git commit, build date.
     pub version: [String; 4],
     /// The peer's configuration for display, as JSON. It is empty if it was too long.
@@ -234,7 +234,7 @@ fn cut(text: &str, max: usize) -> String {
     text[..end].to_owned()
 }
 
-impl Peer {
+impl PeerInfo {
     /// Reads node metadata. Never fails: fields that are missing or malformed are left out.
     pub fn of(node: Option<&Node>) -> Self {
         let Some(fields) = node.and_then(|n| n.metadata.as_ref()).map(|m| &m.fields) else {
@@ -242,8 +242,8 @@ impl Peer {
         };
         let text = |name: &str| fields.get(name).and_then(as_str).unwrap_or_default();
         let names = match fields.get("features").and_then(|v| v.kind.as_ref()) {
-            Some(value::Kind::ListValue(list)) => Features::from_names(list.values.iter().filter_map(as_str)),
-            _ => Features::default(),
+            Some(value::Kind::ListValue(list)) => PeerFeatures::from_names(list.values.iter().filter_map(as_str)),
+            _ => PeerFeatures::default(),
         };
         let kuma_cp = fields
             .get("version")
@@ -272,16 +272,17 @@ impl Peer {
 
     pub fn line(&self) -> ReleaseLine {
         let major_2 = self.version[0].strip_prefix('v').unwrap_or(&self.version[0]).starts_with("2.");
-        if major_2 || self.features.contains(Features::OPTIONAL_TOP_LEVEL_TARGET_REF) {
+        if major_2 || self.features.contains(PeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF) {
             return ReleaseLine::V2;
         }
         // Releases up to 0.4 all report the same version, so only their features tell them apart.
-        let reported = Release::of_control_plane(&self.version[0]).map_or(Release::V0_5, |reported| reported.min(Release::CURRENT));
+        let reported =
+            UrsaRelease::of_control_plane(&self.version[0]).map_or(UrsaRelease::V0_5, |reported| reported.min(UrsaRelease::CURRENT));
         let releases = [
-            (Features::CLOSED_GUARDS, reported),
-            (Features::REQUEST_RULES, Release::V0_4),
-            (Features::GATEWAY_ROUTES, Release::V0_3),
-            (Features::PROGRESS, Release::V0_2),
+            (PeerFeatures::CLOSED_GUARDS, reported),
+            (PeerFeatures::REQUEST_RULES, UrsaRelease::V0_4),
+            (PeerFeatures::GATEWAY_ROUTES, UrsaRelease::V0_3),
+            (PeerFeatures::PROGRESS, UrsaRelease::V0_2),
         ];
         let newest = releases.into_iter().find(|(feature, _)| self.features.contains(*feature));
         newest.map_or(ReleaseLine::V3, |(_, release)| ReleaseLine::Ursa(release))
@@ -304,7 +305,7 @@ fn as_struct(value: &Value) -> Option<&Struct> {
 
 /// The information about itself that this control plane sends to its peer in the node metadata.
 #[derive(Clone, Debug, Default)]
-pub struct Identity {
+pub struct LocalNodeInfo {
     /// The zone of this stream; both ends send the same name.
     pub zone: String,
     /// The instance id of this process.
@@ -315,7 +316,7 @@ pub struct Identity {
     pub config: String,
 }
 
-impl Identity {
+impl LocalNodeInfo {
     /// Builds the `Node` of an initial request, with all metadata that Kuma reads.
     pub fn full_node(&self) -> Node {
         let string = |s: &str| Value {
@@ -333,7 +334,7 @@ impl Identity {
             ("buildDate", string("")),
         ]);
         let features = ListValue {
-            values: Features::OURS_IN_NODE.names().map(string).collect(),
+            values: PeerFeatures::OURS_IN_NODE.names().map(string).collect(),
         };
         let fields: BTreeMap<String, Value> = [
             ("version".to_owned(), structure(vec![("kumaCp", version)])),
@@ -369,42 +370,42 @@ mod tests {
 
     #[test]
     fn peer_identity_round_trips_through_node_metadata() {
-        let me = Identity {
+        let me = LocalNodeInfo {
             zone: "east".into(),
             instance: "east-1".into(),
-            version: format!("3.0.0-preview.ursa.{}.0", Release::CURRENT),
+            version: format!("3.0.0-preview.ursa.{}.0", UrsaRelease::CURRENT),
             config: "{}".into(),
         };
-        let peer = Peer::of(Some(&me.full_node()));
-        assert_eq!(peer.features, Features::OURS_IN_NODE);
+        let peer = PeerInfo::of(Some(&me.full_node()));
+        assert_eq!(peer.features, PeerFeatures::OURS_IN_NODE);
         assert_eq!(
             (peer.version[0].as_str(), peer.config.as_str(), peer.instance.as_str()),
             (me.version.as_str(), "{}", "east-1")
         );
         assert_eq!(peer.line(), ReleaseLine::OURS);
-        assert_eq!(Peer::of(Some(&me.bare_node())), Peer::default());
-        assert_eq!(Peer::of(None), Peer::default());
+        assert_eq!(PeerInfo::of(Some(&me.bare_node())), PeerInfo::default());
+        assert_eq!(PeerInfo::of(None), PeerInfo::default());
     }
 
     #[test]
     fn kuma_2_14_zone_is_detected_by_version_or_feature() {
-        let with = |version: &str, features| Peer {
+        let with = |version: &str, features| PeerInfo {
             version: [version.into(), "".into(), "".into(), "".into()],
             features,
-            ..Peer::default()
+            ..PeerInfo::default()
         };
-        assert_eq!(with("2.14.3", Features::default()).line(), ReleaseLine::V2);
-        assert_eq!(with("", Features::OPTIONAL_TOP_LEVEL_TARGET_REF).line(), ReleaseLine::V2);
-        assert_eq!(with("3.0.0", Features::default()).line(), ReleaseLine::V3);
-        let older = [Features::PROGRESS, Features::GATEWAY_ROUTES, Features::REQUEST_RULES];
+        assert_eq!(with("2.14.3", PeerFeatures::default()).line(), ReleaseLine::V2);
+        assert_eq!(with("", PeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF).line(), ReleaseLine::V2);
+        assert_eq!(with("3.0.0", PeerFeatures::default()).line(), ReleaseLine::V3);
+        let older = [PeerFeatures::PROGRESS, PeerFeatures::GATEWAY_ROUTES, PeerFeatures::REQUEST_RULES];
         let releases = older.map(|feature| with("3.0.0-preview.ursa.0.1.0", feature).line().release());
-        assert_eq!(releases, [Release::V0_2, Release::V0_3, Release::V0_4]);
+        assert_eq!(releases, [UrsaRelease::V0_2, UrsaRelease::V0_3, UrsaRelease::V0_4]);
     }
 
     #[test]
     fn unknown_features_are_ignored() {
-        let features = Features::from_names(["hash-suffix", "whatever", " ursa-progress"]);
-        assert!(features.contains(Features::HASH_SUFFIX) && features.contains(Features::PROGRESS));
+        let features = PeerFeatures::from_names(["hash-suffix", "whatever", " ursa-progress"]);
+        assert!(features.contains(PeerFeatures::HASH_SUFFIX) && features.contains(PeerFeatures::PROGRESS));
         assert_eq!(features.names().collect::<Vec<_>>(), ["hash-suffix", "ursa-progress"]);
     }
 }

@@ -6,21 +6,21 @@ use std::{fmt, time::Duration};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use ursa_model::ZoneName;
-use ursa_state::{Applied, Catalog, Changeset, Observed, Role, View};
+use ursa_state::{ApplyOutcome, Changeset, ControlPlaneRole, ObservedTier, ResourceCatalog, StoreView};
 
 /// Provides the control plane's durable and in-memory (observed) resources, and a notification for every change. Each clone tracks changes
 /// independently.
 #[derive(Clone, Debug)]
-pub struct Source {
-    role: Role,
-    durable: watch::Receiver<View>,
-    observed: Observed,
+pub struct ResourceSource {
+    role: ControlPlaneRole,
+    durable: watch::Receiver<StoreView>,
+    observed: ObservedTier,
     observed_changes: watch::Receiver<ursa_state::ObservedView>,
 }
 
-impl Source {
-    /// Creates a source. `durable` must publish a revision before the write that created it returns ([`Sink::apply`]).
-    pub fn new(role: Role, durable: watch::Receiver<View>, observed: Observed) -> Self {
+impl ResourceSource {
+    /// Creates a source. `durable` must publish a revision before the write that created it returns ([`ChangesetSink::apply`]).
+    pub fn new(role: ControlPlaneRole, durable: watch::Receiver<StoreView>, observed: ObservedTier) -> Self {
         let observed_changes = observed.subscribe();
         Self {
             role,
@@ -30,9 +30,9 @@ impl Source {
         }
     }
 
-    /// The newest state. Marks it as seen by [`Source::changed`].
-    pub fn catalog(&mut self) -> Catalog {
-        Catalog {
+    /// The newest state. Marks it as seen by [`ResourceSource::changed`].
+    pub fn catalog(&mut self) -> ResourceCatalog {
+        ResourceCatalog {
             role: self.role,
             durable: self.durable.borrow_and_update().clone(),
             observed: self.observed_changes.borrow_and_update().clone(),
@@ -40,8 +40,8 @@ impl Source {
     }
 
     /// The newest state, without marking it as seen.
-    pub fn peek(&self) -> Catalog {
-        Catalog {
+    pub fn peek(&self) -> ResourceCatalog {
+        ResourceCatalog {
             role: self.role,
             durable: self.durable.borrow().clone(),
             observed: self.observed_changes.borrow().clone(),
@@ -49,16 +49,16 @@ impl Source {
     }
 
     /// Returns a receiver of the durable resources alone.
-    pub fn views(&self) -> watch::Receiver<View> {
+    pub fn views(&self) -> watch::Receiver<StoreView> {
         self.durable.clone()
     }
 
     /// Returns the handle for writing to the observed tier, which holds the resources that are kept only in memory.
-    pub fn observed(&self) -> &Observed {
+    pub fn observed(&self) -> &ObservedTier {
         &self.observed
     }
 
-    /// Waits until the durable or the in-memory state has changed since the last call of [`Source::catalog`]. Returns `false` once the
+    /// Waits until the durable or the in-memory state has changed since the last call of [`ResourceSource::catalog`]. Returns `false` once the
     /// store is closed, after which nothing changes. Cancel-safe.
     pub async fn changed(&mut self) -> bool {
         tokio::select! {
@@ -83,18 +83,18 @@ pub enum SinkError {
 }
 
 /// A place to store what a peer sent.
-pub trait Sink: Send + Sync + 'static {
-    /// Stores a changeset durably. When it returns, the views given to [`Source`] contain it.
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>>;
+pub trait ChangesetSink: Send + Sync + 'static {
+    /// Stores a changeset durably. When it returns, the views given to [`ResourceSource`] contain it.
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>>;
 
-    /// Linearizable read barrier: returns once the views given to [`Source`] contain every write that was answered before this call. The first
+    /// Linearizable read barrier: returns once the views given to [`ResourceSource`] contain every write that was answered before this call. The first
     /// response on a new stream waits for it.
     fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>>;
 }
 
 /// Why a zone's authentication failed. The messages never contain any part of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Denied {
+pub enum ZoneAuthDenied {
     /// A token is required, but the zone sent none.
     Missing,
     /// The token is rejected, for this reason.
@@ -103,7 +103,7 @@ pub enum Denied {
     OtherZone { token_zone: String },
 }
 
-impl fmt::Display for Denied {
+impl fmt::Display for ZoneAuthDenied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing => f.write_str("a zone token is required in metadata authorization"),
@@ -118,28 +118,28 @@ pub trait ZoneAuth: Send + Sync + 'static {
     /// Checks that `token` is valid for `zone`. `token` is the value of the metadata `authorization`, without `Bearer `.
     ///
     /// # Errors
-    /// [`Denied`], whose message is sent to the peer.
-    fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied>;
+    /// [`ZoneAuthDenied`], whose message is sent to the peer.
+    fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), ZoneAuthDenied>;
 
     /// Returns the reason if a token that was accepted at `accepted` has since been revoked, or has lost its signing key.
-    fn revoked(&self, _token: &str, _accepted: time::OffsetDateTime) -> Option<Denied> {
+    fn revoked(&self, _token: &str, _accepted: time::OffsetDateTime) -> Option<ZoneAuthDenied> {
         None
     }
 }
 
 /// Reports this node's contact with its group. A node that has had no quorum for a long time may have stale state.
-pub trait Quorum: Send + Sync + 'static {
+pub trait QuorumMonitor: Send + Sync + 'static {
     /// Returns the time since this node last had contact with a quorum, on a monotonic clock. For a leader, that is the last response of a
     /// majority. For a follower, it is the last message from its leader. Before the first contact it counts from startup, and for a single node it
     /// is zero. It must be quick and do no I/O.
     fn since_contact(&self) -> Duration;
 }
 
-/// The `Quorum` implementation for a single-node group, which always has a quorum.
+/// The `QuorumMonitor` implementation for a single-node group, which always has a quorum.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Alone;
+pub struct SingleNodeQuorum;
 
-impl Quorum for Alone {
+impl QuorumMonitor for SingleNodeQuorum {
     fn since_contact(&self) -> Duration {
         Duration::ZERO
     }

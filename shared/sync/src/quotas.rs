@@ -1,6 +1,6 @@
 //! Quotas that zones share, such as those of MeshGlobalRateLimit: a number of requests per time window, for all zones together.
 //!
-//! The leader of the global keeps a [`Ledger`]. A zone requests what it will soon need, in one call for all its quotas, and spends it locally.
+//! The leader of the global keeps a [`QuotaLedger`]. A zone requests what it will soon need, in one call for all its quotas, and spends it locally.
 //! Windows follow the leader's clock.
 //!
 //! Invariant: the grants in one window never exceed the quota, as long as the leader stays the same. A new leader starts from the grants that zones
@@ -27,8 +27,8 @@ const SILENT_MS: u64 = 1000;
 const AGAIN_MS: (u64, u64) = (10, 1000);
 
 /// Grants quota to a zone, or to a node of the global.
-pub trait Quotas: Send + Sync + 'static {
-    /// Requests quota from the leader of the global, which keeps the `Ledger`.
+pub trait QuotaGrantor: Send + Sync + 'static {
+    /// Requests quota from the leader of the global, which keeps the `QuotaLedger`.
     ///
     /// # Errors
     /// The leader is unreachable. The caller then keeps using the share of the quota that it had before.
@@ -37,7 +37,7 @@ pub trait Quotas: Send + Sync + 'static {
 
 /// Records how much of each quota was granted to each zone. It does no I/O.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct QuotaLedger {
     quotas: HashMap<String, Quota>,
     /// When the map has this many quotas, the unused quotas are removed.
     sweep_at: usize,
@@ -82,7 +82,7 @@ impl Used {
     }
 }
 
-impl Ledger {
+impl QuotaLedger {
     /// Grants as much of a zone's request as the quotas allow. `now` is in milliseconds since 1970.
     ///
     /// # Errors

@@ -5,12 +5,12 @@
 //! treat a version as opaque text.
 
 use ursa_model::Resource;
-use ursa_state::{GlobalRevision, View};
+use ursa_state::{GlobalRevision, StoreView};
 
 use crate::revision;
 
 /// Returns the revision of the backup from which `view` was restored or recovered, if the resource has not changed since.
-pub fn backup_of(view: &View, resource: &Resource) -> Option<GlobalRevision> {
+pub fn backup_of(view: &StoreView, resource: &Resource) -> Option<GlobalRevision> {
     let origin = view.origin().filter(|_| view.is_from_backup(resource))?;
     Some(GlobalRevision {
         history: origin.history,

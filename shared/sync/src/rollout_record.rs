@@ -5,7 +5,7 @@
 //! can say that those policies were never stored.
 
 use serde::{Deserialize, Serialize};
-use ursa_model::{Resource, kind::rollout::Change, labels::Site};
+use ursa_model::{Resource, kind::rollout::RolloutChange, labels::WritingControlPlane};
 use ursa_state::records::{self, RecordKind, StoredRecord};
 
 /// A running rollout, as its zones know it.
@@ -24,14 +24,14 @@ impl StoredRecord for RolloutRecord {
 
 impl RolloutRecord {
     /// Builds the Config that holds the record of a stored rollout.
-    pub(crate) fn config(rollout: &Resource, changes: &[Change]) -> Option<Resource> {
+    pub(crate) fn config(rollout: &Resource, changes: &[RolloutChange]) -> Option<Resource> {
         let record = Self {
             mesh: rollout.mesh().to_owned(),
             name: rollout.name().to_owned(),
             changes: Vec::from_iter(changes.iter().map(|change| (change.kind.name().to_owned(), change.name.clone()))),
         };
         let name = Self::KIND.hashed(&record.mesh, &[&record.name]);
-        let put = records::put(Site::Global, &name, &serde_json::to_string(&record).ok()?)?;
+        let put = records::put(WritingControlPlane::Global, &name, &serde_json::to_string(&record).ok()?)?;
         Some(Resource::unstored(put.key, put.labels, put.spec))
     }
 

@@ -1,6 +1,6 @@
 //! The sending end of a sync stream, for both directions.
 //!
-//! The state machine takes the peer's requests, newer content, retry timers and backpressure signals ([`Sender::pace`]). It returns
+//! The state machine takes the peer's requests, newer content, retry timers and backpressure signals ([`KdsSender::pace`]). It returns
 //! responses and reports. It does no I/O and reads no clock.
 //!
 //! Invariants:
@@ -15,7 +15,7 @@
 //!
 //! **Digests.** Each marker also carries the expected digests of the kinds in its round ([`crate::digest`]). The first marker, and the next marker
 //! after a heartbeat, carry the digests of all kinds. If a kind differs, the peer subscribes to it again and gets the complete set. A peer whose
-//! digest matches the content at its revision resumes from there ([`Sender::resume`]).
+//! digest matches the content at its revision resumes from there ([`KdsSender::resume`]).
 //!
 //! **Rejected resources.** As in Kuma, a resource counts as delivered once it is sent. The sender remembers the resources that the peer
 //! rejects. It identifies them from the text of the NACK, or from the response if that contained only one resource. Otherwise it splits the
@@ -34,15 +34,15 @@ use ursa_state::GlobalRevision;
 
 use crate::{
     FULL_SET_TYPE_URL, MAX_MESSAGE_BYTES, PROGRESS_TYPE_URL, RESUMED_TYPE_URL, digest,
-    distribution::Distribution,
-    mapping::{Entry, Recipient},
-    peer::{Features, Peer},
+    distribution::KdsSnapshot,
+    mapping::{EncodedKdsResource, SyncRecipient},
+    peer::{PeerFeatures, PeerInfo},
     revision,
 };
 
 mod content;
 
-pub use content::Refused;
+pub use content::NackedResource;
 use content::{InFlight, Limit, Next, TypeState};
 
 /// Maximum number of unacknowledged rounds per stream. A round is a group of responses that ends with a progress marker. With a higher
@@ -54,47 +54,47 @@ pub const MAX_ROUNDS: usize = 8;
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// Maximum bytes of resources in one response to an unmodified Kuma peer, which accepts messages of up to [`MAX_MESSAGE_BYTES`].
 pub const STOCK_BYTES: usize = MAX_MESSAGE_BYTES - 64 * 1024;
-/// Maximum number of resources in a [`Report::Refusing`].
+/// Maximum number of resources in a [`SenderReport::Refusing`].
 pub const MAX_REPORTED: usize = 64;
 /// Maximum length of a stored NACK text.
 const MAX_TEXT: usize = 4096;
 /// Maximum number of unknown type names that are remembered. Each name is reported only once.
 const MAX_UNKNOWN: usize = 64;
 
-/// An input of [`Sender::handle`].
+/// An input of [`KdsSender::handle`].
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum SenderEvent {
     /// The peer subscribes to a type, or accepts or refuses a response.
     Request(DeltaDiscoveryRequest),
     /// There is newer content.
-    Content(Distribution),
+    Content(KdsSnapshot),
     /// Time to send refused resources again.
     Retry,
     /// The heartbeat timer has fired, so the digests of all kinds are sent again. If ACKs are still outstanding, the digests are sent with
     /// the next progress marker.
     Heartbeat,
     /// The transport has accepted all earlier responses and has room for more. This event is needed only if backpressure was turned on with
-    /// [`Sender::pace`].
+    /// [`KdsSender::pace`].
     Room,
 }
 
-/// An output of [`Sender::handle`], which the caller carries out.
+/// An output of [`KdsSender::handle`], which the caller carries out.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum SenderAction {
     Send(DeltaDiscoveryResponse),
-    Report(Report),
+    Report(SenderReport),
 }
 
 /// An occurrence that the caller logs or counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum SenderReport {
     /// A response is sent, with this many resources and removals.
     Sent { kind: Kind, resources: usize },
     /// The peer accepted a response.
     Acked { kind: Kind },
     /// The peer refused a response. `names` lists the refused resources, and is empty if they are not known yet.
     Nacked { kind: Kind, names: Vec<String>, text: String },
-    /// The set of refused resources has changed. This has the first [`MAX_REPORTED`] of [`Sender::refused_own`], and whether there are more.
+    /// The set of refused resources has changed. This has the first [`MAX_REPORTED`] of [`KdsSender::refused_own`], and whether there are more.
     Refusing { resources: Vec<ResourceKey>, has_more: bool },
     /// Everything up to this revision was sent.
     SentUpTo(GlobalRevision),
@@ -111,11 +111,11 @@ pub enum Report {
 
 /// Configuration of a sender.
 #[derive(Clone, Debug, Default)]
-pub struct Config {
+pub struct KdsSenderConfig {
     /// The value of `control_plane.identifier` in responses: `global`, or the zone's name.
     pub identifier: String,
     /// The peer.
-    pub recipient: Recipient,
+    pub recipient: SyncRecipient,
     /// Kinds that are sent in this direction.
     pub kinds: BTreeSet<Kind>,
     /// Whether progress markers are also sent for revisions that contain no changes for the peer.
@@ -128,9 +128,9 @@ pub struct Config {
 
 /// State machine of a sync stream's sending end. Pass it events with [`Self::handle`] and carry out the actions that it returns.
 #[derive(Clone, Debug)]
-pub struct Sender {
-    config: Config,
-    content: Option<Arc<Distribution>>,
+pub struct KdsSender {
+    config: KdsSenderConfig,
+    content: Option<Arc<KdsSnapshot>>,
     types: BTreeMap<Kind, TypeState>,
     last_nonce: u64,
     progress: Option<Progress>,
@@ -141,13 +141,13 @@ pub struct Sender {
     dirty: bool,
     /// The kinds whose digests are sent with the next progress marker. `None` means all kinds.
     digests_due: Option<BTreeSet<Kind>>,
-    /// Whether the last [`Sender::flush`] left nothing to send.
+    /// Whether the last [`KdsSender::flush`] left nothing to send.
     flushed: bool,
     sent_up_to: Option<GlobalRevision>,
     stored_up_to: Option<GlobalRevision>,
     unknown: BTreeSet<String>,
     /// The content that the peer already has, if the stream resumes. Each type starts from this content instead of sending a complete set.
-    resume: Option<Arc<Distribution>>,
+    resume: Option<Arc<KdsSnapshot>>,
     resumed: bool,
     pace: Pace,
 }
@@ -157,7 +157,7 @@ pub struct Sender {
 enum Pace {
     AllAtOnce,
     OneByOne,
-    /// Parts are sent one by one, and the next part is waiting for [`Event::Room`].
+    /// Parts are sent one by one, and the next part is waiting for [`SenderEvent::Room`].
     Waiting,
 }
 
@@ -169,10 +169,10 @@ struct Progress {
     in_flight: VecDeque<(u64, GlobalRevision)>,
 }
 
-impl Sender {
-    pub fn new(config: Config) -> Self {
+impl KdsSender {
+    pub fn new(config: KdsSenderConfig) -> Self {
         Self {
-            takes_chunks: config.recipient.features.contains(Features::PROGRESS),
+            takes_chunks: config.recipient.features.contains(PeerFeatures::PROGRESS),
             config,
             content: None,
             types: BTreeMap::new(),
@@ -191,12 +191,12 @@ impl Sender {
     }
 
     /// The peer.
-    pub fn recipient(&self) -> &Recipient {
+    pub fn recipient(&self) -> &SyncRecipient {
         &self.config.recipient
     }
 
     /// Resumes the stream from `held`, which is exactly what the peer has. Call it before the first event.
-    pub fn resume(&mut self, held: Distribution) {
+    pub fn resume(&mut self, held: KdsSnapshot) {
         self.resume = Some(Arc::new(held));
     }
 
@@ -206,29 +206,29 @@ impl Sender {
         self.pace = Pace::OneByOne;
     }
 
-    /// Whether the sender is waiting for [`Event::Room`] before it sends more.
+    /// Whether the sender is waiting for [`SenderEvent::Room`] before it sends more.
     pub fn wants_room(&self) -> bool {
         self.pace == Pace::Waiting
     }
 
-    pub fn handle(&mut self, event: Event) -> Vec<Action> {
+    pub fn handle(&mut self, event: SenderEvent) -> Vec<SenderAction> {
         let mut out = Vec::new();
         match event {
-            Event::Request(request) => self.on_request(request, &mut out),
-            Event::Content(content) => {
+            SenderEvent::Request(request) => self.on_request(request, &mut out),
+            SenderEvent::Content(content) => {
                 self.content = Some(Arc::new(content.seen_by(&self.config.recipient)));
                 self.flush(&mut out);
             }
-            Event::Retry => {
+            SenderEvent::Retry => {
                 self.queue_retries();
                 self.flush(&mut out);
             }
-            Event::Room if self.wants_room() => {
+            SenderEvent::Room if self.wants_room() => {
                 self.pace = Pace::OneByOne;
                 self.flush(&mut out);
             }
-            Event::Room => {}
-            Event::Heartbeat => {
+            SenderEvent::Room => {}
+            SenderEvent::Heartbeat => {
                 self.digests_due = None;
                 if self.progress.as_ref().is_some_and(|p| p.last.is_some() && p.in_flight.is_empty()) {
                     self.dirty = true;
@@ -239,7 +239,7 @@ impl Sender {
         out
     }
 
-    /// Whether refused resources are waiting for a retry. If so, the caller should start a backoff timer that produces [`Event::Retry`].
+    /// Whether refused resources are waiting for a retry. If so, the caller should start a backoff timer that produces [`SenderEvent::Retry`].
     pub fn wants_retry(&self) -> bool {
         self.types
             .values()
@@ -247,7 +247,7 @@ impl Sender {
     }
 
     /// Returns the resources that the peer currently rejects, with their kinds and names.
-    pub fn refused(&self) -> impl Iterator<Item = (Kind, &str, &Refused)> {
+    pub fn refused(&self) -> impl Iterator<Item = (Kind, &str, &NackedResource)> {
         self.types
             .iter()
             .flat_map(|(kind, t)| t.refused.iter().map(move |(name, r)| (*kind, name.as_ref(), r)))
@@ -269,7 +269,7 @@ impl Sender {
         self.types.get(&kind).map_or(0, |t| t.in_flight.len())
     }
 
-    fn on_request(&mut self, request: DeltaDiscoveryRequest, out: &mut Vec<Action>) {
+    fn on_request(&mut self, request: DeltaDiscoveryRequest, out: &mut Vec<SenderAction>) {
         if request.type_url == PROGRESS_TYPE_URL {
             self.on_progress(&request, out);
             return;
@@ -279,16 +279,16 @@ impl Sender {
             // Do not respond. An empty response would make a stock peer delete its resources of this type.
             let type_url: String = request.type_url.chars().take(64).collect();
             if self.unknown.len() < MAX_UNKNOWN && self.unknown.insert(type_url.clone()) {
-                out.push(Action::Report(Report::Unknown { type_url }));
+                out.push(SenderAction::Report(SenderReport::Unknown { type_url }));
             }
             return;
         };
         if request.response_nonce.is_empty() {
-            self.takes_chunks |= Peer::of(request.node.as_ref()).features.contains(Features::PROGRESS);
+            self.takes_chunks |= PeerInfo::of(request.node.as_ref()).features.contains(PeerFeatures::PROGRESS);
             match self.types.get_mut(&kind) {
                 Some(state) if self.progress.is_some() => {
                     state.again();
-                    out.push(Action::Report(Report::AskedAgain { kind }));
+                    out.push(SenderAction::Report(SenderReport::AskedAgain { kind }));
                 }
                 Some(_) => {}
                 None => {
@@ -308,7 +308,7 @@ impl Sender {
         self.flush(out);
     }
 
-    fn on_progress(&mut self, request: &DeltaDiscoveryRequest, out: &mut Vec<Action>) {
+    fn on_progress(&mut self, request: &DeltaDiscoveryRequest, out: &mut Vec<SenderAction>) {
         self.takes_chunks = true;
         let progress = self.progress.get_or_insert_default();
         if let Ok(nonce) = request.response_nonce.parse::<u64>()
@@ -320,7 +320,7 @@ impl Sender {
                 progress.stored = Some(revision);
                 // Report each revision only once. A marker that is sent as a heartbeat has the same revision as the previous marker.
                 if self.stored_up_to.replace(revision) != Some(revision) {
-                    out.push(Action::Report(Report::StoredUpTo(revision)));
+                    out.push(SenderAction::Report(SenderReport::StoredUpTo(revision)));
                 }
             }
             // Fast path: the last flush left nothing to send, so skip the check of each resource type. This matters with a thousand zones.
@@ -331,7 +331,7 @@ impl Sender {
         self.flush(out);
     }
 
-    fn on_answer(&mut self, kind: Kind, nonce: u64, error: Option<String>, out: &mut Vec<Action>) {
+    fn on_answer(&mut self, kind: Kind, nonce: u64, error: Option<String>, out: &mut Vec<SenderAction>) {
         let Some(state) = self.types.get_mut(&kind) else { return };
         // A stale nonce is ignored.
         let Some(position) = state.in_flight.iter().position(|f| f.nonce == nonce) else {
@@ -344,7 +344,7 @@ impl Sender {
                     state.refused.remove(&entry.name);
                 }
             }
-            out.push(Action::Report(Report::Acked { kind }));
+            out.push(SenderAction::Report(SenderReport::Acked { kind }));
             return;
         };
         let text: String = text.chars().take(MAX_TEXT).collect();
@@ -378,14 +378,14 @@ impl Sender {
             }
             state.refused.insert(
                 name,
-                Refused {
+                NackedResource {
                     version,
                     text: text.clone(),
                     suspect,
                 },
             );
         }
-        out.push(Action::Report(Report::Nacked { kind, names, text }));
+        out.push(SenderAction::Report(SenderReport::Nacked { kind, names, text }));
         if let Some(group) = suspect {
             self.split(kind, group);
         }
@@ -413,7 +413,7 @@ impl Sender {
         }
     }
 
-    fn flush(&mut self, out: &mut Vec<Action>) {
+    fn flush(&mut self, out: &mut Vec<SenderAction>) {
         self.flushed = false;
         let Some(content) = self.content.clone() else { return };
         let rounds = self.progress.as_ref().map(|p| p.in_flight.len());
@@ -425,7 +425,7 @@ impl Sender {
             let revision = revision::format(held.at());
             self.resumed = true;
             let message = self.control(RESUMED_TYPE_URL, revision);
-            out.push(Action::Send(message));
+            out.push(SenderAction::Send(message));
         }
         let kinds: Vec<Kind> = self.types.keys().copied().collect();
         let mut complete = !kinds.is_empty();
@@ -447,17 +447,17 @@ impl Sender {
                     }
                     Next::TooLarge(bytes) => {
                         complete = false;
-                        out.push(Action::Report(Report::TooLarge { kind, bytes }));
+                        out.push(SenderAction::Report(SenderReport::TooLarge { kind, bytes }));
                         break;
                     }
                     Next::Response((upserts, removals)) => {
                         let waits = pipelined && state.has_parts() && self.pace == Pace::OneByOne;
                         if state.announces_full_set() {
                             let message = self.control(FULL_SET_TYPE_URL, kind.name().to_owned());
-                            out.push(Action::Send(message));
+                            out.push(SenderAction::Send(message));
                         }
                         let response = self.respond(kind, &content, upserts, removals, out);
-                        out.push(Action::Send(response));
+                        out.push(SenderAction::Send(response));
                         if waits {
                             self.pace = Pace::Waiting;
                             return;
@@ -488,7 +488,7 @@ impl Sender {
 
     /// Returns the digests that the peer should have, as resources whose name is the kind and whose version is the digest. Kinds with refused
     /// resources are left out.
-    fn digests(&mut self, content: &Distribution) -> Vec<Resource> {
+    fn digests(&mut self, content: &KdsSnapshot) -> Vec<Resource> {
         let due = self.digests_due.replace(BTreeSet::new());
         let due = self
             .types
@@ -507,10 +507,10 @@ impl Sender {
     fn respond(
         &mut self,
         kind: Kind,
-        content: &Distribution,
-        upserts: Vec<Arc<Entry>>,
+        content: &KdsSnapshot,
+        upserts: Vec<Arc<EncodedKdsResource>>,
         removals: Vec<Arc<str>>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<SenderAction>,
     ) -> DeltaDiscoveryResponse {
         self.last_nonce += 1;
         let nonce = self.last_nonce;
@@ -518,7 +518,7 @@ impl Sender {
         if let Some(due) = &mut self.digests_due {
             due.insert(kind);
         }
-        out.push(Action::Report(Report::Sent {
+        out.push(SenderAction::Report(SenderReport::Sent {
             kind,
             resources: upserts.len() + removals.len(),
         }));
@@ -540,7 +540,7 @@ impl Sender {
 
     /// Sends the progress marker that ends the current group of responses (a round). Call it when all changes in `content` have been sent,
     /// for all types.
-    fn close_round(&mut self, content: &Distribution, out: &mut Vec<Action>) {
+    fn close_round(&mut self, content: &KdsSnapshot, out: &mut Vec<SenderAction>) {
         let at = content.at();
         let last = self.progress.as_ref().map(|p| p.last);
         let moved = last.is_some_and(|last| last != Some(at) && (self.config.announce_idle || last.is_none()));
@@ -552,11 +552,11 @@ impl Sender {
                 progress.last = Some(at);
                 progress.in_flight.push_back((self.last_nonce, at));
             }
-            out.push(Action::Send(marker));
+            out.push(SenderAction::Send(marker));
         }
         if self.sent_up_to != Some(at) {
             self.sent_up_to = Some(at);
-            out.push(Action::Report(Report::SentUpTo(at)));
+            out.push(SenderAction::Report(SenderReport::SentUpTo(at)));
         }
         // If the peer has acknowledged the last marker and nothing was sent since, it is up to date with this revision too.
         let all = self
@@ -565,12 +565,12 @@ impl Sender {
             .is_some_and(|p| p.in_flight.is_empty() && p.last.is_some() && p.stored == p.last);
         if all && !self.dirty && self.stored_up_to != Some(at) {
             self.stored_up_to = Some(at);
-            out.push(Action::Report(Report::StoredUpTo(at)));
+            out.push(SenderAction::Report(SenderReport::StoredUpTo(at)));
         }
     }
 }
 
-fn resource(entry: &Entry) -> Resource {
+fn resource(entry: &EncodedKdsResource) -> Resource {
     Resource {
         version: entry.version.to_string(),
         resource: Some(ursa_proto::Any {

@@ -12,11 +12,11 @@ use ursa_runtime::{
     backoff::Backoff,
     lease::{Deadline, within},
 };
-use ursa_state::{Applied, Changeset, GlobalRevision, Mode, Op, OpResult, RequestId};
+use ursa_state::{ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, OpResult, RequestId, WriteOp};
 
 use crate::{
     driver::Outcome,
-    ports::{Sink, SinkError},
+    ports::{ChangesetSink, SinkError},
 };
 
 /// Initial and maximum backoff before a changeset is proposed again.
@@ -38,17 +38,17 @@ pub(crate) trait Guard: Sync {
     fn lost(&self) -> bool;
     /// Builds the precondition op that starts every changeset, from the newest view. The store rejects the changeset if the op fails. Returns an
     /// error if the condition can no longer hold.
-    fn op(&self) -> Result<Op, String>;
+    fn op(&self) -> Result<WriteOp, String>;
 }
 
 /// Proposes a changeset until it is known to be stored. Retries are safe because of the request id. Cancellation takes effect after the
 /// running attempt. If `lost` returns true, no further attempt is made. This is also checked before the first attempt.
 pub(crate) async fn propose(
-    sink: &dyn Sink,
+    sink: &dyn ChangesetSink,
     set: &Changeset,
     cancel: &CancellationToken,
     guard: Option<&dyn Guard>,
-) -> Result<Applied, SinkError> {
+) -> Result<ApplyOutcome, SinkError> {
     let mut backoff = Backoff::new(PROPOSE.0, PROPOSE.1);
     let deadline = Deadline::after(PROPOSE_ALL);
     loop {
@@ -78,12 +78,12 @@ pub(crate) fn status(error: &SinkError) -> Status {
 }
 
 /// Builds a changeset whose ops succeed or fail independently, with a new request id and the current time.
-pub(crate) fn changeset(ops: Vec<Op>, actor: &str) -> Changeset {
+pub(crate) fn changeset(ops: Vec<WriteOp>, actor: &str) -> Changeset {
     let id = RequestId(uuid::Uuid::new_v4().as_u128());
     Changeset {
         id,
         at: Timestamp::now(),
-        mode: Mode::Each,
+        mode: ChangesetMode::Each,
         ops,
         global: None,
         actor: actor.to_owned(),
@@ -93,8 +93,8 @@ pub(crate) fn changeset(ops: Vec<Op>, actor: &str) -> Changeset {
 /// Stores the ops of a batch, one part at a time. The last part also records the revision `global`. If the store rejects a part, that part
 /// is split in halves until the bad op is found. So one resource that is too large does not block the others.
 pub(crate) async fn store(
-    sink: &dyn Sink,
-    pieces: Vec<Vec<Op>>,
+    sink: &dyn ChangesetSink,
+    pieces: Vec<Vec<WriteOp>>,
     global: Option<GlobalRevision>,
     actor: &str,
     cancel: &CancellationToken,
@@ -146,11 +146,16 @@ pub(crate) async fn store(
 
 /// Like [`propose`], with the guard's op first. That op is rebuilt when another writer changed the resource that it checks. On
 /// return, `set` has the same ops as before.
-async fn guarded(sink: &dyn Sink, set: &mut Changeset, cancel: &CancellationToken, guard: &dyn Guard) -> Result<Applied, SinkError> {
+async fn guarded(
+    sink: &dyn ChangesetSink,
+    set: &mut Changeset,
+    cancel: &CancellationToken,
+    guard: &dyn Guard,
+) -> Result<ApplyOutcome, SinkError> {
     for _ in 0..RACES {
         let condition = guard.op().map_err(SinkError::Unavailable)?;
         set.id = RequestId(uuid::Uuid::new_v4().as_u128());
-        set.mode = Mode::Guarded;
+        set.mode = ChangesetMode::Guarded;
         set.ops.insert(0, condition);
         let proposed = propose(sink, set, cancel, Some(guard)).await;
         set.ops.remove(0);
@@ -171,7 +176,7 @@ async fn guarded(sink: &dyn Sink, set: &mut Changeset, cancel: &CancellationToke
 }
 
 /// Waits for the read barrier, also while a leader is being elected.
-pub(crate) async fn barrier(sink: &dyn Sink, cancel: &CancellationToken) -> Result<(), Status> {
+pub(crate) async fn barrier(sink: &dyn ChangesetSink, cancel: &CancellationToken) -> Result<(), Status> {
     let mut backoff = Backoff::new(PROPOSE.0, PROPOSE.1);
     let deadline = Deadline::after(BARRIER);
     loop {
@@ -195,13 +200,13 @@ mod tests {
     use futures::{FutureExt, future::BoxFuture};
     use serde_json::json;
     use ursa_model::{Kind, Labels};
-    use ursa_state::{HistoryId, Role};
+    use ursa_state::{ControlPlaneRole, HistoryId};
 
     /// A sink that accepts at most three ops at once, and never the one named `big`.
     struct Picky(Memory);
 
-    impl Sink for Picky {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+    impl ChangesetSink for Picky {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
             let bad = set.ops.len() > 3 || set.ops.iter().any(|op| op.key().name() == "big");
             let result = if bad {
                 Err(SinkError::Refused("too large".into()))
@@ -218,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_batch_is_split_and_only_the_large_op_rejected() {
-        let sink = Picky(Memory::new(Role::Zone, 1));
+        let sink = Picky(Memory::new(ControlPlaneRole::Zone, 1));
         let names = ["a", "b", "c", "d", "e", "f", "big"];
         let op = |name: &&str| put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}));
         let global = GlobalRevision {
@@ -237,8 +242,8 @@ mod tests {
     /// A sink that refuses this many proposals for lack of space.
     struct Full(Memory, std::sync::atomic::AtomicU32);
 
-    impl Sink for Full {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+    impl ChangesetSink for Full {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
             let left = self
                 .1
                 .fetch_update(std::sync::atomic::Ordering::SeqCst, std::sync::atomic::Ordering::SeqCst, |left| {
@@ -259,7 +264,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn full_store_is_retried_longer_than_an_unavailable_one() {
         let start = tokio::time::Instant::now();
-        let sink = Full(Memory::new(Role::Global, 1), 100.into());
+        let sink = Full(Memory::new(ControlPlaneRole::Global, 1), 100.into());
         let outcome = store(&sink, vec![piece("a")], None, "", &CancellationToken::new(), None).await;
         assert_eq!(outcome.unwrap(), []);
         assert_eq!(meshes(&sink.0), ["a"]);
@@ -268,7 +273,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn first_write_to_a_full_store_gives_resource_exhausted() {
-        let sink = Full(Memory::new(Role::Global, 1), u32::MAX.into());
+        let sink = Full(Memory::new(ControlPlaneRole::Global, 1), u32::MAX.into());
         let set = changeset(piece("a"), "");
         let refused = propose(&sink, &set, &CancellationToken::new(), None).await.unwrap_err();
         assert_eq!(status(&refused).code(), tonic::Code::ResourceExhausted);
@@ -280,8 +285,8 @@ mod tests {
     /// A sink that cancels the token during the first write, to simulate that a newer stream takes over.
     struct Losing(Memory, CancellationToken);
 
-    impl Sink for Losing {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+    impl ChangesetSink for Losing {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
             self.1.cancel();
             futures::future::ready(Ok(self.0.change(set))).boxed()
         }
@@ -299,23 +304,23 @@ mod tests {
             self.1.is_cancelled()
         }
 
-        fn op(&self) -> Result<Op, String> {
+        fn op(&self) -> Result<WriteOp, String> {
             let mesh = self.0.get(Kind::Mesh, "", "guard").ok_or("there is no mesh")?;
             if mesh.label("taken").is_some() {
                 return Err(TAKEN_OVER.to_owned());
             }
-            Ok(Op::Put(ursa_state::Put {
+            Ok(WriteOp::Put(ursa_state::PutOp {
                 key: mesh.key.clone(),
                 labels: mesh.labels.clone(),
                 spec: mesh.spec.to_value(),
                 status: None,
                 owner: None,
-                expect: ursa_state::Expect::Version(mesh.version),
+                expect: ursa_state::WritePrecondition::Version(mesh.version),
             }))
         }
     }
 
-    fn piece(name: &str) -> Vec<Op> {
+    fn piece(name: &str) -> Vec<WriteOp> {
         vec![put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}))]
     }
 
@@ -326,8 +331,8 @@ mod tests {
     /// A sink that changes the guard's mesh while the first changeset is on its way.
     struct Racing(Memory, std::sync::atomic::AtomicBool, Labels);
 
-    impl Sink for Racing {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+    impl ChangesetSink for Racing {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
             if !self.1.swap(true, std::sync::atomic::Ordering::SeqCst) {
                 self.0
                     .ops(vec![put_op(key(Kind::Mesh, "", "guard"), self.2.clone(), json!({"other": 1}))]);
@@ -344,14 +349,14 @@ mod tests {
     async fn late_changeset_commits_only_if_its_condition_still_holds() {
         let (never, cancel) = (CancellationToken::new(), CancellationToken::new());
         for (labels, lands) in [(Labels::new(), true), (crate::testing::labels_of(&[("taken", "yes")]), false)] {
-            let memory = Memory::new(Role::Global, 1);
+            let memory = Memory::new(ControlPlaneRole::Global, 1);
             memory.ops(piece("guard"));
             let sink = Racing(memory.clone(), false.into(), labels);
-            let bad = Op::Put(ursa_state::Put {
+            let bad = WriteOp::Put(ursa_state::PutOp {
                 owner: Some(key(Kind::Zone, "", "nowhere")),
                 ..match piece("orphan").remove(0) {
-                    Op::Put(put) => put,
-                    Op::Delete { .. } => unreachable!(),
+                    WriteOp::Put(put) => put,
+                    WriteOp::Delete { .. } => unreachable!(),
                 }
             });
             let ops = [piece("a"), vec![bad], piece("b")].concat();
@@ -371,7 +376,7 @@ mod tests {
     #[tokio::test]
     async fn stream_that_lost_its_claim_proposes_nothing_more() {
         let lost = CancellationToken::new();
-        let memory = Memory::new(Role::Global, 1);
+        let memory = Memory::new(ControlPlaneRole::Global, 1);
         memory.ops(piece("guard"));
         let sink = Losing(memory.clone(), lost.clone());
         let cancel = CancellationToken::new();

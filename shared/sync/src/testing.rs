@@ -10,15 +10,18 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::{RwLock, watch};
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp, labels};
-use ursa_state::{Applied, Catalog, Changeset, Command, GlobalRevision, HistoryId, Mode, Observed, Op, Put, RequestId, Role, State, View};
+use ursa_state::{
+    ApplyOutcome, Changeset, ChangesetMode, ControlPlaneRole, GlobalRevision, HistoryId, ObservedTier, PutOp, RequestId, ResourceCatalog,
+    StoreCommand, StoreState, StoreView, WriteOp,
+};
 
 /// Both tiers of one control plane.
 #[derive(Clone)]
 pub struct Memory {
-    pub role: Role,
-    state: Arc<Mutex<(State, u64)>>,
-    views: watch::Sender<View>,
-    pub observed: Observed,
+    pub role: ControlPlaneRole,
+    state: Arc<Mutex<(StoreState, u64)>>,
+    views: watch::Sender<StoreView>,
+    pub observed: ObservedTier,
     /// A lock that pauses the store. Nothing is stored while a test holds it for writing.
     pub gate: Arc<RwLock<()>>,
     pub failing: Arc<AtomicBool>,
@@ -33,12 +36,12 @@ pub fn labels_of(pairs: &[(&str, &str)]) -> Labels {
 }
 
 /// Returns the labels that a write at `site` would compute for this key.
-pub fn made_at(site: labels::Site<'_>, key: &ResourceKey) -> Labels {
+pub fn made_at(site: labels::WritingControlPlane<'_>, key: &ResourceKey) -> Labels {
     labels::computed(site, key.kind(), key.mesh(), key.name(), Labels::new(), None)
 }
 
-pub fn put_op(key: ResourceKey, labels: Labels, spec: Value) -> Op {
-    Op::Put(Put {
+pub fn put_op(key: ResourceKey, labels: Labels, spec: Value) -> WriteOp {
+    WriteOp::Put(PutOp {
         key,
         labels,
         spec,
@@ -49,9 +52,9 @@ pub fn put_op(key: ResourceKey, labels: Labels, spec: Value) -> Op {
 }
 
 /// Builds a changeset of independent ops, as zone sync does.
-pub fn each(ops: Vec<Op>, global: Option<GlobalRevision>) -> Changeset {
+pub fn each(ops: Vec<WriteOp>, global: Option<GlobalRevision>) -> Changeset {
     Changeset {
-        mode: Mode::Each,
+        mode: ChangesetMode::Each,
         ops,
         global,
         at: Timestamp(1),
@@ -60,11 +63,11 @@ pub fn each(ops: Vec<Op>, global: Option<GlobalRevision>) -> Changeset {
 }
 
 impl Memory {
-    pub fn new(role: Role, history: u128) -> Self {
-        let mut state = State::default();
+    pub fn new(role: ControlPlaneRole, history: u128) -> Self {
+        let mut state = StoreState::default();
         state.apply(
             1,
-            &Command::Init {
+            &StoreCommand::Init {
                 history: HistoryId(history),
             },
         );
@@ -73,28 +76,28 @@ impl Memory {
             role,
             state: Arc::new(Mutex::new((state, 1))),
             views,
-            observed: Observed::default(),
+            observed: ObservedTier::default(),
             gate: Arc::default(),
             failing: Arc::default(),
         }
     }
 
-    pub fn change(&self, set: Changeset) -> Applied {
+    pub fn change(&self, set: Changeset) -> ApplyOutcome {
         let mut guard = self.state.lock().unwrap();
         let (state, index) = &mut *guard;
         *index += 1;
-        let applied = state.apply(*index, &Command::Change(set));
+        let applied = state.apply(*index, &StoreCommand::Change(set));
         self.views.send_replace(state.view().clone());
         applied
     }
 
-    pub fn ops(&self, ops: Vec<Op>) -> Applied {
+    pub fn ops(&self, ops: Vec<WriteOp>) -> ApplyOutcome {
         let id = RequestId(0);
         self.change(Changeset::atomic(id, Timestamp(1), ops))
     }
 
     /// Stores a resource with the labels that it would get if a user wrote it at `site`.
-    pub fn put(&self, site: labels::Site<'_>, kind: Kind, mesh: &str, name: &str, spec: Value) {
+    pub fn put(&self, site: labels::WritingControlPlane<'_>, kind: Kind, mesh: &str, name: &str, spec: Value) {
         let key = key(kind, mesh, name);
         let labels = made_at(site, &key);
         self.put_with(key, labels, spec);
@@ -106,19 +109,19 @@ impl Memory {
     }
 
     pub fn delete(&self, kind: Kind, mesh: &str, name: &str) {
-        self.ops(vec![Op::delete(key(kind, mesh, name))]);
+        self.ops(vec![WriteOp::delete(key(kind, mesh, name))]);
     }
 
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> StoreView {
         self.views.borrow().clone()
     }
 
-    pub fn views(&self) -> watch::Receiver<View> {
+    pub fn views(&self) -> watch::Receiver<StoreView> {
         self.views.subscribe()
     }
 
-    pub fn catalog(&self) -> Catalog {
-        Catalog {
+    pub fn catalog(&self) -> ResourceCatalog {
+        ResourceCatalog {
             role: self.role,
             durable: self.view(),
             observed: self.observed.view(),
@@ -129,8 +132,8 @@ impl Memory {
         self.catalog().get(&key(kind, mesh, name)).cloned()
     }
 
-    /// Stores a changeset like a [`crate::ports::Sink`]. Waits while the test holds `gate`.
-    pub fn store(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, String>> {
+    /// Stores a changeset like a [`crate::ports::ChangesetSink`]. Waits while the test holds `gate`.
+    pub fn store(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, String>> {
         Box::pin(async move {
             let _open = self.gate.read().await;
             if self.failing.load(Ordering::SeqCst) {

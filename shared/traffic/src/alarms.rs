@@ -1,17 +1,17 @@
 //! Builds the alarms that users see. An alarm says which service's calls got worse, since when, for which callers, and which change caused it.
 //!
-//! Input: the findings of zones. Output: [`Alarm`]s, worst first. A zone uses its own findings. A global control plane uses those of all zones,
+//! Input: the findings of zones. Output: [`TrafficAlarm`]s, worst first. A zone uses its own findings. A global control plane uses those of all zones,
 //! because a change to a service also affects its callers in other zones.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cause::{self, Affected, Cause, Change, Others};
-use crate::counts::Counts;
-use crate::detector::{Health, Kind, Level};
-use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{DegradedEdge, Findings};
-use crate::ledger::Window;
+use crate::cause::{self, AffectedEdge, ChangedEdgeCounts, ConfigChange, SuspectedCause};
+use crate::counts::CallCounts;
+use crate::detector::{AlarmKind, EdgeHealth, TroubleLevel};
+use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
+use crate::findings::{DegradationReport, DegradedEdge};
+use crate::ledger::TrafficWindow;
 use crate::monitor::MINUTE;
 use crate::reason::Reason;
 
@@ -25,18 +25,19 @@ const LARGE_FACTOR: f64 = 1.5;
 /// Reports that the calls to one service got worse: since when, for which callers, and which change probably caused it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Alarm {
+#[schemars(rename = "Alarm")]
+pub struct TrafficAlarm {
     pub mesh: String,
     /// The service, without a port.
-    pub service: Callee,
-    pub what: Kind,
+    pub service: CalledServicePort,
+    pub what: AlarmKind,
     /// `true` for an alarm. `false` for a notice, which means that something may be wrong.
     pub certain: bool,
     /// When the calls began to degrade, in seconds since 1970. This field is not serialized, because the API adds it in its own time
     /// format.
     #[serde(skip)]
     pub since: u64,
-    pub callers: Vec<Caller>,
+    pub callers: Vec<CallingWorkload>,
     /// Number of affected callers. `callers` lists only the first ones.
     pub caller_count: usize,
     pub calls_per_second: f64,
@@ -55,10 +56,10 @@ pub struct Alarm {
     /// The most likely cause. `None` if no configuration change explains the trouble. This crate knows only when a change came and what it
     /// touched. `ursa_diagnosis::incident` then keeps the changes that can cause such calls.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cause: Option<Cause>,
+    pub cause: Option<SuspectedCause>,
     /// The less likely causes, best first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub others: Vec<Cause>,
+    pub others: Vec<SuspectedCause>,
     /// Seconds since the last bad call. Set only if the calls of all callers have recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovering: Option<u64>,
@@ -70,55 +71,55 @@ pub struct Alarm {
     pub last_bad: Option<u64>,
     /// The edges (pairs of caller and service port) whose calls degraded. The diagnosis of the alarm examines them.
     #[serde(skip)]
-    pub edges: Vec<Edge>,
+    pub edges: Vec<TrafficEdge>,
     /// The sum of the counts of `edges`.
     #[serde(skip)]
-    pub counts: Counts,
+    pub counts: CallCounts,
 }
 
 /// Identifies an alarm: mesh, service and kind of trouble.
-pub type Key = (String, Callee, Kind);
+pub type AlarmKey = (String, CalledServicePort, AlarmKind);
 
 /// How bad the calls of an alarm are.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Harm {
-    pub what: Kind,
+pub struct AlarmImpact {
+    pub what: AlarmKind,
     /// The share of bad calls, from 0 to 1.
     pub share: f64,
 }
 
-impl Harm {
+impl AlarmImpact {
     /// Whether the kind is worse, or the share has risen by half and by at least 25 percentage points.
     pub fn is_much_worse_than(&self, earlier: &Self) -> bool {
-        // `Kind` lists the worst first.
+        // `AlarmKind` lists the worst first.
         self.what < earlier.what || (self.what == earlier.what && self.share >= (earlier.share * 1.5).max(earlier.share + 0.25))
     }
 }
 
 /// Says that an alarm's calls have stopped at `at`, in seconds since 1970. `counts` has the last ones.
-pub fn describe_silence(at: u64, what: Kind, counts: &Counts) -> String {
+pub fn describe_silence(at: u64, what: AlarmKind, counts: &CallCounts) -> String {
     let share = |bad: u64, verb: &str| match counts.calls() {
         calls if bad == 0 || calls == 0 => String::new(),
         calls if bad >= calls => format!("; the last {calls} {verb}"),
         calls => format!("; {bad} of the last {calls} {verb}"),
     };
     let last = match what {
-        Kind::Failed => share(counts.failed(), "failed"),
-        Kind::Refused => share(counts.refused(), "were refused"),
-        Kind::Slow => String::new(),
+        AlarmKind::Failed => share(counts.failed(), "failed"),
+        AlarmKind::Refused => share(counts.refused(), "were refused"),
+        AlarmKind::Slow => String::new(),
     };
     format!("no call since {:02}:{:02}:{:02} UTC{last}", at / 3600 % 24, at / 60 % 60, at % 60)
 }
 
-impl Alarm {
-    pub fn extent_of_harm(&self) -> Harm {
-        Harm {
+impl TrafficAlarm {
+    pub fn extent_of_harm(&self) -> AlarmImpact {
+        AlarmImpact {
             what: self.what,
             share: self.share,
         }
     }
 
-    pub fn key(&self) -> Key {
+    pub fn key(&self) -> AlarmKey {
         (self.mesh.clone(), self.service.clone(), self.what)
     }
 
@@ -135,7 +136,7 @@ impl Alarm {
         self.recovering = self.recovering.min(other.recovering);
         self.unknown = other.unknown.and(self.unknown.take());
         self.edges.extend(other.edges);
-        let callers: BTreeSet<&Caller> = self.edges.iter().map(|edge| &edge.from).collect();
+        let callers: BTreeSet<&CallingWorkload> = self.edges.iter().map(|edge| &edge.from).collect();
         self.caller_count = callers.len();
         self.callers = callers.into_iter().take(CALLERS).cloned().collect();
     }
@@ -143,9 +144,9 @@ impl Alarm {
     /// Says what happens to the calls: `fail`, `are refused` or `are slow`.
     pub fn verb(&self) -> &'static str {
         match self.what {
-            Kind::Failed => "fail",
-            Kind::Refused => "are refused",
-            Kind::Slow => "are slow",
+            AlarmKind::Failed => "fail",
+            AlarmKind::Refused => "are refused",
+            AlarmKind::Slow => "are slow",
         }
     }
 
@@ -166,7 +167,7 @@ impl Alarm {
     /// Says how the bad calls ended, as in `calls got status 500, or timed out`. `None` if that is not known. Omits reasons that account for less
     /// than a tenth of the bad calls.
     pub fn symptoms(&self) -> Option<String> {
-        let is_own = |reason: Reason| self.what != Kind::Slow && reason.is_refusal() == (self.what == Kind::Refused);
+        let is_own = |reason: Reason| self.what != AlarmKind::Slow && reason.is_refusal() == (self.what == AlarmKind::Refused);
         let least = self.counts.calls_with(is_own) / 10;
         let main = self
             .counts
@@ -202,8 +203,8 @@ fn is_noticeably_slow(noticed: &DegradedEdge) -> bool {
 }
 
 /// Builds the alarms from the findings in these zones' windows.
-pub fn of(zones: &[Window]) -> Vec<Alarm> {
-    let zones: Vec<&Findings> = zones.iter().filter_map(|zone| zone.findings.as_ref()).collect();
+pub fn of(zones: &[TrafficWindow]) -> Vec<TrafficAlarm> {
+    let zones: Vec<&DegradationReport> = zones.iter().filter_map(|zone| zone.findings.as_ref()).collect();
     let edges: Vec<&DegradedEdge> = zones.iter().flat_map(|zone| &zone.edges).collect();
     let mut causes = causes(&edges, &changes(&zones, &edges));
     let arrivals = arrivals(&zones);
@@ -211,12 +212,12 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
         let revision = (cause.revision.zone.as_str(), cause.revision.revision);
         cause.at = arrivals.get(&revision).copied().unwrap_or(0);
     }
-    let mut groups: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
+    let mut groups: BTreeMap<AlarmKey, Vec<usize>> = BTreeMap::new();
     for (at, noticed) in edges.iter().enumerate() {
         for trouble in noticed
             .troubles
             .iter()
-            .filter(|trouble| trouble.kind != Kind::Slow || is_noticeably_slow(noticed))
+            .filter(|trouble| trouble.kind != AlarmKind::Slow || is_noticeably_slow(noticed))
         {
             let key = (noticed.edge.mesh.clone(), noticed.edge.to.without_port(), trouble.kind);
             groups.entry(key).or_default().push(at);
@@ -224,17 +225,21 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
     }
     // A call that timed out is both slow and failed. Report only the failure.
     let is_called = |at: &usize| edges[*at].quiet_since.is_none();
-    let fails = |(mesh, service, _): &Key| {
-        let failing = groups.get(&(mesh.clone(), service.clone(), Kind::Failed));
+    let fails = |(mesh, service, _): &AlarmKey| {
+        let failing = groups.get(&(mesh.clone(), service.clone(), AlarmKind::Failed));
         failing.is_some_and(|members| members.iter().any(is_called))
     };
-    let repeated: Vec<Key> = groups.keys().filter(|key| key.2 == Kind::Slow && fails(key)).cloned().collect();
+    let repeated: Vec<AlarmKey> = groups
+        .keys()
+        .filter(|key| key.2 == AlarmKind::Slow && fails(key))
+        .cloned()
+        .collect();
     groups.retain(|key, _| !repeated.contains(key));
     // The figures of callers that have stopped would distort those of the others.
     for members in groups.values_mut().filter(|members| members.iter().any(is_called)) {
         members.retain(is_called);
     }
-    let mut alarms: Vec<Alarm> = groups
+    let mut alarms: Vec<TrafficAlarm> = groups
         .into_iter()
         .map(|(key, members)| alarm(key, &members, &edges, &causes))
         .collect();
@@ -247,7 +252,7 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
 }
 
 /// Returns when each revision first reached a proxy. The key is the zone that numbered the revision, and its number.
-fn arrivals<'a>(zones: &[&'a Findings]) -> HashMap<(&'a str, u64), u64> {
+fn arrivals<'a>(zones: &[&'a DegradationReport]) -> HashMap<(&'a str, u64), u64> {
     let mut arrivals = HashMap::new();
     for change in zones.iter().flat_map(|zone| &zone.changes) {
         let times = change.edges.iter().map(|(_, at)| *at);
@@ -260,8 +265,8 @@ fn arrivals<'a>(zones: &[&'a Findings]) -> HashMap<(&'a str, u64), u64> {
 }
 
 /// Returns the services whose proxies got the calls of an edge. After a fail-over or a drain, they are in other zones than the called name.
-fn served_by(DegradedEdge { edge, counts, .. }: &DegradedEdge) -> Vec<Callee> {
-    let in_zone = |zone: &String| Callee {
+fn served_by(DegradedEdge { edge, counts, .. }: &DegradedEdge) -> Vec<CalledServicePort> {
+    let in_zone = |zone: &String| CalledServicePort {
         kind: "MeshService".to_owned(),
         zone: zone.clone(),
         ..edge.to.without_port()
@@ -275,15 +280,15 @@ fn served_by(DegradedEdge { edge, counts, .. }: &DegradedEdge) -> Vec<Callee> {
 /// Estimates when a change to an inbound listener began to affect the calls of an edge. The proxy received the change at time `at`, but
 /// open connections keep the old listener while it drains. So for a sudden outage, the estimate is halfway between `at` and the start of
 /// the outage.
-fn in_effect(at: u64, health: Health) -> u64 {
+fn in_effect(at: u64, health: EdgeHealth) -> u64 {
     let outage = health.worse_since.filter(|_| health.is_sudden);
     outage.map_or(at, |(since, _)| at + since.saturating_sub(at) / 2)
 }
 
 /// Merges the configuration changes that all zones report. Each change lists the degraded edges whose configuration it altered, as indexes
 /// into `edges`.
-fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
-    let mut by_service: HashMap<(&str, Callee), Vec<usize>> = HashMap::new();
+fn changes(zones: &[&DegradationReport], edges: &[&DegradedEdge]) -> Vec<ConfigChange<usize>> {
+    let mut by_service: HashMap<(&str, CalledServicePort), Vec<usize>> = HashMap::new();
     for (at, noticed) in edges.iter().enumerate() {
         for service in served_by(noticed) {
             by_service.entry((&noticed.edge.mesh, service)).or_default().push(at);
@@ -294,7 +299,7 @@ fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
     let mut first = 0;
     for zone in zones {
         for touched in &zone.changes {
-            let new = || (touched.revision.clone(), BTreeMap::new(), Others::default());
+            let new = || (touched.revision.clone(), BTreeMap::new(), ChangedEdgeCounts::default());
             let (revision, all, others) = changes
                 .entry((&touched.revision.zone, touched.revision.revision))
                 .or_insert_with(new);
@@ -315,7 +320,7 @@ fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
         }
         first += zone.edges.len();
     }
-    let changes = changes.into_values().map(|(revision, touched, others)| Change {
+    let changes = changes.into_values().map(|(revision, touched, others)| ConfigChange {
         revision,
         touched: touched
             .into_iter()
@@ -328,13 +333,13 @@ fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
 
 /// Returns the likely causes for each edge, best first. Each called service is examined separately, because different changes can break
 /// different services at the same time.
-fn causes(edges: &[&DegradedEdge], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
-    let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
+fn causes(edges: &[&DegradedEdge], changes: &[ConfigChange<usize>]) -> Vec<Vec<SuspectedCause>> {
+    let health = |edge: &usize| -> Option<EdgeHealth> { edges.get(*edge).map(|noticed| noticed.health) };
     let service = |edge: usize| (&edges[edge].edge.mesh, edges[edge].edge.to.without_port());
-    let mut services: BTreeMap<_, (Vec<_>, Vec<Change<usize>>)> = BTreeMap::new();
+    let mut services: BTreeMap<_, (Vec<_>, Vec<ConfigChange<usize>>)> = BTreeMap::new();
     // An edge has no trouble if its refusals are intended. It says nothing about the cause of the others.
     for (at, DegradedEdge { edge, .. }) in edges.iter().enumerate().filter(|(_, one)| !one.troubles.is_empty()) {
-        services.entry(service(at)).or_default().0.push(Affected {
+        services.entry(service(at)).or_default().0.push(AffectedEdge {
             edge: at,
             caller: (&edge.from.zone, &edge.from.namespace, &edge.from.workload),
             callee: (&edge.to.zone, &edge.to.namespace, &edge.to.name),
@@ -361,13 +366,13 @@ fn causes(edges: &[&DegradedEdge], changes: &[Change<usize>]) -> Vec<Vec<Cause>>
     causes
 }
 
-fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge], causes: &[Vec<Cause>]) -> Alarm {
-    let mut counts = Counts::default();
+fn alarm((mesh, service, what): AlarmKey, members: &[usize], edges: &[&DegradedEdge], causes: &[Vec<SuspectedCause>]) -> TrafficAlarm {
+    let mut counts = CallCounts::default();
     let mut callers = BTreeSet::new();
     let (mut certain, mut since) = (false, u64::MAX);
     let (mut usual, mut usual_p95, mut share, mut weight) = (0.0, 0.0_f64, 0.0, 0.0);
     let (mut rate, mut measured, mut recovering) = (0.0, 0.0, Some(u64::MAX));
-    let mut best: &[Cause] = &[];
+    let mut best: &[SuspectedCause] = &[];
     for at in members {
         let noticed = edges[*at];
         counts.add_calls(&noticed.counts);
@@ -375,7 +380,7 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         callers.insert(&noticed.edge.from);
         let calls = number(noticed.counts.calls()).max(1.0);
         for trouble in noticed.troubles.iter().filter(|trouble| trouble.kind == what) {
-            certain |= trouble.level == Level::Alarm;
+            certain |= trouble.level == TroubleLevel::Alarm;
             since = since.min(trouble.since);
             recovering = recovering.min(trouble.recovering);
             usual += calls * trouble.usual;
@@ -384,23 +389,23 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
             weight += calls;
         }
         usual_p95 = usual_p95.max(noticed.usual_p95.unwrap_or(0.0));
-        let score = |causes: &[Cause]| causes.first().map_or(0.0, |cause| cause.score);
+        let score = |causes: &[SuspectedCause]| causes.first().map_or(0.0, |cause| cause.score);
         if score(&causes[*at]) > score(best) {
             best = &causes[*at];
         }
     }
     let calls = number(counts.calls());
     let now = match what {
-        Kind::Failed if calls > 0.0 && counts.stalls() == 0 => number(counts.failed()) / calls,
-        Kind::Refused if calls > 0.0 => number(counts.refused()) / calls,
+        AlarmKind::Failed if calls > 0.0 && counts.stalls() == 0 => number(counts.failed()) / calls,
+        AlarmKind::Refused if calls > 0.0 => number(counts.refused()) / calls,
         _ => share / weight,
     };
-    let is_slow = what == Kind::Slow;
+    let is_slow = what == AlarmKind::Slow;
     let p95 = counts.latency.quantile(0.95);
     let is_small = |p95: f64| counts.timeouts == 0 && p95 < slow_limit(usual_p95);
     certain &= !(is_slow && p95.is_some_and(is_small));
     let quiet_since = members.iter().filter_map(|at| edges[*at].quiet_since).max();
-    Alarm {
+    TrafficAlarm {
         mesh,
         service,
         what,

@@ -3,9 +3,9 @@
 //! While a [`crate::tap`] runs, the log has a line for each outgoing call. It always has one for each connection to the [`crate::outside`].
 //! Tabs separate the fields. The one field that a caller chooses freely comes last, and Envoy's codecs refuse line breaks in it.
 //! Source: Envoy, "Substitution formatter".
-use crate::outcome::{self, Outcome, PASSTHROUGH};
+use crate::outcome::{self, CallOutcome, PASSTHROUGH};
 use crate::reason::Reason;
-use crate::tap::{Call, CallResult};
+use crate::tap::{CallResult, TappedCall};
 
 /// The feature flag with which a sidecar announces that it reads this log.
 pub const FEATURE: &str = "feature-call-log";
@@ -42,11 +42,11 @@ pub fn destinations(line: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Parses the line of a call. The result has Envoy's name of the called host as its `instance`, and no caller.
-pub fn parse(line: &str) -> Option<Call> {
+pub fn parse(line: &str) -> Option<TappedCall> {
     let fields: Vec<&str> = line.splitn(14, '\t').collect();
     let (&[protocol, cluster, listener, host, start, duration, sent, received, flags], rest) = fields.split_first_chunk()?;
     let is_service = outcome::is_service(cluster);
-    let mut call = Call {
+    let mut call = TappedCall {
         start_ms: start.parse().ok()?,
         duration_ms: duration.parse().unwrap_or(0),
         service: if is_service { cluster } else { listener }.to_owned(),
@@ -56,7 +56,7 @@ pub fn parse(line: &str) -> Option<Call> {
         received_bytes: received.parse().unwrap_or(0),
         flags: flags.trim_matches('-').to_owned(),
         weight: 1,
-        ..Call::default()
+        ..TappedCall::default()
     };
     let outcome = match (protocol, rest) {
         ("tcp", [close]) => outcome::of_connection(
@@ -77,7 +77,7 @@ pub fn parse(line: &str) -> Option<Call> {
         _ => return None,
     };
     (call.result, call.reason) = match outcome {
-        Outcome::BadRequest(reason) | Outcome::Unconnected(reason) | Outcome::SilentConnection(Some(reason)) => {
+        CallOutcome::BadRequest(reason) | CallOutcome::Unconnected(reason) | CallOutcome::SilentConnection(Some(reason)) => {
             let result = if reason.is_refusal() {
                 CallResult::Refused
             } else {
@@ -85,11 +85,11 @@ pub fn parse(line: &str) -> Option<Call> {
             };
             (result, explain(reason, &call.service, flags, !host.is_empty()))
         }
-        Outcome::SilentConnection(None) => (
+        CallOutcome::SilentConnection(None) => (
             CallResult::Failed,
             "the connection ended without a byte from the service".to_owned(),
         ),
-        Outcome::Cancelled => (CallResult::Ok, "the caller left during the answer".to_owned()),
+        CallOutcome::Cancelled => (CallResult::Ok, "the caller left during the answer".to_owned()),
         _ => (CallResult::Ok, String::new()),
     };
     Some(call)

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::detector::Health;
+use crate::detector::EdgeHealth;
 
 /// Edges that degrade within this many seconds are assumed to share a cause.
 const TOGETHER: u64 = 60;
@@ -37,7 +37,7 @@ const MIN_SCORE: f64 = 0.35;
 /// An edge whose calls have degraded, with the calling and the called service. Both services have the id type `S`, so that they can be
 /// compared.
 #[derive(Clone, Debug)]
-pub struct Affected<E, S> {
+pub struct AffectedEdge<E, S> {
     pub edge: E,
     pub caller: S,
     pub callee: S,
@@ -45,7 +45,8 @@ pub struct Affected<E, S> {
 
 /// Identifies a configuration change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Revision {
+#[schemars(rename = "Revision")]
+pub struct ChangeId {
     pub revision: u64,
     /// The revision that the proxies had before the change. Any revision between `after` and `revision` may be the cause too.
     pub after: u64,
@@ -56,18 +57,18 @@ pub struct Revision {
 
 /// A change of configuration.
 #[derive(Clone, Debug, Default)]
-pub struct Change<E> {
-    pub revision: Revision,
+pub struct ConfigChange<E> {
+    pub revision: ChangeId,
     /// The edges whose configuration changed, each with the time at which its proxy received the change, in seconds since 1970.
     pub touched: Vec<(E, u64)>,
     /// Counts of the edges whose configuration also changed, but which are not listed in `touched`.
-    pub others: Others,
+    pub others: ChangedEdgeCounts,
 }
 
-impl<E: Clone> Change<E> {
-    /// Splits the change into parts, by grouping its edges with `key`. Each part counts the edges of the other parts in [`Change::others`].
-    pub fn split<K: Eq + Hash>(&self, key: impl Fn(&E) -> K, health: impl Fn(&E) -> Option<Health>) -> HashMap<K, Self> {
-        let count = |mut sum: Others, touched: &[(E, u64)]| {
+impl<E: Clone> ConfigChange<E> {
+    /// Splits the change into parts, by grouping its edges with `key`. Each part counts the edges of the other parts in [`ConfigChange::others`].
+    pub fn split<K: Eq + Hash>(&self, key: impl Fn(&E) -> K, health: impl Fn(&E) -> Option<EdgeHealth>) -> HashMap<K, Self> {
+        let count = |mut sum: ChangedEdgeCounts, touched: &[(E, u64)]| {
             for (edge, at) in touched {
                 health(edge).iter().for_each(|health| sum.count(health, *at));
             }
@@ -79,8 +80,8 @@ impl<E: Clone> Change<E> {
         }
         let all = count(self.others, &self.touched);
         let part = |(key, touched): (K, Vec<(E, u64)>)| {
-            let own = count(Others::default(), &touched);
-            let others = Others {
+            let own = count(ChangedEdgeCounts::default(), &touched);
+            let others = ChangedEdgeCounts {
                 called: all.called - own.called,
                 worse: all.worse - own.worse,
             };
@@ -93,15 +94,15 @@ impl<E: Clone> Change<E> {
 
 /// Counts the edges whose configuration a change altered, and that have had at least ten calls since the change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Others {
+pub struct ChangedEdgeCounts {
     pub called: usize,
     /// How many of the counted edges now have more failed, refused or slow calls than usual, even if they have no notice or alarm yet.
     pub worse: usize,
 }
 
-impl Others {
+impl ChangedEdgeCounts {
     /// Counts an edge whose configuration changed at time `at`, if the edge has had enough calls since then.
-    pub fn count(&mut self, health: &Health, at: u64) {
+    pub fn count(&mut self, health: &EdgeHealth, at: u64) {
         if health.called_since.is_some_and(|since| since >= at) {
             self.called += 1;
             self.worse += usize::from(health.evidence > WORSE_EVIDENCE);
@@ -112,9 +113,10 @@ impl Others {
 /// A change that probably caused the trouble.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Cause {
+#[schemars(rename = "Cause")]
+pub struct SuspectedCause {
     #[serde(flatten)]
-    pub revision: Revision,
+    pub revision: ChangeId,
     /// How well the change explains the trouble, from 0.35 to 1.
     pub score: f64,
     /// Number of edges whose configuration the change altered, and that have had at least ten calls since the change.
@@ -128,16 +130,20 @@ pub struct Cause {
 
 /// The edges and likely causes of the most recent trouble.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Finding<E> {
+pub struct CauseAnalysis<E> {
     /// The edges that degraded together.
     pub edges: Vec<E>,
     /// Likely causes, best first. Empty if no configuration change explains the trouble.
-    pub causes: Vec<Cause>,
+    pub causes: Vec<SuspectedCause>,
 }
 
 /// Finds the likely causes of the most recent degradation among the edges to one service. It works best half a minute after the first
 /// notice, when other edges have degraded too.
-pub fn find<E, S>(affected: &[Affected<E, S>], changes: &[Change<E>], health: impl Fn(&E) -> Option<Health>) -> Finding<E>
+pub fn find<E, S>(
+    affected: &[AffectedEdge<E, S>],
+    changes: &[ConfigChange<E>],
+    health: impl Fn(&E) -> Option<EdgeHealth>,
+) -> CauseAnalysis<E>
 where
     E: Eq + Hash + Clone,
     S: Eq + Hash,
@@ -164,9 +170,9 @@ where
     }
     let whole = first.values().copied().reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
     let when = fitting(whole.unwrap_or_default());
-    let mut causes: Vec<Cause> = changes.iter().filter_map(|change| judge(change, &first, &when, &health)).collect();
+    let mut causes: Vec<SuspectedCause> = changes.iter().filter_map(|change| judge(change, &first, &when, &health)).collect();
     causes.sort_by(|a, b| b.score.total_cmp(&a.score));
-    Finding {
+    CauseAnalysis {
         edges: together.iter().map(|(one, _)| one.edge.clone()).collect(),
         causes,
     }
@@ -181,11 +187,11 @@ fn fitting((good, bad): (u64, u64)) -> RangeInclusive<u64> {
 /// Scores how well a change explains the degradation of `edges`. Each edge comes with the times of its last good and first bad call. A
 /// change outside the period `when` cannot have affected any of these edges.
 fn judge<E: Eq + Hash>(
-    change: &Change<E>,
+    change: &ConfigChange<E>,
     edges: &HashMap<&E, (u64, u64)>,
     when: &RangeInclusive<u64>,
-    health: impl Fn(&E) -> Option<Health>,
-) -> Option<Cause> {
+    health: impl Fn(&E) -> Option<EdgeHealth>,
+) -> Option<SuspectedCause> {
     let apart = |(edge, at): &(E, u64)| {
         let since = edges.get(edge).filter(|since| fitting(**since).contains(at))?;
         u32::try_from(since.1.abs_diff(*at)).ok().map(f64::from)
@@ -207,13 +213,13 @@ fn judge<E: Eq + Hash>(
             all.count(&health, *at);
         }
     }
-    let Others { called: touched, worse } = all;
+    let ChangedEdgeCounts { called: touched, worse } = all;
     if touched == 0 {
         return None;
     }
     let apart = fits.iter().sum::<f64>() * share(1, fits.len());
     let score = explained * share(worse, touched).sqrt() - PER_SECOND * apart;
-    (score >= MIN_SCORE).then_some(Cause {
+    (score >= MIN_SCORE).then_some(SuspectedCause {
         revision: change.revision.clone(),
         score,
         touched,
@@ -234,9 +240,9 @@ mod tests {
     const BEGAN: u64 = 1_800_000_000;
 
     /// Edges 0 to 4 call "payments" and got worse, 5 to 9 call "shop" and are healthy.
-    fn health(edge: &u32) -> Option<Health> {
+    fn health(edge: &u32) -> Option<EdgeHealth> {
         let worse = *edge < 5;
-        Some(Health {
+        Some(EdgeHealth {
             evidence: if worse { 30.0 } else { 0.0 },
             called_since: Some(BEGAN + 30),
             worse_since: worse.then_some((BEGAN - 10, BEGAN)),
@@ -244,8 +250,8 @@ mod tests {
         })
     }
 
-    fn affected(edges: std::ops::Range<u32>) -> Vec<Affected<u32, String>> {
-        let affected = edges.map(|edge| Affected {
+    fn affected(edges: std::ops::Range<u32>) -> Vec<AffectedEdge<u32, String>> {
+        let affected = edges.map(|edge| AffectedEdge {
             edge,
             caller: format!("web-{edge}"),
             callee: "payments".to_owned(),
@@ -253,18 +259,18 @@ mod tests {
         affected.collect()
     }
 
-    fn change(revision: u64, at: u64, edges: std::ops::Range<u32>) -> Change<u32> {
-        Change {
-            revision: Revision {
+    fn change(revision: u64, at: u64, edges: std::ops::Range<u32>) -> ConfigChange<u32> {
+        ConfigChange {
+            revision: ChangeId {
                 revision,
-                ..Revision::default()
+                ..ChangeId::default()
             },
             touched: edges.map(|edge| (edge, at)).collect(),
-            others: Others::default(),
+            others: ChangedEdgeCounts::default(),
         }
     }
 
-    fn revisions(affected: &[Affected<u32, String>], changes: &[Change<u32>]) -> Vec<u64> {
+    fn revisions(affected: &[AffectedEdge<u32, String>], changes: &[ConfigChange<u32>]) -> Vec<u64> {
         find(affected, changes, health)
             .causes
             .iter()

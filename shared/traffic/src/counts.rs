@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::latency::Latency;
-use crate::outside::{Host, MAX_HOSTS, Protocol};
+use crate::latency::LatencyHistogram;
+use crate::outside::{MAX_HOSTS, OutsideHost, OutsideProtocol};
 use crate::reason::Reason;
 
 /// Maximum number of destination zones that are counted per edge. Request attempts to further zones are not counted.
@@ -19,7 +19,8 @@ const MAX_INSTANCES: usize = 8;
 /// Counts the request attempts that went to the endpoints of one zone. Each retry counts as an attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Tries {
+#[schemars(rename = "Tries")]
+pub struct AttemptCounts {
     pub calls: u64,
     pub failed: u64,
 }
@@ -27,7 +28,7 @@ pub struct Tries {
 /// The counters of one edge. A sidecar replaces Envoy's counts of requests and connections with the [`crate::outcome`] of each call. Source of the counters: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Counts {
+pub struct CallCounts {
     /// Completed HTTP requests, with any result. A retried request counts once. Envoy: `upstream_rq_completed`.
     #[serde(skip_serializing_if = "is_zero")]
     pub requests: u64,
@@ -62,11 +63,11 @@ pub struct Counts {
     #[serde(skip_serializing_if = "is_zero")]
     pub received_bytes: u64,
     /// For HTTP, the time until the response was complete. For other protocols, the time to connect.
-    #[serde(skip_serializing_if = "Latency::is_empty")]
-    pub latency: Latency,
+    #[serde(skip_serializing_if = "LatencyHistogram::is_empty")]
+    pub latency: LatencyHistogram,
     /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub zones: BTreeMap<String, Tries>,
+    pub zones: BTreeMap<String, AttemptCounts>,
     /// Number of calls for which the proxy recorded a detailed outcome. For the other calls, only HTTP statuses and failed connection
     /// attempts are known.
     #[serde(skip_serializing_if = "is_zero")]
@@ -89,7 +90,7 @@ pub struct Counts {
     pub instances: BTreeMap<String, u64>,
     /// The called hosts. Set only for calls to addresses outside of the mesh.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<OutsideHost>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -98,8 +99,8 @@ pub(crate) fn is_zero(number: &u64) -> bool {
 }
 
 /// Counts the connections that the sidecar has let through to a host.
-impl From<&Host> for Counts {
-    fn from(host: &Host) -> Self {
+impl From<&OutsideHost> for CallCounts {
+    fn from(host: &OutsideHost) -> Self {
         let mut counts = Self {
             connections: host.connections.saturating_sub(host.blocked),
             connect_failures: host.failed,
@@ -110,7 +111,7 @@ impl From<&Host> for Counts {
     }
 }
 
-impl Counts {
+impl CallCounts {
     /// All counters, in an order that is part of the stored form.
     pub(crate) fn numbers(&self) -> [u64; 11] {
         [
@@ -178,11 +179,11 @@ impl Counts {
         let host = self
             .hosts
             .iter()
-            .find(|host| host.protocol != Protocol::Http && host.to_string() == name);
+            .find(|host| host.protocol != OutsideProtocol::Http && host.to_string() == name);
         host.map(Self::from).unwrap_or_default()
     }
 
-    /// Adds to [`Counts::reasons`].
+    /// Adds to [`CallCounts::reasons`].
     pub fn add_reason(&mut self, reason: Reason, calls: u64) {
         let has_room = self.reasons.len() < MAX_REASONS || self.reasons.contains_key(&reason);
         if calls > 0 {
@@ -191,7 +192,7 @@ impl Counts {
         }
     }
 
-    /// Adds to [`Counts::instances`].
+    /// Adds to [`CallCounts::instances`].
     pub fn add_instance(&mut self, instance: &str, calls: u64) {
         let has_room = self.instances.len() < MAX_INSTANCES || self.instances.contains_key(instance);
         if calls > 0 && has_room && instance.len() <= 63 {
@@ -219,11 +220,11 @@ impl Counts {
     }
 
     /// Adds attempts at the endpoints of a zone.
-    pub fn add_tries(&mut self, zone: &str, more: Tries) {
+    pub fn add_tries(&mut self, zone: &str, more: AttemptCounts) {
         let has_room = self.zones.len() < MAX_ZONES;
         match self.zones.get_mut(zone) {
             Some(tries) => (tries.calls, tries.failed) = (tries.calls.saturating_add(more.calls), tries.failed.saturating_add(more.failed)),
-            None if has_room && more != Tries::default() => drop(self.zones.insert(zone.to_owned(), more)),
+            None if has_room && more != AttemptCounts::default() => drop(self.zones.insert(zone.to_owned(), more)),
             None => {}
         }
     }
@@ -231,7 +232,7 @@ impl Counts {
     /// Validates counts received from another process. A name of a zone or an instance has at most 63 bytes.
     pub fn is_valid(&self) -> bool {
         let has_room = self.zones.len() <= MAX_ZONES && self.reasons.len() <= MAX_REASONS + 1 && self.instances.len() <= MAX_INSTANCES;
-        let has_valid_hosts = self.hosts.len() <= MAX_HOSTS + 1 && self.hosts.iter().all(Host::is_valid);
+        let has_valid_hosts = self.hosts.len() <= MAX_HOSTS + 1 && self.hosts.iter().all(OutsideHost::is_valid);
         self.latency.is_valid()
             && has_valid_hosts
             && has_room
@@ -282,8 +283,8 @@ impl Counts {
         self.failures().min(self.calls())
     }
 
-    /// Like [`Counts::failed`], but includes failures of TCP connections that were opened in an earlier period. The result can therefore
-    /// exceed [`Counts::calls`].
+    /// Like [`CallCounts::failed`], but includes failures of TCP connections that were opened in an earlier period. The result can therefore
+    /// exceed [`CallCounts::calls`].
     pub(crate) fn failures(&self) -> u64 {
         match self.requests {
             0 => self.connect_failures.saturating_add(self.no_endpoint),
@@ -323,37 +324,37 @@ mod tests {
 
     #[test]
     fn counters_of_a_restarted_envoy_count_from_zero() {
-        let then = Counts {
+        let then = CallCounts {
             requests: 100,
             connections: 3,
             sent_bytes: 9000,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         let mut now = then.clone();
         now.requests += 7;
         assert_eq!(
             now.since(&then),
-            Counts {
+            CallCounts {
                 requests: 7,
-                ..Counts::default()
+                ..CallCounts::default()
             }
         );
-        let restarted = Counts {
+        let restarted = CallCounts {
             requests: 2,
             connections: 4,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         assert_eq!(restarted.since(&then), restarted);
     }
 
     #[test]
     fn reset_of_one_counter_does_not_recount_the_others() {
-        let counts = |requests, status_4xx, status_5xx, connections| Counts {
+        let counts = |requests, status_4xx, status_5xx, connections| CallCounts {
             requests,
             status_4xx,
             status_5xx,
             connections,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         assert_eq!(counts(12_040, 0, 5, 4).since(&counts(12_000, 24, 30, 3)), counts(40, 0, 5, 1));
         assert_eq!(counts(40, 0, 0, 901).since(&counts(12_000, 0, 0, 900)), counts(40, 0, 0, 1));
@@ -361,14 +362,14 @@ mod tests {
 
     #[test]
     fn tcp_connection_counts_as_one_call() {
-        let tcp = Counts {
+        let tcp = CallCounts {
             connections: 5,
             connect_failures: 1,
             no_endpoint: 2,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         assert_eq!((tcp.calls(), tcp.failed(), tcp.refused()), (7, 3, 0));
-        let http = Counts {
+        let http = CallCounts {
             requests: 10,
             status_5xx: 4,
             status_4xx: 1,

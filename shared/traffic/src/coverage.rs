@@ -8,9 +8,9 @@ const MAX_PERIODS: usize = 1000;
 /// A set of periods, each with its start and end in seconds since 1970. They are sorted, and do not touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(u64, u64)>")]
-pub struct Coverage(Vec<(u64, u64)>);
+pub struct CoveredPeriods(Vec<(u64, u64)>);
 
-impl From<Vec<(u64, u64)>> for Coverage {
+impl From<Vec<(u64, u64)>> for CoveredPeriods {
     fn from(mut periods: Vec<(u64, u64)>) -> Self {
         periods.sort_unstable();
         let mut merged: Vec<(u64, u64)> = Vec::new();
@@ -25,7 +25,7 @@ impl From<Vec<(u64, u64)>> for Coverage {
     }
 }
 
-impl Coverage {
+impl CoveredPeriods {
     /// Returns the time that rows of the history prove. `starts` has their start times, and each row is `length` seconds long. A zone may have
     /// run for only a part of the first and the last of adjacent rows, so these two do not count.
     pub fn of_rows(starts: impl Iterator<Item = u64>, length: u64) -> Self {
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn coverage_counts_each_second_once_and_no_gap() {
-        let coverage = Coverage::from(vec![(50, 60), (0, 10), (5, 20), (40, 30)]);
+        let coverage = CoveredPeriods::from(vec![(50, 60), (0, 10), (5, 20), (40, 30)]);
         assert_eq!((coverage.seconds(), coverage.between(15, 55).seconds()), (30, 10));
         assert_eq!(coverage.union(&vec![(20, 50)].into()), vec![(0, 60)].into());
     }
@@ -70,6 +70,6 @@ mod tests {
     #[test]
     fn coverage_of_rows_omits_the_rows_beside_a_gap() {
         let starts = [0, 60, 120, 180, 600, 660, 1200];
-        assert_eq!(Coverage::of_rows(starts.into_iter(), 60), vec![(60, 180)].into());
+        assert_eq!(CoveredPeriods::of_rows(starts.into_iter(), 60), vec![(60, 180)].into());
     }
 }

@@ -3,7 +3,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::edge::Caller;
+use crate::edge::CallingWorkload;
 use crate::verdict::UNKNOWN_SECONDS;
 
 /// Maximum number of seconds between two steps of one deploy, and between its last step and the failures that it explains.
@@ -18,9 +18,9 @@ const MAX_NAMES: usize = 3;
 /// A series of starts and ends of one workload's instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Deploy {
+pub struct WorkloadDeploy {
     pub mesh: String,
-    pub workload: Caller,
+    pub workload: CallingWorkload,
     /// The first step, in seconds since 1970.
     pub at: u64,
     /// The last step, in seconds since 1970.
@@ -35,7 +35,7 @@ pub struct Deploy {
     pub is_new_version: bool,
 }
 
-impl Deploy {
+impl WorkloadDeploy {
     /// Whether calls that got worse at `since` did so during this deploy, or just after it.
     pub fn precedes(&self, since: u64) -> bool {
         self.at <= since.saturating_add(MARGIN) && since <= self.until.saturating_add(GAP)
@@ -44,16 +44,16 @@ impl Deploy {
 
 /// The recent deploys of a zone.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Deploys(VecDeque<Deploy>);
+pub struct DeployTracker(VecDeque<WorkloadDeploy>);
 
-impl Deploys {
+impl DeployTracker {
     /// Records one step, which names the instances that have started or ended at one time.
-    pub fn add(&mut self, step: Deploy) {
+    pub fn add(&mut self, step: WorkloadDeploy) {
         let last = self
             .0
             .iter_mut()
             .rfind(|one| one.workload == step.workload && one.mesh == step.mesh);
-        let goes_on = |last: &&mut Deploy| {
+        let goes_on = |last: &&mut WorkloadDeploy| {
             step.at <= last.until + GAP && (last.started.is_empty() || step.started.is_empty() || last.version == step.version)
         };
         let Some(last) = last.filter(goes_on) else {
@@ -79,7 +79,7 @@ impl Deploys {
     }
 
     /// Returns the series in which an instance has replaced another one, or has brought a new version. Scaling is no deploy.
-    pub fn recent(&self, now: u64) -> impl Iterator<Item = &Deploy> {
+    pub fn recent(&self, now: u64) -> impl Iterator<Item = &WorkloadDeploy> {
         let recent = self.0.iter().filter(move |one| one.until + UNKNOWN_SECONDS > now);
         recent.filter(|one| !one.started.is_empty() && (one.is_new_version || !one.ended.is_empty()))
     }
@@ -92,15 +92,15 @@ mod tests {
     #[test]
     fn replacement_counts_as_a_deploy_but_scaling_does_not() {
         let explains = |steps: &[(u64, &str)], since| {
-            let mut deploys = Deploys::default();
+            let mut deploys = DeployTracker::default();
             for (at, step) in steps {
                 let [started, ended] = ['+', '-'].map(|sign| Vec::from_iter(step.strip_prefix(sign).map(str::to_owned)));
-                deploys.add(Deploy {
+                deploys.add(WorkloadDeploy {
                     at: *at,
                     until: *at,
                     started,
                     ended,
-                    ..Deploy::default()
+                    ..WorkloadDeploy::default()
                 });
             }
             deploys.recent(1000).any(|deploy| deploy.precedes(since))

@@ -1,6 +1,6 @@
 //! Detects that an edge has more failed, refused or slow calls than usual.
 //!
-//! Input: the counts of every 10 s. Output: [`Trouble`]s with their start times. The test is a sequential likelihood ratio (CUSUM): each step is
+//! Input: the counts of every 10 s. Output: [`EdgeTrouble`]s with their start times. The test is a sequential likelihood ratio (CUSUM): each step is
 //! evidence for either the usual share of bad calls or a raised share. Evidence is summed, never below zero, until it passes a threshold.
 //!
 //! ```text
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
+use crate::counts::CallCounts;
 
 mod latency_baseline;
 
@@ -80,8 +80,7 @@ const SOME_CALLS: u64 = 10;
 /// The kind of trouble with an edge's calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "AlarmKind")]
-pub enum Kind {
+pub enum AlarmKind {
     /// The calls got a server error or no complete response.
     Failed,
     /// The calls got a 4xx status, or a gRPC status that blames the caller.
@@ -92,7 +91,7 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Level {
+pub enum TroubleLevel {
     /// A possible problem, which only the GUI shows. Expect three false notices a day per 1,000 edges.
     Notice,
     /// A likely problem, which is sent to people. Expect one false alarm in ten days per 1,000 edges.
@@ -101,7 +100,7 @@ pub enum Level {
 
 /// An edge's counts for about 10 s.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Step {
+pub struct DetectorSample {
     /// End of the step, in seconds since 1970.
     pub at: u64,
     /// The length of the step.
@@ -126,9 +125,9 @@ pub struct MeanShares {
 /// A detected problem: an edge has more failed, refused or slow calls than usual.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Trouble {
-    pub kind: Kind,
-    pub level: Level,
+pub struct EdgeTrouble {
+    pub kind: AlarmKind,
+    pub level: TroubleLevel,
     /// The start of the step with the first bad calls, in seconds since 1970.
     pub since: u64,
     /// The share of bad calls that the tests expect, from 0 to 1. It is an estimate, which also depends on the rest of the mesh.
@@ -148,7 +147,7 @@ pub struct Trouble {
 /// The facts about an edge that [`crate::cause`] needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Health {
+pub struct EdgeHealth {
     /// The highest evidence score among the edge's tests for failed, refused and slow calls.
     pub evidence: f64,
     /// The start of the period with the edge's last ten calls, in seconds since 1970. `None` if it had fewer calls.
@@ -160,7 +159,7 @@ pub struct Health {
     pub is_sudden: bool,
 }
 
-impl Health {
+impl EdgeHealth {
     /// Returns the health of an edge whose outage began at `since` and reached its full extent at `worst_since`. A change near either time may be the cause.
     pub fn of_outage(since: u64, worst_since: u64, now: u64) -> Self {
         Self {
@@ -174,7 +173,7 @@ impl Health {
 
 /// Tests one edge for failed, refused and slow calls. The zone control plane keeps one per edge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Watch {
+pub struct AnomalyDetector {
     tests: [Test; 3],
     latency: LatencyBaseline,
     /// The usual 95th percentile of the latency, as it was before the calls began to get slow.
@@ -193,7 +192,7 @@ struct Tally {
 /// The state of the statistical test for one kind of bad calls (failed, refused or slow) on one edge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Test {
-    kind: Kind,
+    kind: AlarmKind,
     /// The completed parts of the edge's history, newest last.
     past: VecDeque<Tally>,
     part: Tally,
@@ -211,7 +210,7 @@ struct Test {
     /// Start time of the first step with evidence of trouble. `counted` sums the calls since then.
     since: u64,
     counted: Tally,
-    level: Option<Level>,
+    level: Option<TroubleLevel>,
     /// Evidence of recovery. `well_since` is when that evidence began.
     well: f64,
     well_since: u64,
@@ -220,10 +219,10 @@ struct Test {
     last_call: u64,
 }
 
-impl Default for Watch {
+impl Default for AnomalyDetector {
     fn default() -> Self {
         Self {
-            tests: [Kind::Failed, Kind::Refused, Kind::Slow].map(Test::new),
+            tests: [AlarmKind::Failed, AlarmKind::Refused, AlarmKind::Slow].map(Test::new),
             latency: LatencyBaseline::default(),
             p95_before: None,
             newest: VecDeque::new(),
@@ -231,7 +230,7 @@ impl Default for Watch {
     }
 }
 
-impl Watch {
+impl AnomalyDetector {
     /// Whether the edge has no baseline yet.
     pub fn is_new(&self) -> bool {
         self.tests.iter().all(|test| test.usual.is_none())
@@ -243,18 +242,18 @@ impl Watch {
     }
 
     /// The usual share of bad calls of one kind, if the edge has a history.
-    pub fn usual(&self, kind: Kind) -> Option<f64> {
+    pub fn usual(&self, kind: AlarmKind) -> Option<f64> {
         self.tests.iter().find(|test| test.kind == kind)?.usual
     }
 
     /// The counted share of bad calls of one kind, if the edge has a history.
-    pub(crate) fn measured(&self, kind: Kind) -> Option<f64> {
+    pub(crate) fn measured(&self, kind: AlarmKind) -> Option<f64> {
         self.tests.iter().find(|test| test.kind == kind)?.measured()
     }
 
     /// Adds the counts of the `seconds` before `now`. Call it even without calls: a notice ends after five idle minutes.
-    pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &MeanShares) {
-        if self.tests.iter().all(|test| test.kind != Kind::Slow || test.evidence <= 0.0) {
+    pub fn count(&mut self, now: u64, seconds: u64, counts: &CallCounts, usual: &MeanShares) {
+        if self.tests.iter().all(|test| test.kind != AlarmKind::Slow || test.evidence <= 0.0) {
             self.p95_before = self.latency.usual();
         }
         self.take(&self.step(now, seconds, counts), usual);
@@ -265,7 +264,7 @@ impl Watch {
 
     /// Discards the detected problems and the newest calls, because they belong to an [`crate::outage`] of this kind. They must not become
     /// part of the baseline. An alarm about failed calls outlasts an outage of another kind.
-    pub(crate) fn forget_newest(&mut self, kind: Kind) {
+    pub(crate) fn forget_newest(&mut self, kind: AlarmKind) {
         for test in self.tests.iter_mut().filter(|test| test.kind == kind || !test.is_failing()) {
             test.end();
             (test.part, test.part_seconds) = (Tally::default(), 0);
@@ -274,7 +273,7 @@ impl Watch {
     }
 
     /// Learns the baseline from counts recorded before this process started. They raise no alarm. Pass the oldest first.
-    pub fn recall(&mut self, seconds: u64, counts: &Counts) {
+    pub fn recall(&mut self, seconds: u64, counts: &CallCounts) {
         // Leave out total outages, as the monitor does while it runs.
         if counts.failed() * 5 > counts.calls() * 4 {
             return;
@@ -290,20 +289,20 @@ impl Watch {
     }
 
     /// Creates a watch for which calls like these are usual.
-    pub(crate) fn used_to(counts: &Counts) -> Self {
-        let (mut watch, mut many) = (Self::default(), Counts::default());
+    pub(crate) fn used_to(counts: &CallCounts) -> Self {
+        let (mut watch, mut many) = (Self::default(), CallCounts::default());
         // A few calls would not outweigh `PRIOR`.
         (0..MIN_RESPONSES).for_each(|_| many.add(counts));
         watch.recall(FIRST_PART, &many);
         watch
     }
 
-    fn step(&self, now: u64, seconds: u64, counts: &Counts) -> Step {
+    fn step(&self, now: u64, seconds: u64, counts: &CallCounts) -> DetectorSample {
         let limit = self.latency.limit();
         // Add the timeouts, because calls that timed out are not in the histogram.
         let slow = limit.map_or(0, |limit| counts.latency.slower(limit).saturating_add(counts.timeouts));
         let answered = limit.map_or(0, |_| counts.latency.calls().saturating_add(counts.timeouts));
-        Step {
+        DetectorSample {
             at: now,
             seconds,
             calls: counts.calls(),
@@ -314,8 +313,8 @@ impl Watch {
         }
     }
 
-    /// Like [`Watch::count`], for a caller that has already classified the slow calls.
-    pub fn take(&mut self, step: &Step, usual: &MeanShares) {
+    /// Like [`AnomalyDetector::count`], for a caller that has already classified the slow calls.
+    pub fn take(&mut self, step: &DetectorSample, usual: &MeanShares) {
         if step.seconds > LONGEST_STEP {
             return;
         }
@@ -335,17 +334,17 @@ impl Watch {
     }
 
     /// The current troubles, at most one of each kind.
-    pub fn troubles(&self) -> impl Iterator<Item = Trouble> {
+    pub fn troubles(&self) -> impl Iterator<Item = EdgeTrouble> {
         self.tests.iter().filter_map(Test::trouble)
     }
 
     /// Returns the edge's health, for [`crate::cause::find`].
-    pub fn health(&self) -> Health {
+    pub fn health(&self) -> EdgeHealth {
         let enough = self.newest.iter().fold(0_u64, |sum, (_, calls)| sum.saturating_add(*calls)) >= SOME_CALLS;
         let worse = || self.tests.iter().filter(|test| test.level.is_some());
         let since = worse().map(|test| test.since).min();
         let good = worse().map(|test| test.last_good.unwrap_or(test.since)).min();
-        Health {
+        EdgeHealth {
             evidence: self.tests.iter().map(|test| test.evidence).fold(0.0, f64::max),
             called_since: self.newest.front().filter(|_| enough).map(|(begin, _)| *begin),
             worse_since: good.zip(since),
@@ -356,7 +355,7 @@ impl Watch {
 
 impl MeanShares {
     /// Computes the mean shares of bad calls over the history of these edges. Recompute them every few minutes.
-    pub fn of<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> Self {
+    pub fn of<'a>(watches: impl IntoIterator<Item = &'a AnomalyDetector>) -> Self {
         let start = Self::default();
         let mut sums = [start.failed, start.refused, start.slow].map(|share| (share * PRIOR, PRIOR));
         for watch in watches {
@@ -411,9 +410,9 @@ impl Tally {
     }
 }
 
-impl Kind {
+impl AlarmKind {
     /// Returns the step's tally for this kind of trouble, and the mesh's mean share of such bad calls.
-    fn tally(self, step: &Step, usual: &MeanShares) -> (Tally, f64) {
+    fn tally(self, step: &DetectorSample, usual: &MeanShares) -> (Tally, f64) {
         match self {
             Self::Failed => (Tally::new(step.failed, step.calls), usual.failed),
             Self::Refused => (Tally::new(step.refused, step.calls), usual.refused),
@@ -435,7 +434,7 @@ impl Kind {
 }
 
 impl Test {
-    fn new(kind: Kind) -> Self {
+    fn new(kind: AlarmKind) -> Self {
         Self {
             kind,
             past: VecDeque::new(),
@@ -458,7 +457,7 @@ impl Test {
 
     fn take(&mut self, begin: u64, seconds: u64, step: Tally, mean: f64) {
         if step.calls == 0 {
-            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS && self.level < Some(Level::Alarm) {
+            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS && self.level < Some(TroubleLevel::Alarm) {
                 self.end();
             }
             return;
@@ -492,8 +491,8 @@ impl Test {
         }
         let level = match self.evidence {
             _ if self.counted.bad < MIN_BAD_CALLS => None,
-            evidence if evidence > ALARM && self.counted.share(0.0, 0.0) >= NEAR * bad => Some(Level::Alarm),
-            evidence if evidence > NOTICE => Some(Level::Notice),
+            evidence if evidence > ALARM && self.counted.share(0.0, 0.0) >= NEAR * bad => Some(TroubleLevel::Alarm),
+            evidence if evidence > NOTICE => Some(TroubleLevel::Notice),
             _ => None,
         };
         self.level = self.level.max(level);
@@ -516,13 +515,13 @@ impl Test {
     }
 
     fn is_failing(&self) -> bool {
-        self.kind == Kind::Failed && self.level == Some(Level::Alarm)
+        self.kind == AlarmKind::Failed && self.level == Some(TroubleLevel::Alarm)
     }
 
     /// Whether the baseline may learn now. It pauses during an alarm. For slow and refused calls, it goes on if the alarm lasts long or
     /// the history is too short to trust.
     fn learns(&self, now: u64) -> bool {
-        !self.is_failing() && (self.level < Some(Level::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS)
+        !self.is_failing() && (self.level < Some(TroubleLevel::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS)
     }
 
     fn learn(&mut self, seconds: u64, step: Tally, mean: f64) {
@@ -558,8 +557,8 @@ impl Test {
         Some(self.baseline_sum()).filter(|sum| sum.calls > 0).map(|sum| sum.share(0.0, 0.0))
     }
 
-    fn trouble(&self) -> Option<Trouble> {
-        Some(Trouble {
+    fn trouble(&self) -> Option<EdgeTrouble> {
+        Some(EdgeTrouble {
             kind: self.kind,
             level: self.level?,
             since: self.since,

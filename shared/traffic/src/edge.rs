@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::outcome::PASSTHROUGH;
 use crate::report::OTHERS;
 
-/// The resource type of the callee that [`Callee::passthrough`] returns.
+/// The resource type of the callee that [`CalledServicePort::passthrough`] returns.
 const PASSTHROUGH_KIND: &str = "MeshPassthrough";
 
 /// The workload name that stands for all callers without a sidecar.
@@ -20,15 +20,17 @@ pub fn names(text: &str, name: &str, namespace: &str) -> bool {
 
 /// Calls of one workload in one zone to one port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Edge {
+#[schemars(rename = "Edge")]
+pub struct TrafficEdge {
     pub mesh: String,
-    pub from: Caller,
-    pub to: Callee,
+    pub from: CallingWorkload,
+    pub to: CalledServicePort,
 }
 
 /// The workload that calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Caller {
+#[schemars(rename = "Caller")]
+pub struct CallingWorkload {
     pub zone: String,
     /// The Kubernetes namespace. Workloads in different namespaces may have the same name.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -37,7 +39,7 @@ pub struct Caller {
     pub workload: String,
 }
 
-impl Caller {
+impl CallingWorkload {
     /// The placeholder for all callers without a sidecar that call the services of this zone.
     pub fn outside(zone: &str) -> Self {
         Self {
@@ -47,14 +49,14 @@ impl Caller {
         }
     }
 
-    /// Whether this is [`Caller::outside`].
+    /// Whether this is [`CallingWorkload::outside`].
     pub fn is_outside(&self) -> bool {
         self.workload == OUTSIDE && self.namespace.is_empty()
     }
 }
 
 /// Formats as `shop.prod`, without the zone.
-impl fmt::Display for Caller {
+impl fmt::Display for CallingWorkload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.workload)?;
         if !self.namespace.is_empty() {
@@ -64,7 +66,7 @@ impl fmt::Display for Caller {
     }
 }
 
-impl Edge {
+impl TrafficEdge {
     /// Returns all names of the edge, in an order that is part of stored data.
     pub(crate) fn names(&self) -> [&str; 9] {
         let Self { mesh, from, to } = self;
@@ -84,12 +86,12 @@ impl Edge {
 
     /// Builds an edge from the result of [`Self::names`].
     pub(crate) fn from_names([mesh, from_zone, from_namespace, workload, kind, zone, namespace, name, port]: [String; 9]) -> Self {
-        let from = Caller {
+        let from = CallingWorkload {
             zone: from_zone,
             namespace: from_namespace,
             workload,
         };
-        let to = Callee {
+        let to = CalledServicePort {
             kind,
             zone,
             namespace,
@@ -104,17 +106,17 @@ impl Edge {
     pub fn into_others(self) -> Self {
         Self {
             mesh: self.mesh,
-            from: Caller {
+            from: CallingWorkload {
                 zone: self.from.zone,
                 namespace: String::new(),
                 workload: OTHERS.to_owned(),
             },
-            to: Callee::others(),
+            to: CalledServicePort::others(),
         }
     }
 }
 
-impl Callee {
+impl CalledServicePort {
     /// Returns the placeholder service under which calls are summed when there are too many edges.
     pub fn others() -> Self {
         Self {
@@ -140,12 +142,12 @@ impl Callee {
         }
     }
 
-    /// Whether this is a [`Callee::host`].
+    /// Whether this is a [`CalledServicePort::host`].
     pub fn is_host(&self) -> bool {
         self.is_passthrough() && self.name != PASSTHROUGH
     }
 
-    /// Whether this is [`Callee::passthrough`], or one of its hosts.
+    /// Whether this is [`CalledServicePort::passthrough`], or one of its hosts.
     pub fn is_passthrough(&self) -> bool {
         self.kind == PASSTHROUGH_KIND
     }
@@ -162,7 +164,8 @@ impl Callee {
 
 /// The service that is called.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Callee {
+#[schemars(rename = "Callee")]
+pub struct CalledServicePort {
     /// Type of the resource: `MeshService`, `MeshMultiZoneService`, `MeshExternalService`, or `MeshPassthrough` for other addresses.
     #[serde(rename = "type")]
     pub kind: String,
@@ -177,7 +180,7 @@ pub struct Callee {
 }
 
 /// Formats as `payments:http in west`.
-impl fmt::Display for Callee {
+impl fmt::Display for CalledServicePort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             zone,
@@ -206,9 +209,9 @@ mod tests {
 
     #[test]
     fn callee_is_displayed_with_namespace_port_and_zone() {
-        let mut callee = Callee {
+        let mut callee = CalledServicePort {
             name: "payments".to_owned(),
-            ..Callee::default()
+            ..CalledServicePort::default()
         };
         assert_eq!(callee.to_string(), "payments");
         callee.namespace = "shop".to_owned();

@@ -3,18 +3,18 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cause::{Others, Revision};
-use crate::counts::Counts;
-use crate::deploys::Deploy;
-use crate::detector::{Health, Kind, Trouble};
-use crate::edge::{Callee, Edge, names};
-use crate::intercepted::Intercepted;
-use crate::verdict::Proof;
+use crate::cause::{ChangeId, ChangedEdgeCounts};
+use crate::counts::CallCounts;
+use crate::deploys::WorkloadDeploy;
+use crate::detector::{AlarmKind, EdgeHealth, EdgeTrouble};
+use crate::edge::{CalledServicePort, TrafficEdge, names};
+use crate::intercepted::InterceptedRequests;
+use crate::verdict::HealthProof;
 
 /// A zone's report of degraded edges and of the changes that may explain them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Findings {
+pub struct DegradationReport {
     pub edges: Vec<DegradedEdge>,
     #[serde(default)]
     pub changes: Vec<ChangeImpact>,
@@ -32,34 +32,34 @@ pub struct Findings {
     pub remembers_since: u64,
     /// The alarms that have ended in the last hour.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ended: Vec<Ended>,
+    pub ended: Vec<EndedAlarm>,
     /// The services whose calls a user has accepted in the last hour.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub accepted: Vec<Acceptance>,
+    pub accepted: Vec<BaselineAcceptance>,
     /// The recent deploys of this zone's workloads, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub deploys: Vec<Deploy>,
+    pub deploys: Vec<WorkloadDeploy>,
     /// The requests that this zone's proxies have answered themselves. `None` if they are not known, as in a zone before 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub intercepted: Option<Vec<Intercepted>>,
+    pub intercepted: Option<Vec<InterceptedRequests>>,
 }
 
 /// The end of the last alarm of one kind about a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ended {
+pub struct EndedAlarm {
     pub mesh: String,
     /// The service, without a port.
-    pub service: Callee,
-    pub kind: Kind,
+    pub service: CalledServicePort,
+    pub kind: AlarmKind,
     /// The end, in seconds since 1970.
     pub at: u64,
     /// `None` if nothing has shown that the calls are good again.
-    pub proof: Option<Proof>,
+    pub proof: Option<HealthProof>,
 }
 
 /// A user's decision that the calls to a service are usual as they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acceptance {
+pub struct BaselineAcceptance {
     pub mesh: String,
     /// The service's name: `NAME` in all namespaces, or `NAME.NAMESPACE`.
     pub service: String,
@@ -67,9 +67,9 @@ pub struct Acceptance {
     pub at: u64,
 }
 
-impl Acceptance {
+impl BaselineAcceptance {
     /// Whether the decision is about this service.
-    pub fn covers(&self, mesh: &str, service: &Callee) -> bool {
+    pub fn covers(&self, mesh: &str, service: &CalledServicePort) -> bool {
         self.mesh == mesh && names(&self.service, &service.name, &service.namespace)
     }
 }
@@ -78,7 +78,7 @@ impl Acceptance {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingEdge {
     #[serde(flatten)]
-    pub edge: Edge,
+    pub edge: TrafficEdge,
     /// Number of these calls.
     pub bad: u64,
 }
@@ -88,9 +88,9 @@ pub struct FailingEdge {
 #[serde(rename_all = "camelCase")]
 pub struct DegradedEdge {
     #[serde(flatten)]
-    pub edge: Edge,
-    pub troubles: Vec<Trouble>,
-    pub health: Health,
+    pub edge: TrafficEdge,
+    pub troubles: Vec<EdgeTrouble>,
+    pub health: EdgeHealth,
     /// The edge's baseline 95th percentile, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual_p95: Option<f64>,
@@ -101,7 +101,7 @@ pub struct DegradedEdge {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quiet_since: Option<u64>,
     /// The counts of the last minute. If the trouble began or got worse less than a minute ago, they cover only the time since then.
-    pub counts: Counts,
+    pub counts: CallCounts,
     /// The period that `counts` covers, in seconds. `None` means one minute.
     #[serde(default)]
     pub seconds: Option<u64>,
@@ -126,13 +126,13 @@ pub struct CallerRecord {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChangeImpact {
     #[serde(flatten)]
-    pub revision: Revision,
-    /// The degraded edges whose configuration the change altered. Each entry has an index into [`Findings::edges`], and the time of the
+    pub revision: ChangeId,
+    /// The degraded edges whose configuration the change altered. Each entry has an index into [`DegradationReport::edges`], and the time of the
     /// change.
     pub edges: Vec<(usize, u64)>,
     /// Counts of the edges whose configuration the change altered, but that are not degraded.
-    pub others: Others,
+    pub others: ChangedEdgeCounts,
     /// The zone's services whose inbound configuration changed: mesh, service and time.
     #[serde(default)]
-    pub services: Vec<(String, Callee, u64)>,
+    pub services: Vec<(String, CalledServicePort, u64)>,
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::edge::Edge;
+use crate::edge::TrafficEdge;
 
 /// A report has a listener's failed handshakes under this name, followed by the listener's port. An older zone ignores such a name.
 pub const PREFIX: &str = "failed_handshakes_";
@@ -20,13 +20,13 @@ pub fn name_in_report(counter: &str) -> Option<String> {
     Some(format!("{PREFIX}{}", address.rsplit_once('_')?.1))
 }
 
-/// The failed handshakes of the last two minutes, by edge and second. The caller of each edge is [`crate::Caller::outside`].
+/// The failed handshakes of the last two minutes, by edge and second. The caller of each edge is [`crate::CallingWorkload::outside`].
 #[derive(Debug, Default)]
-pub struct FailedHandshakes(BTreeMap<Edge, BTreeMap<u64, u64>>);
+pub struct FailedHandshakes(BTreeMap<TrafficEdge, BTreeMap<u64, u64>>);
 
 impl FailedHandshakes {
     /// Adds handshakes that were reported now. Those of more than [`MAX_PORTS`] ports are not counted.
-    pub fn add(&mut self, now: u64, edge: Edge, handshakes: u64) {
+    pub fn add(&mut self, now: u64, edge: TrafficEdge, handshakes: u64) {
         if handshakes > 0 && (self.0.len() < MAX_PORTS || self.0.contains_key(&edge)) {
             let sum = self.0.entry(edge).or_default().entry(now).or_default();
             *sum = sum.saturating_add(handshakes);
@@ -42,7 +42,7 @@ impl FailedHandshakes {
     }
 
     /// Returns the sum of each wanted edge that had failed handshakes in a period.
-    pub fn during(&self, period: &RangeInclusive<u64>, is_wanted: impl Fn(&Edge) -> bool) -> Vec<(Edge, u64)> {
+    pub fn during(&self, period: &RangeInclusive<u64>, is_wanted: impl Fn(&TrafficEdge) -> bool) -> Vec<(TrafficEdge, u64)> {
         let sum = |seconds: &BTreeMap<u64, u64>| {
             let within = seconds.iter().filter(|(at, _)| period.contains(at));
             within.fold(0_u64, |sum, (_, more)| sum.saturating_add(*more))
@@ -70,8 +70,8 @@ mod tests {
         let mut failed = FailedHandshakes::default();
         [(10, 1), (20, 2), (20, 4)]
             .into_iter()
-            .for_each(|(now, count)| failed.add(now, Edge::default(), count));
-        assert_eq!(failed.during(&(15..=20), |_| true), [(Edge::default(), 6)]);
+            .for_each(|(now, count)| failed.add(now, TrafficEdge::default(), count));
+        assert_eq!(failed.during(&(15..=20), |_| true), [(TrafficEdge::default(), 6)]);
         assert!(failed.during(&(11..=19), |_| true).is_empty() && failed.during(&(0..=20), |_| false).is_empty());
         failed.forget(21);
         assert!(failed.0.is_empty());

@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::{Counts, Tries};
-use crate::edge::Edge;
-use crate::latency::Latency;
-use crate::ledger::{Flow, MAX_EDGES, MAX_IDENTITIES, Window};
-use crate::outside::Host;
-use crate::picture::Query;
+use crate::counts::{AttemptCounts, CallCounts};
+use crate::edge::TrafficEdge;
+use crate::latency::LatencyHistogram;
+use crate::ledger::{EdgeTraffic, MAX_EDGES, MAX_IDENTITIES, TrafficWindow};
+use crate::outside::OutsideHost;
+use crate::picture::TrafficQuery;
 use crate::reason::Reason;
 
 /// Number of rows over which the edges of one minute or hour are spread.
@@ -23,7 +23,7 @@ pub const SHARDS: u8 = 16;
 /// The version of the format in which a row's value is encoded.
 const FORMAT: u8 = 1;
 /// Maximum number of separate edges in a sum of rows. Further edges are summed as `others`. The limit is higher than that of the in-memory
-/// `Ledger`, because a long period includes workloads that no longer exist.
+/// `TrafficCounters`, because a long period includes workloads that no longer exist.
 const MAX_SUMMED: usize = 2 * MAX_EDGES;
 /// Windows longer than this many seconds are summed from hourly rows.
 const FROM_MINUTES: u64 = 6 * 3600;
@@ -31,12 +31,12 @@ const FROM_MINUTES: u64 = 6 * 3600;
 /// The time resolution of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Tier {
+pub enum HistoryResolution {
     Minutes = b'm',
     Hours = b'h',
 }
 
-impl Tier {
+impl HistoryResolution {
     pub const ALL: [Self; 2] = [Self::Minutes, Self::Hours];
 
     /// Seconds that one row covers.
@@ -51,7 +51,7 @@ impl Tier {
     pub const fn kept(self) -> u64 {
         match self {
             Self::Minutes => 24 * 3600,
-            Self::Hours => Query::MAX_WINDOW,
+            Self::Hours => TrafficQuery::MAX_WINDOW,
         }
     }
 
@@ -63,13 +63,13 @@ impl Tier {
 
 /// Where a row is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
-    pub tier: Tier,
+pub struct HistoryRowKey {
+    pub tier: HistoryResolution,
     pub shard: u8,
     pub begin: u64,
 }
 
-impl Key {
+impl HistoryRowKey {
     pub fn bytes(self) -> Vec<u8> {
         [&[self.tier as u8, self.shard][..], &self.begin.to_be_bytes()].concat()
     }
@@ -77,7 +77,7 @@ impl Key {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let ([tier, shard], begin) = bytes.split_first_chunk()?;
         Some(Self {
-            tier: Tier::ALL.into_iter().find(|known| *known as u8 == *tier)?,
+            tier: HistoryResolution::ALL.into_iter().find(|known| *known as u8 == *tier)?,
             shard: *shard,
             begin: u64::from_be_bytes(begin.try_into().ok()?),
         })
@@ -94,7 +94,7 @@ pub(crate) fn shard(service: &str) -> u8 {
 
 /// The summed traffic of a period, with one entry per edge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sums(BTreeMap<Edge, (Counts, BTreeSet<String>)>);
+pub struct TrafficSums(BTreeMap<TrafficEdge, (CallCounts, BTreeSet<String>)>);
 
 /// The stored form of a flow. Adding a field requires a new [`FORMAT`].
 #[derive(Serialize, Deserialize)]
@@ -104,8 +104,8 @@ struct Record<'a> {
     #[serde(borrow)]
     identities: Vec<&'a str>,
     numbers: [u64; 11],
-    latency: Latency,
-    zones: BTreeMap<String, Tries>,
+    latency: LatencyHistogram,
+    zones: BTreeMap<String, AttemptCounts>,
 }
 
 /// The stored counts of how an edge's calls ended. These records follow the list of `Record`s in a row, so that older releases ignore them.
@@ -117,8 +117,8 @@ struct OutcomeRecord {
     reasons: BTreeMap<Reason, u64>,
 }
 
-impl Sums {
-    pub fn add(&mut self, flow: Flow) {
+impl TrafficSums {
+    pub fn add(&mut self, flow: EdgeTraffic) {
         let (edge, identities) = match self.0.len() < MAX_SUMMED || self.0.contains_key(&flow.edge) {
             true => (flow.edge, flow.identities),
             false => (flow.edge.into_others(), BTreeSet::new()),
@@ -132,12 +132,12 @@ impl Sums {
         }
     }
 
-    pub fn into_flows(self) -> impl Iterator<Item = Flow> {
-        self.0.into_iter().map(|(edge, (counts, identities))| Flow {
+    pub fn into_flows(self) -> impl Iterator<Item = EdgeTraffic> {
+        self.0.into_iter().map(|(edge, (counts, identities))| EdgeTraffic {
             edge,
             counts,
             identities,
-            ..Flow::default()
+            ..EdgeTraffic::default()
         })
     }
 
@@ -169,18 +169,18 @@ impl Sums {
 }
 
 /// Decodes a row value. Returns `None` if it has another format or is damaged.
-pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
+pub fn decode(value: &[u8]) -> Option<Vec<EdgeTraffic>> {
     let packed = value.strip_prefix(&[FORMAT])?;
     let plain = lz4_flex::decompress_size_prepended(packed).ok()?;
     let (records, rest): (Vec<Record<'_>>, _) = postcard::take_from_bytes(&plain).ok()?;
     let (outcomes, rest): (Vec<OutcomeRecord>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
     let mut outcomes = outcomes.into_iter();
-    let (hosts, rest): (Vec<Vec<Host>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+    let (hosts, rest): (Vec<Vec<OutsideHost>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
     let mut hosts = hosts.into_iter();
     let mut retries = postcard::from_bytes::<Vec<u64>>(rest).unwrap_or_default().into_iter();
     let flow = |record: Record<'_>| {
         let outcomes = outcomes.next().unwrap_or_default();
-        let mut counts = Counts {
+        let mut counts = CallCounts {
             latency: record.latency,
             zones: record.zones,
             classified: outcomes.classified,
@@ -189,29 +189,29 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
             reasons: outcomes.reasons,
             retries: retries.next().unwrap_or_default(),
             hosts: hosts.next().unwrap_or_default(),
-            ..Counts::default()
+            ..CallCounts::default()
         };
         for (number, stored) in counts.numbers_mut().into_iter().zip(record.numbers) {
             *number = stored;
         }
-        Flow {
-            edge: Edge::from_names(record.names.map(str::to_owned)),
+        EdgeTraffic {
+            edge: TrafficEdge::from_names(record.names.map(str::to_owned)),
             counts,
             identities: record.identities.into_iter().map(str::to_owned).collect(),
-            ..Flow::default()
+            ..EdgeTraffic::default()
         }
     };
     Some(records.into_iter().map(flow).collect())
 }
 
 /// Groups the per-minute traffic of edges by database row. Returns the sums to add to each minute row and each hour row.
-pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
-    let mut rows: BTreeMap<Key, Sums> = BTreeMap::new();
+pub fn rows(minutes: Vec<(u64, EdgeTraffic)>) -> BTreeMap<HistoryRowKey, TrafficSums> {
+    let mut rows: BTreeMap<HistoryRowKey, TrafficSums> = BTreeMap::new();
     for (minute, flow) in minutes {
         let shard = shard(&flow.edge.to.name);
-        for tier in Tier::ALL {
+        for tier in HistoryResolution::ALL {
             let begin = tier.begin(minute);
-            rows.entry(Key { tier, shard, begin }).or_default().add(flow.clone());
+            rows.entry(HistoryRowKey { tier, shard, begin }).or_default().add(flow.clone());
         }
     }
     rows
@@ -219,24 +219,24 @@ pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
 
 /// Accumulates the result of a query from rows.
 #[derive(Debug)]
-pub struct Reading {
-    query: Query,
+pub struct HistoryAccumulator {
+    query: TrafficQuery,
     /// The end of the window.
     until: u64,
     /// The tier to read.
-    pub tier: Tier,
+    pub tier: HistoryResolution,
     /// The start time of the first row to read. The queried period is extended to whole rows, or to whole steps if the query has a step.
     pub from: u64,
-    sums: Sums,
-    steps: BTreeMap<u64, Counts>,
+    sums: TrafficSums,
+    steps: BTreeMap<u64, CallCounts>,
 }
 
-impl Reading {
-    pub fn new(query: Query, now: u64) -> Self {
+impl HistoryAccumulator {
+    pub fn new(query: TrafficQuery, now: u64) -> Self {
         let tier = match query.step {
-            Some(step) if step.is_multiple_of(Tier::Hours.length()) => Tier::Hours,
-            None if query.window > FROM_MINUTES => Tier::Hours,
-            _ => Tier::Minutes,
+            Some(step) if step.is_multiple_of(HistoryResolution::Hours.length()) => HistoryResolution::Hours,
+            None if query.window > FROM_MINUTES => HistoryResolution::Hours,
+            _ => HistoryResolution::Minutes,
         };
         // Round the end of a past window down to a whole row.
         let until = query.ago.map_or(now, |ago| tier.begin(now.saturating_sub(ago)));
@@ -246,7 +246,7 @@ impl Reading {
             query,
             until,
             tier,
-            sums: Sums::default(),
+            sums: TrafficSums::default(),
             steps: BTreeMap::new(),
         }
     }
@@ -260,7 +260,7 @@ impl Reading {
     }
 
     /// Adds an edge's traffic for the period that starts at `begin`. It comes from a stored row, or from a minute that is not saved yet.
-    pub fn add(&mut self, begin: u64, flow: Flow) {
+    pub fn add(&mut self, begin: u64, flow: EdgeTraffic) {
         if begin < self.from || (self.query.ago.is_some() && begin >= self.until) || !self.query.wants(&flow.edge) {
             return;
         }
@@ -272,21 +272,21 @@ impl Reading {
 
     /// Returns the result of the query. `since` is the time at which the zone's data begins. `recent` is the traffic of the last few
     /// seconds, from which the numbers of open connections are taken.
-    pub fn finish(mut self, since: u64, recent: Vec<Flow>) -> Window {
+    pub fn finish(mut self, since: u64, recent: Vec<EdgeTraffic>) -> TrafficWindow {
         let mut open = BTreeMap::new();
         for flow in recent.into_iter().filter(|flow| flow.open > 0 && self.query.step.is_none()) {
             open.insert(flow.edge.clone(), flow.open);
             // Include edges whose open connections were idle for the whole window.
-            self.sums.add(Flow {
-                counts: Counts::default(),
+            self.sums.add(EdgeTraffic {
+                counts: CallCounts::default(),
                 ..flow
             });
         }
-        let flows = self.sums.into_flows().map(|flow| Flow {
+        let flows = self.sums.into_flows().map(|flow| EdgeTraffic {
             open: open.get(&flow.edge).copied().unwrap_or(0),
             ..flow
         });
-        Window {
+        TrafficWindow {
             zone: String::new(),
             until: self.until,
             seconds: self.until.saturating_sub(self.from.max(since)).max(1),
@@ -302,13 +302,13 @@ impl Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::edge::Callee;
+    use crate::edge::CalledServicePort;
 
     /// The start of an hour.
     const HOUR: u64 = 1_800_000_000;
 
-    fn flow(service: &str, requests: u64) -> Flow {
-        let mut flow = Flow::default();
+    fn flow(service: &str, requests: u64) -> EdgeTraffic {
+        let mut flow = EdgeTraffic::default();
         flow.edge.mesh = "default".to_owned();
         flow.edge.from.workload = "web".to_owned();
         flow.edge.to.name = service.to_owned();
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn retries_are_stored() {
-        let (mut sums, mut retried) = (Sums::default(), flow("shop", 5));
+        let (mut sums, mut retried) = (TrafficSums::default(), flow("shop", 5));
         retried.counts.retries = 3;
         sums.add(retried.clone());
         assert_eq!(decode(&sums.encode()), Some(vec![retried]));
@@ -328,14 +328,14 @@ mod tests {
     #[test]
     fn stored_history_bytes_are_unchanged() {
         let mut full = flow("shop", 0);
-        let Edge { from, to, .. } = &mut full.edge;
+        let TrafficEdge { from, to, .. } = &mut full.edge;
         (from.zone, from.namespace) = ("a".into(), "b".into());
         (to.kind, to.zone, to.namespace, to.port) = ("c".into(), "d".into(), "e".into(), "f".into());
         for (number, value) in full.counts.numbers_mut().into_iter().zip(1..) {
             *number = value;
         }
         full.counts.latency.count(5.0, 12);
-        full.counts.add_tries("z", Tries { calls: 14, failed: 13 });
+        full.counts.add_tries("z", AttemptCounts { calls: 14, failed: 13 });
         full.identities.insert("id".to_owned());
         let plain = b"\x01\x07default\x01a\x01b\x03web\x01c\x01d\x01e\x04shop\x01f\x01\x02id\x01\x02\x03\x04\x05\x06\x07\x08\x09\x0a\x0b\x01\x29\x0c\x01\x01z\x0e\x0d";
         let stored = [&[1][..], &lz4_flex::compress_prepend_size(plain)].concat();
@@ -354,17 +354,17 @@ mod tests {
         let stored = [&[1][..], &lz4_flex::compress_prepend_size(&with_outcomes)].concat();
         assert_eq!(decode(&stored), Some(vec![full.clone()]));
         let rows = rows(vec![(HOUR + 60, full)]);
-        let (key, sums) = rows.iter().find(|(key, _)| key.tier == Tier::Minutes).unwrap();
+        let (key, sums) = rows.iter().find(|(key, _)| key.tier == HistoryResolution::Minutes).unwrap();
         assert_eq!(key.bytes(), [b'm', 9, 0, 0, 0, 0, 0x6b, 0x49, 0xd2, 0x3c]);
-        assert_eq!((Key::parse(&key.bytes()), sums.encode()), (Some(*key), stored.clone()));
+        assert_eq!((HistoryRowKey::parse(&key.bytes()), sums.encode()), (Some(*key), stored.clone()));
         for damaged in [&stored[..stored.len() - 1], &stored[1..], &[]] {
             assert_eq!(decode(damaged), None);
         }
     }
 
-    fn read(query: Query, now: u64) -> Window {
+    fn read(query: TrafficQuery, now: u64) -> TrafficWindow {
         let minutes = (0..150).flat_map(|minute| [flow("shop", 1), flow("bank", 10)].map(|flow| (HOUR + 60 * minute, flow)));
-        let mut reading = Reading::new(query, now);
+        let mut reading = HistoryAccumulator::new(query, now);
         for (key, sums) in rows(minutes.collect()) {
             if key.tier == reading.tier && reading.shards().contains(&key.shard) {
                 decode(&sums.encode())
@@ -381,9 +381,9 @@ mod tests {
         let now = HOUR + 150 * 60;
         let sums = |window| {
             let window = read(
-                Query {
+                TrafficQuery {
                     window,
-                    ..Query::default()
+                    ..TrafficQuery::default()
                 },
                 now,
             );
@@ -394,13 +394,13 @@ mod tests {
         };
         assert_eq!(sums(590), (600, vec![100, 10]), "whole minutes");
         assert_eq!(sums(FROM_MINUTES), (9000, vec![1500, 150]), "only since the zone counts");
-        assert_eq!(sums(Query::MAX_WINDOW), sums(FROM_MINUTES));
+        assert_eq!(sums(TrafficQuery::MAX_WINDOW), sums(FROM_MINUTES));
         let steps = |step| {
-            let query = Query {
+            let query = TrafficQuery {
                 to: Some(flow("shop", 0).edge.to.into()),
                 window: 7200,
                 step: Some(step),
-                ..Query::default()
+                ..TrafficQuery::default()
             };
             read(query, now).steps.values().map(|counts| counts.requests).collect::<Vec<_>>()
         };
@@ -409,9 +409,9 @@ mod tests {
 
     #[test]
     fn edges_beyond_the_limit_are_summed() {
-        let mut sums = Sums::default();
+        let mut sums = TrafficSums::default();
         (0..MAX_SUMMED + 7).for_each(|number| sums.add(flow(&number.to_string(), 1)));
-        let others = sums.into_flows().find(|flow| flow.edge.to == Callee::others()).unwrap();
+        let others = sums.into_flows().find(|flow| flow.edge.to == CalledServicePort::others()).unwrap();
         assert_eq!(others.counts.requests, 7);
     }
 

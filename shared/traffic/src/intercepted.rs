@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::edge::Caller;
+use crate::edge::CallingWorkload;
 use crate::verdict::UNKNOWN_SECONDS;
 
 /// The feature flag with which a proxy announces that it reports such requests.
@@ -15,9 +15,9 @@ const MAX_WORKLOADS: usize = 10_000;
 
 /// The newest requests that the proxies of one workload did not pass on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Intercepted {
+pub struct InterceptedRequests {
     pub mesh: String,
-    pub workload: Caller,
+    pub workload: CallingWorkload,
     /// Seconds since the last such request. It is an age, because the clocks of zones can differ.
     pub ago: u64,
     /// Number of such requests in the minute of the last one, and in the minute before.
@@ -33,10 +33,10 @@ struct Tally {
 
 /// The intercepted requests of a zone, by mesh and workload.
 #[derive(Debug, Default)]
-pub(crate) struct Interceptions(BTreeMap<(String, Caller), Tally>);
+pub(crate) struct Interceptions(BTreeMap<(String, CallingWorkload), Tally>);
 
 impl Interceptions {
-    pub(crate) fn add(&mut self, now: u64, mesh: &str, workload: &Caller, requests: u64) {
+    pub(crate) fn add(&mut self, now: u64, mesh: &str, workload: &CallingWorkload, requests: u64) {
         if requests == 0 || self.0.len() >= MAX_WORKLOADS {
             return;
         }
@@ -55,8 +55,8 @@ impl Interceptions {
     }
 
     /// Lists the counts. Returns `None` if some are missing.
-    pub(crate) fn list(&self, now: u64) -> Option<Vec<Intercepted>> {
-        let all = self.0.iter().map(|((mesh, workload), tally)| Intercepted {
+    pub(crate) fn list(&self, now: u64) -> Option<Vec<InterceptedRequests>> {
+        let all = self.0.iter().map(|((mesh, workload), tally)| InterceptedRequests {
             mesh: mesh.clone(),
             workload: workload.clone(),
             ago: now.saturating_sub(tally.last),
@@ -81,7 +81,7 @@ mod tests {
             (900, 0, (180, 12)),
             (900, 1, (0, 1)),
         ] {
-            all.add(now, "default", &Caller::default(), added);
+            all.add(now, "default", &CallingWorkload::default(), added);
             let listed = all.list(now).unwrap().remove(0);
             assert_eq!((listed.ago, listed.requests), wanted, "at {now}");
         }

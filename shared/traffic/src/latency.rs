@@ -17,9 +17,9 @@ const ZERO: u16 = 0;
 /// A latency histogram with Envoy's buckets: pairs of bucket and count, sorted by bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Latency(Vec<(u16, u64)>);
+pub struct LatencyHistogram(Vec<(u16, u64)>);
 
-impl Latency {
+impl LatencyHistogram {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn histograms_can_be_added_and_subtracted() {
-        let (mut a, mut b) = (Latency::default(), Latency::default());
+        let (mut a, mut b) = (LatencyHistogram::default(), LatencyHistogram::default());
         a.count(5.0, 3);
         b.count(5.0, 1);
         b.count(120.0, 2);
@@ -195,12 +195,12 @@ mod tests {
         assert_eq!(both.since(&a), Some(b));
         // A new Envoy counts from zero, so it has fewer calls in a bucket, or lacks the bucket.
         assert_eq!(a.since(&both), None);
-        assert_eq!(Latency::default().since(&a), None);
+        assert_eq!(LatencyHistogram::default().since(&a), None);
     }
 
     #[test]
     fn quantiles_match_the_recorded_latencies() {
-        let mut latency = Latency::default();
+        let mut latency = LatencyHistogram::default();
         for milliseconds in 1..=100 {
             latency.count(f64::from(milliseconds), 1);
         }
@@ -210,12 +210,12 @@ mod tests {
             (50.0, 95.0, 99.0, 105.0)
         );
         assert_eq!(latency.slower(91.0), 10);
-        assert_eq!(Latency::default().quantile(0.5), None);
+        assert_eq!(LatencyHistogram::default().quantile(0.5), None);
     }
 
     #[test]
     fn coarse_buckets_are_fewer_and_within_five_percent() {
-        let mut all = Latency::default();
+        let mut all = LatencyHistogram::default();
         for number in 1..=PER_DECADE * DECADES {
             let (exact, coarse) = (start(number), start(coarse_bucket(number)));
             assert!((coarse - exact).abs() <= 0.0501 * exact, "{exact} became {coarse}");
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn received_histogram_with_invalid_buckets_is_rejected() {
-        let valid = |text: &str| serde_json::from_str::<Latency>(text).unwrap().is_valid();
+        let valid = |text: &str| serde_json::from_str::<LatencyHistogram>(text).unwrap().is_valid();
         assert!(valid("[]") && valid("[[0,1],[900,2]]"));
         assert!(!valid("[[5,1],[5,1]]") && !valid("[[6,1],[5,1]]") && !valid("[[901,1]]"));
     }

@@ -1,6 +1,6 @@
 //! The traffic of a zone: sums of what its proxies report, per edge and time.
 //!
-//! Input: [`Report`]s and the time in seconds since 1970. Output: a [`Window`] of the last two minutes, and whole minutes for the [`crate::history`].
+//! Input: [`TrafficReport`]s and the time in seconds since 1970. Output: a [`TrafficWindow`] of the last two minutes, and whole minutes for the [`crate::history`].
 //! A minute stays here until it is saved, for at most an hour.
 //! Memory: some KiB per edge that had calls in the last hour, and at most [`MAX_EDGES`] edges.
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -9,20 +9,20 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
-use crate::edge::{Callee, Caller, Edge};
-use crate::findings::Findings;
+use crate::counts::CallCounts;
+use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
+use crate::findings::DegradationReport;
 use crate::handshakes::FailedHandshakes;
 use crate::intercepted::Interceptions;
 use crate::outcome::{INBOUND, PASSTHROUGH};
-use crate::outside::Protocol;
-use crate::report::{OTHERS, Report};
+use crate::outside::OutsideProtocol;
+use crate::report::{OTHERS, TrafficReport};
 
 mod exact;
 mod totals;
 
-pub use exact::Reported;
-pub use totals::Total;
+pub use exact::ReportCoverage;
+pub use totals::EdgeTotal;
 
 /// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
@@ -45,18 +45,18 @@ const SILENT: u64 = 30;
 
 /// An edge's counts for one time interval, which starts at `begin`.
 #[derive(Debug)]
-pub struct Step {
+pub struct IntervalCounts {
     pub begin: u64,
-    pub counts: Counts,
+    pub counts: CallCounts,
 }
 
 /// The recent counts of an edge that has had failed or refused calls, for [`crate::outage`].
 #[derive(Clone, Copy, Debug)]
-pub struct Recent<'a> {
+pub struct RecentEdgeCounts<'a> {
     /// The steps of the last two minutes that had calls, oldest first.
-    pub steps: &'a VecDeque<Step>,
+    pub steps: &'a VecDeque<IntervalCounts>,
     /// Counts since the edge's first report.
-    pub total: &'a Counts,
+    pub total: &'a CallCounts,
 }
 
 /// The counts of one edge over time, newest last.
@@ -70,12 +70,12 @@ struct Series {
     /// The time of the last report with a failed or refused call.
     last_bad: u64,
     /// Counts since the first report.
-    total: Counts,
+    total: CallCounts,
     identities: BTreeSet<String>,
-    /// Counts since the last [`Ledger::drain`].
-    new: Counts,
-    recent: VecDeque<Step>,
-    unsaved: VecDeque<Step>,
+    /// Counts since the last [`TrafficCounters::drain`].
+    new: CallCounts,
+    recent: VecDeque<IntervalCounts>,
+    unsaved: VecDeque<IntervalCounts>,
     timing: exact::Timing,
 }
 
@@ -85,11 +85,11 @@ struct Reporter {
     instance: String,
     number: u64,
     at: u64,
-    open: Vec<(Arc<Edge>, u64)>,
-    caller: Caller,
+    open: Vec<(Arc<TrafficEdge>, u64)>,
+    caller: CallingWorkload,
     account: Option<String>,
     /// Set if the report had calls of callers without a sidecar.
-    outside: Option<Caller>,
+    outside: Option<CallingWorkload>,
     /// The next report is expected until this time. It is zero if the proxy has reported that its calls have ended.
     expected_until: u64,
     /// Whether the report has announced another one.
@@ -98,9 +98,9 @@ struct Reporter {
 
 /// Sums the reports of a zone's proxies per edge, in memory. Answers queries for the last two minutes, and keeps whole minutes until they are saved.
 #[derive(Debug, Default)]
-pub struct Ledger {
-    edges: HashMap<Arc<Edge>, Series>,
-    /// Number of the `edges` that lead to a [`Callee::host`].
+pub struct TrafficCounters {
+    edges: HashMap<Arc<TrafficEdge>, Series>,
+    /// Number of the `edges` that lead to a [`CalledServicePort::host`].
     host_edges: usize,
     reporters: BTreeMap<(String, String), Reporter>,
     totals: totals::Totals,
@@ -110,39 +110,39 @@ pub struct Ledger {
 
 /// The traffic of a period, as a zone sends it to the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Window {
+pub struct TrafficWindow {
     /// The zone whose proxies made the calls.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
     /// End of the period, in seconds since 1970.
     pub until: u64,
     pub seconds: u64,
-    pub flows: Vec<Flow>,
-    /// The sums of all matching edges, by the start of their step. Replaces `flows` if [`crate::Query::step`] is set.
+    pub flows: Vec<EdgeTraffic>,
+    /// The sums of all matching edges, by the start of their step. Replaces `flows` if [`crate::TrafficQuery::step`] is set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub steps: BTreeMap<u64, Counts>,
-    /// The degraded edges and recent changes. Replaces `flows` if [`crate::Query::alarms`] is set.
+    pub steps: BTreeMap<u64, CallCounts>,
+    /// The degraded edges and recent changes. Replaces `flows` if [`crate::TrafficQuery::alarms`] is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub findings: Option<Findings>,
-    /// Whether the zone has applied [`crate::Query::exact`]. A zone of an older version has not. It counts each call at the time of its
+    pub findings: Option<DegradationReport>,
+    /// Whether the zone has applied [`crate::TrafficQuery::exact`]. A zone of an older version has not. It counts each call at the time of its
     /// report, and so does the history.
     #[serde(default, rename = "exact", skip_serializing_if = "std::ops::Not::not")]
     pub is_exact: bool,
     /// The number of failed TLS handshakes at each port ([`crate::handshakes`]). Set only for an exact query of the last two minutes.
     #[serde(default, rename = "failedHandshakes", skip_serializing_if = "Vec::is_empty")]
-    pub failed_handshakes: Vec<(Edge, u64)>,
+    pub failed_handshakes: Vec<(TrafficEdge, u64)>,
 }
 
-/// The traffic of one edge in a [`Window`].
+/// The traffic of one edge in a [`TrafficWindow`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Flow {
+pub struct EdgeTraffic {
     #[serde(flatten)]
-    pub edge: Edge,
+    pub edge: TrafficEdge,
     /// Connections that are open now.
     #[serde(default)]
     pub open: u64,
     #[serde(default)]
-    pub counts: Counts,
+    pub counts: CallCounts,
     /// The SPIFFE ids that the caller's proxies had.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub identities: BTreeSet<String>,
@@ -151,13 +151,13 @@ pub struct Flow {
     pub seconds: Option<u64>,
     /// The part of the window that the caller's proxies have reported. Set only in an exact window that ends now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reported: Option<Reported>,
+    pub reported: Option<ReportCoverage>,
 }
 
 /// The proxy that sends a report, as the control plane knows it.
 #[derive(Clone, Debug, Default)]
-pub struct Source {
-    pub caller: Caller,
+pub struct ReportingProxy {
+    pub caller: CallingWorkload,
     /// The ServiceAccount of a Pod, if it differs from the caller's name. Metrics have it in place of that name.
     pub account: Option<String>,
     /// The SPIFFE id in its certificate.
@@ -166,12 +166,12 @@ pub struct Source {
     pub has_outcomes: bool,
 }
 
-fn record(steps: &mut VecDeque<Step>, length: u64, kept: u64, now: u64, counts: &Counts) {
+fn record(steps: &mut VecDeque<IntervalCounts>, length: u64, kept: u64, now: u64, counts: &CallCounts) {
     let begin = now - now % length;
     // If the clock was set back, add to the newest step instead of creating a duplicate.
     match steps.back_mut().filter(|step| step.begin >= begin) {
         Some(step) => step.counts.add(counts),
-        None => steps.push_back(Step {
+        None => steps.push_back(IntervalCounts {
             begin,
             counts: counts.clone(),
         }),
@@ -182,7 +182,7 @@ fn record(steps: &mut VecDeque<Step>, length: u64, kept: u64, now: u64, counts: 
 }
 
 impl Series {
-    fn record(&mut self, now: u64, identity: Option<&String>, counts: &Counts) {
+    fn record(&mut self, now: u64, identity: Option<&String>, counts: &CallCounts) {
         self.last = now;
         if let Some(identity) = identity.filter(|new| !self.identities.contains(*new) && self.identities.len() < MAX_IDENTITIES) {
             self.identities.insert(identity.clone());
@@ -200,16 +200,16 @@ impl Series {
         record(&mut self.unsaved, LONG_STEP, KEPT, now, counts);
     }
 
-    fn recent(&self) -> Recent<'_> {
-        Recent {
+    fn recent(&self) -> RecentEdgeCounts<'_> {
+        RecentEdgeCounts {
             steps: &self.recent,
             total: &self.total,
         }
     }
 
     /// The sum of the steps that begin within `begins`.
-    fn sum(&self, begins: Range<u64>) -> Counts {
-        let mut sum = Counts::default();
+    fn sum(&self, begins: Range<u64>) -> CallCounts {
+        let mut sum = CallCounts::default();
         let recent = self.recent.iter().rev().take_while(|step| step.begin >= begins.start);
         for step in recent.filter(|step| step.begin < begins.end) {
             sum.add(&step.counts);
@@ -218,9 +218,15 @@ impl Series {
     }
 }
 
-impl Ledger {
+impl TrafficCounters {
     /// Adds a proxy's report. `service` maps an Envoy cluster to its service; unmapped clusters are skipped. Returns `false` for a duplicate report.
-    pub fn take(&mut self, now: u64, from: &Source, report: &Report, service: impl Fn(&str) -> Option<Callee>) -> bool {
+    pub fn take(
+        &mut self,
+        now: u64,
+        from: &ReportingProxy,
+        report: &TrafficReport,
+        service: impl Fn(&str) -> Option<CalledServicePort>,
+    ) -> bool {
         let key = (report.mesh.clone(), report.name.clone());
         let last = self.reporters.get(&key);
         if last.is_some_and(|last| last.instance == report.instance && last.number >= report.number) {
@@ -231,16 +237,16 @@ impl Ledger {
         let (mut open, mut outside) = (Vec::new(), None);
         for cluster in &report.clusters {
             let to = match cluster.name.as_str() {
-                OTHERS => Some(Callee::others()),
-                PASSTHROUGH => Some(Callee::passthrough()),
+                OTHERS => Some(CalledServicePort::others()),
+                PASSTHROUGH => Some(CalledServicePort::passthrough()),
                 name => service(name),
             };
             let Some(to) = to else { continue };
             let (caller, identity) = match cluster.name.starts_with(INBOUND) {
-                true => (outside.insert(Caller::outside(&from.caller.zone)).clone(), None),
+                true => (outside.insert(CallingWorkload::outside(&from.caller.zone)).clone(), None),
                 false => (from.caller.clone(), from.identity.as_ref()),
             };
-            let edge_to = |to| Edge {
+            let edge_to = |to| TrafficEdge {
                 mesh: report.mesh.clone(),
                 from: caller.clone(),
                 to,
@@ -254,11 +260,11 @@ impl Ledger {
                 .counts
                 .hosts
                 .iter()
-                .filter(|host| host.protocol != Protocol::Http && !host.is_others())
+                .filter(|host| host.protocol != OutsideProtocol::Http && !host.is_others())
             {
-                self.count_host(now, edge_to(Callee::host(host.to_string())), &host.into());
+                self.count_host(now, edge_to(CalledServicePort::host(host.to_string())), &host.into());
             }
-            let counts = Counts {
+            let counts = CallCounts {
                 classified: if from.has_outcomes { cluster.counts.calls() } else { 0 },
                 ..cluster.counts.clone()
             };
@@ -289,7 +295,7 @@ impl Ledger {
         true
     }
 
-    fn count_host(&mut self, now: u64, edge: Edge, counts: &Counts) {
+    fn count_host(&mut self, now: u64, edge: TrafficEdge, counts: &CallCounts) {
         if self.edges.contains_key(&edge) || (self.host_edges < MAX_HOST_EDGES && counts.calls() > counts.failed()) {
             let (_, series) = self.series(now, Arc::new(edge));
             series.record(now, None, counts);
@@ -297,7 +303,7 @@ impl Ledger {
         }
     }
 
-    fn count(&mut self, now: u64, edge: Edge, identity: Option<&String>, counts: &Counts) -> (Arc<Edge>, &mut Series) {
+    fn count(&mut self, now: u64, edge: TrafficEdge, identity: Option<&String>, counts: &CallCounts) -> (Arc<TrafficEdge>, &mut Series) {
         let (edge, identity) = match self.edges.len() < MAX_EDGES + self.host_edges || self.edges.contains_key(&edge) {
             true => (edge, identity),
             false => (edge.into_others(), None),
@@ -308,7 +314,7 @@ impl Ledger {
     }
 
     /// Returns the edge's shared key and its series. Creates the series if the edge is new.
-    fn series(&mut self, now: u64, edge: Arc<Edge>) -> (Arc<Edge>, &mut Series) {
+    fn series(&mut self, now: u64, edge: Arc<TrafficEdge>) -> (Arc<TrafficEdge>, &mut Series) {
         self.host_edges += usize::from(edge.to.is_host() && !self.edges.contains_key(&edge));
         let entry = self.edges.entry(edge);
         let edge = entry.key().clone();
@@ -320,28 +326,28 @@ impl Ledger {
         (edge, entry.or_insert_with(new))
     }
 
-    /// Registers an edge that had calls before this process started, so that [`Ledger::drain`] includes it.
-    pub fn recall(&mut self, now: u64, edge: Arc<Edge>) {
+    /// Registers an edge that had calls before this process started, so that [`TrafficCounters::drain`] includes it.
+    pub fn recall(&mut self, now: u64, edge: Arc<TrafficEdge>) {
         if self.edges.len() < MAX_EDGES {
             // The history lacks the accounts of Pods, so their metrics begin with their first report.
             if edge.from.namespace.is_empty() {
-                self.totals.add(now, edge.clone(), &Counts::default());
+                self.totals.add(now, edge.clone(), &CallCounts::default());
             }
             self.series(now, edge);
         }
     }
 
     /// Returns the per-minute counts that are not yet saved to the history, each with its start time. Only minutes that start within
-    /// `begins` are included. The ledger keeps them until [`Ledger::saved`] is called.
-    pub fn unsaved(&self, begins: Range<u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<(u64, Flow)> {
+    /// `begins` are included. The ledger keeps them until [`TrafficCounters::saved`] is called.
+    pub fn unsaved(&self, begins: Range<u64>, wanted: impl Fn(&TrafficEdge) -> bool) -> Vec<(u64, EdgeTraffic)> {
         let mut minutes = Vec::new();
         for (edge, series) in self.edges.iter().filter(|(edge, _)| wanted(edge)) {
             for step in series.unsaved.iter().filter(|step| begins.contains(&step.begin)) {
-                let flow = Flow {
-                    edge: Edge::clone(edge),
+                let flow = EdgeTraffic {
+                    edge: TrafficEdge::clone(edge),
                     counts: step.counts.clone(),
                     identities: series.identities.clone(),
-                    ..Flow::default()
+                    ..EdgeTraffic::default()
                 };
                 minutes.push((step.begin, flow));
             }
@@ -368,18 +374,18 @@ impl Ledger {
     }
 
     /// Returns and resets each edge's counts since the previous call. Supports only one consumer.
-    pub fn drain(&mut self) -> Vec<(Arc<Edge>, Counts)> {
-        let take = |(edge, series): (&Arc<Edge>, &mut Series)| (edge.clone(), std::mem::take(&mut series.new));
+    pub fn drain(&mut self) -> Vec<(Arc<TrafficEdge>, CallCounts)> {
+        let take = |(edge, series): (&Arc<TrafficEdge>, &mut Series)| (edge.clone(), std::mem::take(&mut series.new));
         self.edges.iter_mut().map(take).collect()
     }
 
-    fn listed(&self) -> impl Iterator<Item = (&Arc<Edge>, &Series)> {
+    fn listed(&self) -> impl Iterator<Item = (&Arc<TrafficEdge>, &Series)> {
         self.edges.iter().filter(|(edge, _)| !edge.to.is_host())
     }
 
     /// Open connections by edge.
-    fn open(&self, now: u64) -> HashMap<&Edge, u64> {
-        let mut open: HashMap<&Edge, u64> = HashMap::new();
+    fn open(&self, now: u64) -> HashMap<&TrafficEdge, u64> {
+        let mut open: HashMap<&TrafficEdge, u64> = HashMap::new();
         for reporter in self.reporters.values().filter(|reporter| reporter.at + SILENT > now) {
             for (edge, connections) in &reporter.open {
                 let sum = open.entry(edge).or_default();
@@ -390,20 +396,20 @@ impl Ledger {
     }
 
     /// The counts of one edge in the last `seconds`, at most [`RECENT`].
-    pub fn counts(&self, edge: &Edge, now: u64, seconds: u64) -> Counts {
+    pub fn counts(&self, edge: &TrafficEdge, now: u64, seconds: u64) -> CallCounts {
         self.edges
             .get(edge)
-            .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds)..u64::MAX))
+            .map_or_else(CallCounts::default, |series| series.sum(now.saturating_sub(seconds)..u64::MAX))
     }
 
     /// The edges that had a failed or refused call in the last [`RECENT`] seconds.
-    pub fn with_bad_calls(&self, now: u64) -> impl Iterator<Item = (&Arc<Edge>, Recent<'_>)> {
+    pub fn with_bad_calls(&self, now: u64) -> impl Iterator<Item = (&Arc<TrafficEdge>, RecentEdgeCounts<'_>)> {
         let edges = self.edges.iter().filter(move |(_, series)| series.last_bad + RECENT > now);
         edges.map(|(edge, series)| (edge, series.recent()))
     }
 
     /// The edges whose newest step has a call of at least `milliseconds`.
-    pub fn with_slow_calls(&self, milliseconds: f64) -> impl Iterator<Item = (&Arc<Edge>, Recent<'_>)> {
+    pub fn with_slow_calls(&self, milliseconds: f64) -> impl Iterator<Item = (&Arc<TrafficEdge>, RecentEdgeCounts<'_>)> {
         let is_slow = move |series: &Series| {
             series
                 .recent
@@ -415,17 +421,17 @@ impl Ledger {
     }
 
     /// The time of an edge's last report with a bad call.
-    pub fn last_bad(&self, edge: &Edge) -> Option<u64> {
+    pub fn last_bad(&self, edge: &TrafficEdge) -> Option<u64> {
         self.edges.get(edge).map(|series| series.last_bad).filter(|at| *at > 0)
     }
 
     /// All edges that had calls in the last hour.
-    pub fn edges(&self) -> impl Iterator<Item = &Arc<Edge>> {
+    pub fn edges(&self) -> impl Iterator<Item = &Arc<TrafficEdge>> {
         self.edges.keys()
     }
 
     /// The edges that had calls at or after a time, each with its identities and the time of its last call.
-    pub(crate) fn last_calls(&self, since: u64) -> impl Iterator<Item = (&Edge, &BTreeSet<String>, u64)> {
+    pub(crate) fn last_calls(&self, since: u64) -> impl Iterator<Item = (&TrafficEdge, &BTreeSet<String>, u64)> {
         let all = self
             .listed()
             .filter_map(|(edge, series)| Some((&**edge, &series.identities, series.last_call?)));
@@ -433,7 +439,7 @@ impl Ledger {
     }
 
     /// The recent counts of one edge.
-    pub fn recent(&self, edge: &Edge) -> Option<Recent<'_>> {
+    pub fn recent(&self, edge: &TrafficEdge) -> Option<RecentEdgeCounts<'_>> {
         self.edges.get(edge).map(Series::recent)
     }
 
@@ -443,41 +449,41 @@ impl Ledger {
     }
 
     /// The traffic of the `wanted` edges in the last `seconds`, at most [`RECENT`].
-    pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
+    pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&TrafficEdge) -> bool) -> TrafficWindow {
         let seconds = seconds.clamp(STEP, RECENT);
         let mut flows = self.flows(now.saturating_sub(seconds)..u64::MAX, &self.open(now), wanted);
         for flow in &mut flows {
             let age = self.edges.get(&flow.edge).map(|series| now.saturating_sub(series.first) + STEP);
             flow.seconds = age.map(|age| age.max(SHORTEST_AGE)).filter(|age| *age < seconds);
         }
-        Window {
+        TrafficWindow {
             until: now,
             seconds,
             flows,
-            ..Window::default()
+            ..TrafficWindow::default()
         }
     }
 
     /// The traffic of the `seconds` before `until`, as far as it lies within [`RECENT`]. Excludes calls reported after `until`.
-    pub fn window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
+    pub fn window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&TrafficEdge) -> bool) -> TrafficWindow {
         let until = until - until % STEP;
-        Window {
+        TrafficWindow {
             until,
             seconds,
             flows: self.flows(until.saturating_sub(seconds)..until, &HashMap::new(), wanted),
-            ..Window::default()
+            ..TrafficWindow::default()
         }
     }
 
-    fn flows(&self, begins: Range<u64>, open: &HashMap<&Edge, u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<Flow> {
-        let flows = self.listed().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| Flow {
-            edge: Edge::clone(edge),
+    fn flows(&self, begins: Range<u64>, open: &HashMap<&TrafficEdge, u64>, wanted: impl Fn(&TrafficEdge) -> bool) -> Vec<EdgeTraffic> {
+        let flows = self.listed().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| EdgeTraffic {
+            edge: TrafficEdge::clone(edge),
             open: open.get(edge.as_ref()).copied().unwrap_or(0),
             counts: series.sum(begins.clone()),
             identities: series.identities.clone(),
-            ..Flow::default()
+            ..EdgeTraffic::default()
         });
-        let mut flows: Vec<Flow> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
+        let mut flows: Vec<EdgeTraffic> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
         flows.sort_by(|a, b| a.edge.cmp(&b.edge));
         flows
     }
@@ -486,60 +492,60 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Cluster;
+    use crate::report::ClusterTraffic;
 
     const NOW: u64 = 1_800_000_000;
 
-    fn report(name: &str, number: u64, requests: u64) -> Report {
-        Report {
+    fn report(name: &str, number: u64, requests: u64) -> TrafficReport {
+        TrafficReport {
             mesh: "default".to_owned(),
             name: name.to_owned(),
             instance: "a".to_owned(),
             number,
-            clusters: vec![Cluster {
+            clusters: vec![ClusterTraffic {
                 name: "backend".to_owned(),
                 open: 2,
-                counts: Counts {
+                counts: CallCounts {
                     requests,
-                    ..Counts::default()
+                    ..CallCounts::default()
                 },
             }],
-            ..Report::default()
+            ..TrafficReport::default()
         }
     }
 
-    fn take(ledger: &mut Ledger, now: u64, report: &Report) -> bool {
+    fn take(ledger: &mut TrafficCounters, now: u64, report: &TrafficReport) -> bool {
         ledger.take(now, &web(), report, service)
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "as the ledger wants it")]
-    fn service(cluster: &str) -> Option<Callee> {
-        Some(Callee {
+    fn service(cluster: &str) -> Option<CalledServicePort> {
+        Some(CalledServicePort {
             name: cluster.to_owned(),
-            ..Callee::default()
+            ..CalledServicePort::default()
         })
     }
 
-    fn web() -> Source {
-        let caller = Caller {
+    fn web() -> ReportingProxy {
+        let caller = CallingWorkload {
             zone: "east".to_owned(),
             namespace: String::new(),
             workload: "web".to_owned(),
         };
-        Source {
+        ReportingProxy {
             caller,
-            ..Source::default()
+            ..ReportingProxy::default()
         }
     }
 
-    fn only(window: &Window) -> (u64, u64) {
+    fn only(window: &TrafficWindow) -> (u64, u64) {
         assert_eq!(window.flows.len(), 1, "{window:?}");
         (window.flows[0].counts.requests, window.flows[0].open)
     }
 
     #[test]
     fn proxies_of_a_workload_are_one_edge() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         assert!(take(&mut ledger, NOW, &report("web-1", 1, 5)));
         assert!(take(&mut ledger, NOW, &report("web-2", 1, 7)));
         // The report is sent again, because its answer was lost.
@@ -555,7 +561,7 @@ mod tests {
 
     #[test]
     fn window_has_the_newest_counts_and_old_ones_expire() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         for number in 0..KEPT * 2 {
             take(&mut ledger, NOW + number, &report("web-1", number + 1, 1));
         }
@@ -574,14 +580,14 @@ mod tests {
 
     #[test]
     fn minute_counts_stay_in_memory_until_saved() {
-        let mut ledger = Ledger::default();
-        let source = Source {
+        let mut ledger = TrafficCounters::default();
+        let source = ReportingProxy {
             identity: Some("spiffe://east/web".to_owned()),
             ..web()
         };
         ledger.take(NOW + 59, &source, &report("web-1", 1, 5), service);
         ledger.take(NOW + 60, &source, &report("web-1", 2, 7), service);
-        let unsaved = |ledger: &Ledger, end| -> Vec<(u64, u64, usize)> {
+        let unsaved = |ledger: &TrafficCounters, end| -> Vec<(u64, u64, usize)> {
             let minutes = ledger.unsaved(0..end, |_| true).into_iter();
             minutes
                 .map(|(begin, flow)| (begin, flow.counts.requests, flow.identities.len()))
@@ -595,7 +601,7 @@ mod tests {
 
     #[test]
     fn edges_beyond_the_limit_are_summed() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         for number in 0..MAX_EDGES + 10 {
             let mut source = web();
             source.caller.workload = format!("w{number}");

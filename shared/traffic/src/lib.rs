@@ -2,10 +2,10 @@
 //! caused it. The crate is pure: it uses no clock and does no I/O.
 //!
 //! ```text
-//! Envoy's counters -> [`outcome`] -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`TrafficSummary`] that users see
-//!                                                              |-> [`history`] of minutes and hours -> [`Window`] -> [`TrafficSummary`], [`timeline`]
-//!                                                              |-> [`callers`] that outlive the node's disk -> [`Window`]
-//!                          [`detector`], [`outage`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
+//! Envoy's counters -> [`outcome`] -> [`TrafficReport`] of one proxy -> [`TrafficCounters`] of a zone -> [`TrafficWindow`] -> [`TrafficSummary`] that users see
+//!                                                              |-> [`history`] of minutes and hours -> [`TrafficWindow`] -> [`TrafficSummary`], [`timeline`]
+//!                                                              |-> [`callers`] that outlive the node's disk -> [`TrafficWindow`]
+//!                          [`detector`], [`outage`] per edge <-+-> [`DegradationReport`] -> [`alarms`] that users see, with their [`cause`]
 //! ```
 //! Calls are counted at the caller: only the caller sees failed connections, and its proxy's token proves its identity.
 //! The called sidecar counts only for callers without a sidecar.
@@ -37,11 +37,11 @@ pub mod tap;
 pub mod timeline;
 pub mod verdict;
 
-pub use counts::Counts;
-pub use edge::{Callee, Caller, Edge};
-pub use findings::Findings;
-pub use latency::Latency;
-pub use ledger::{Ledger, Window};
-pub use picture::{Query, TrafficSummary};
+pub use counts::CallCounts;
+pub use edge::{CalledServicePort, CallingWorkload, TrafficEdge};
+pub use findings::DegradationReport;
+pub use latency::LatencyHistogram;
+pub use ledger::{TrafficCounters, TrafficWindow};
+pub use picture::{TrafficQuery, TrafficSummary};
 pub use reason::Reason;
-pub use report::Report;
+pub use report::TrafficReport;

@@ -1,30 +1,30 @@
 //! Watches a zone's traffic for edges (pairs of caller and service) that degrade, and records which edges each configuration change affected.
 //!
-//! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`Findings`], from which [`crate::alarms`] are built.
+//! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`DegradationReport`], from which [`crate::alarms`] are built.
 //! Memory: see [`crate::detector`] for the cost per edge. A touch records that one change affected one edge or workload. At most [`MAX_TOUCHES`]
 //! touches of the last hour are kept. Each takes about 50 bytes, because edge names are shared.
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::cause::{Others, Revision};
-use crate::counts::Counts;
-use crate::deploys::Deploys;
-use crate::detector::{Health, Kind, Level, MeanShares, Trouble, Watch};
-use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{Acceptance, CallerRecord, ChangeImpact, DegradedEdge, FailingEdge, Findings};
-use crate::ledger::Ledger;
-use crate::outage::{self, Baseline, Outage};
+use crate::cause::{ChangeId, ChangedEdgeCounts};
+use crate::counts::CallCounts;
+use crate::deploys::DeployTracker;
+use crate::detector::{AlarmKind, AnomalyDetector, EdgeHealth, EdgeTrouble, MeanShares, TroubleLevel};
+use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
+use crate::findings::{BaselineAcceptance, CallerRecord, ChangeImpact, DegradationReport, DegradedEdge, FailingEdge};
+use crate::ledger::TrafficCounters;
+use crate::outage::{self, EdgeOutage, OutageBaseline};
 use crate::reason::Reason;
-use crate::verdict::Proof;
+use crate::verdict::HealthProof;
 
 mod endings;
 #[cfg(test)]
 mod tests;
 
-pub use endings::Memory;
+pub use endings::AlarmMemory;
 use endings::{AcceptedRefusals, End, LastCalls};
 
-/// Seconds between two calls of `Monitor::observe`.
+/// Seconds between two calls of `TrafficMonitor::observe`.
 pub const STEP: u64 = 10;
 /// How long changes are kept, in seconds. An alarm names its cause for that long.
 const KEPT: u64 = 3600;
@@ -34,44 +34,44 @@ const MAX_CHANGES: usize = 600;
 pub const MAX_TOUCHES: usize = 200_000;
 /// A report of a degraded edge includes the edge's call counts for at most this many seconds.
 pub const MINUTE: u64 = 60;
-/// The period for which [`Findings::failing`] counts calls, in seconds.
+/// The period for which [`DegradationReport::failing`] counts calls, in seconds.
 pub const FAILING_SECONDS: u64 = 20;
-/// Minimum number of bad calls of an edge in [`Findings::failing`]. They must also be a fifth of its calls.
+/// Minimum number of bad calls of an edge in [`DegradationReport::failing`]. They must also be a fifth of its calls.
 const MIN_FAILING_CALLS: u64 = 3;
-/// Maximum number of edges in [`Findings::failing`]. Those with the most bad calls are kept.
+/// Maximum number of edges in [`DegradationReport::failing`]. Those with the most bad calls are kept.
 const MAX_FAILING: usize = 200;
 /// How often the mean share of bad calls in each mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
-/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Monitor::observe`] every [`STEP`] seconds,
-/// and [`Monitor::check_outages`] every [`outage::STEP`] seconds.
+/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`TrafficMonitor::observe`] every [`STEP`] seconds,
+/// and [`TrafficMonitor::check_outages`] every [`outage::STEP`] seconds.
 #[derive(Debug, Default)]
-pub struct Monitor {
-    watches: HashMap<Arc<Edge>, Watch>,
-    outages: HashMap<Arc<Edge>, Vec<Outage>>,
+pub struct TrafficMonitor {
+    watches: HashMap<Arc<TrafficEdge>, AnomalyDetector>,
+    outages: HashMap<Arc<TrafficEdge>, Vec<EdgeOutage>>,
     /// The alarms that ended in the last hour.
-    ends: HashMap<(Arc<Edge>, Kind), End>,
+    ends: HashMap<(Arc<TrafficEdge>, AlarmKind), End>,
     /// The newest calls of each degraded edge.
-    last_calls: HashMap<Arc<Edge>, LastCalls>,
-    accepted: Vec<Acceptance>,
+    last_calls: HashMap<Arc<TrafficEdge>, LastCalls>,
+    accepted: Vec<BaselineAcceptance>,
     /// The edges that are not watched, because a user has accepted that their calls are refused.
-    accepted_refusals: HashMap<Arc<Edge>, AcceptedRefusals>,
-    pub deploys: Deploys,
+    accepted_refusals: HashMap<Arc<TrafficEdge>, AcceptedRefusals>,
+    pub deploys: DeployTracker,
     means: HashMap<String, MeanShares>,
     means_at: u64,
     changes: VecDeque<Change>,
     touches: usize,
     looked: u64,
-    /// The time of the first check, also of an earlier process whose [`Memory`] was restored.
+    /// The time of the first check, also of an earlier process whose [`AlarmMemory`] was restored.
     since: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Change {
-    revision: Revision,
+    revision: ChangeId,
     began: u64,
     /// Edges whose caller received new configuration, and when.
-    edges: HashMap<Arc<Edge>, u64>,
+    edges: HashMap<Arc<TrafficEdge>, u64>,
     /// The time at which each workload received new inbound configuration. The key is the mesh and the name of the workload.
     workloads: BTreeMap<(String, String), u64>,
 }
@@ -84,18 +84,18 @@ impl Change {
 
 /// The parts of one proxy's configuration that an update changed.
 #[derive(Clone, Debug, Default)]
-pub struct Touch {
+pub struct ChangedConfigParts {
     pub mesh: String,
-    pub workload: Caller,
+    pub workload: CallingWorkload,
     /// The services whose outbound configuration changed.
-    pub services: Vec<Callee>,
+    pub services: Vec<CalledServicePort>,
     /// Whether the inbound configuration changed.
     pub inbound: bool,
 }
 
-impl Monitor {
+impl TrafficMonitor {
     /// Records which parts of one proxy's configuration the change `revision` altered.
-    pub fn touch(&mut self, now: u64, revision: &Revision, touch: Touch) {
+    pub fn touch(&mut self, now: u64, revision: &ChangeId, touch: ChangedConfigParts) {
         if !self.changes.iter().any(|change| change.revision == *revision) {
             self.changes.push_back(Change {
                 revision: revision.clone(),
@@ -115,7 +115,7 @@ impl Monitor {
                 .or_insert(now);
         }
         for to in touch.services {
-            let edge = Edge {
+            let edge = TrafficEdge {
                 mesh: touch.mesh.clone(),
                 from: touch.workload.clone(),
                 to,
@@ -137,11 +137,11 @@ impl Monitor {
     }
 
     /// Adds each edge's counts since the previous call of this method. The monitor forgets healthy edges that are missing from `counted`.
-    pub fn observe(&mut self, now: u64, counted: Vec<(Arc<Edge>, Counts)>) {
+    pub fn observe(&mut self, now: u64, counted: Vec<(Arc<TrafficEdge>, CallCounts)>) {
         let seconds = now.saturating_sub(std::mem::replace(&mut self.looked, now));
         if now >= self.means_at + MEAN {
             self.means_at = now;
-            let mut meshes: HashMap<&str, Vec<&Watch>> = HashMap::new();
+            let mut meshes: HashMap<&str, Vec<&AnomalyDetector>> = HashMap::new();
             for (edge, watch) in &self.watches {
                 meshes.entry(&edge.mesh).or_default().push(watch);
             }
@@ -160,12 +160,16 @@ impl Monitor {
             match self.outages.get_mut(&edge) {
                 Some(outages) => outages.iter_mut().for_each(|outage| outage.count(&counts)),
                 None => {
-                    let failing = |watch: &Watch| watch.troubles().find(|one| (one.kind, one.level) == (Kind::Failed, Level::Alarm));
+                    let failing = |watch: &AnomalyDetector| {
+                        watch
+                            .troubles()
+                            .find(|one| (one.kind, one.level) == (AlarmKind::Failed, TroubleLevel::Alarm))
+                    };
                     let alarm = failing(&watch);
                     watch.count(now, seconds, &counts, &mean);
-                    if let Some(Trouble { kind, usual, .. }) = alarm.filter(|_| failing(&watch).is_none()) {
+                    if let Some(EdgeTrouble { kind, usual, .. }) = alarm.filter(|_| failing(&watch).is_none()) {
                         let minute = self.last_calls.get(&edge).map_or(&counts, |last| &last.counts);
-                        let proof = Some(Proof::Calls(minute.calls() - minute.failed()));
+                        let proof = Some(HealthProof::Calls(minute.calls() - minute.failed()));
                         self.ends.insert((edge.clone(), kind), End { at: now, usual, proof });
                     }
                 }
@@ -177,7 +181,7 @@ impl Monitor {
     }
 
     /// Starts and ends outages based on the ledger's newest counts. Returns whether a new outage began.
-    pub fn check_outages(&mut self, now: u64, ledger: &Ledger) -> bool {
+    pub fn check_outages(&mut self, now: u64, ledger: &TrafficCounters) -> bool {
         self.since.get_or_insert(now);
         let mut has_begun = false;
         let watches = &mut self.watches;
@@ -185,34 +189,36 @@ impl Monitor {
         // first sees the edge.
         for edge in ledger.edges() {
             if !watches.contains_key(edge) {
-                watches.insert(edge.clone(), Watch::default());
+                watches.insert(edge.clone(), AnomalyDetector::default());
             }
         }
         self.ends.retain(|_, end| end.at + KEPT > now);
         self.accepted.retain(|accepted| accepted.at + KEPT > now);
         self.accepted_refusals.retain(|_, accepted| !accepted.has_expired(now));
         let ends = &mut self.ends;
-        let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last: Option<End>| Baseline {
+        let baseline = |watch: Option<&AnomalyDetector>, edge: &TrafficEdge, kind, last: Option<End>| OutageBaseline {
             // An edge without a history keeps the share from before its last outage, because the totals include that outage.
             usual: watch.and_then(|watch| watch.usual(kind)).or(last.map(|end| end.usual)),
-            usual_p95: watch.and_then(Watch::usual_p95),
+            usual_p95: watch.and_then(AnomalyDetector::usual_p95),
             needs_good_past: edge.to.is_passthrough(),
             last_end: last.map_or(0, |end| end.at),
         };
         self.outages.retain(|edge, outages| {
             outages.retain(|outage| {
-                let Trouble { kind, usual, .. } = outage.trouble;
+                let EdgeTrouble { kind, usual, .. } = outage.trouble;
                 let proof = ledger
                     .recent(edge)
                     .and_then(|recent| outage.proof_of_end(recent, now))
-                    .map(Proof::Calls);
+                    .map(HealthProof::Calls);
                 ends.extend(proof.map(|_| ((edge.clone(), kind), End { at: now, usual, proof })));
                 proof.is_none()
             });
             !outages.is_empty()
         });
-        let bad = ledger.with_bad_calls(now).map(|edge| (edge, &[Kind::Failed, Kind::Refused][..]));
-        let slow = ledger.with_slow_calls(outage::SLOW_RISE).map(|edge| (edge, &[Kind::Slow][..]));
+        let bad = ledger
+            .with_bad_calls(now)
+            .map(|edge| (edge, &[AlarmKind::Failed, AlarmKind::Refused][..]));
+        let slow = ledger.with_slow_calls(outage::SLOW_RISE).map(|edge| (edge, &[AlarmKind::Slow][..]));
         for ((edge, recent), kinds) in bad.chain(slow) {
             if self.accepted_refusals.contains_key(edge) {
                 continue;
@@ -228,14 +234,14 @@ impl Monitor {
                 // Keep testing an edge that has a partial outage. If the outage becomes total, a second change may have caused that.
                 let new = match known {
                     Some(known) if known.is_total() => None,
-                    _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last), now),
+                    _ => EdgeOutage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last), now),
                 };
                 if let Some(mut new) = new.filter(|new| known.is_none() || new.is_total()) {
                     let noticed = || {
                         watches
                             .get(edge)?
                             .troubles()
-                            .find(|one| (one.kind, one.level) == (kind, Level::Alarm))
+                            .find(|one| (one.kind, one.level) == (kind, TroubleLevel::Alarm))
                     };
                     // The totals can include an earlier outage, and the history can include the first seconds of this one.
                     let measured = [new.trouble.measured, watches.get(edge).and_then(|watch| watch.measured(kind))];
@@ -258,9 +264,9 @@ impl Monitor {
 
     /// Returns the troubles of an edge, at most one of each kind. If both tests report the same kind, the outage is returned instead of the
     /// detector's result.
-    fn troubles(&self, edge: &Edge, watch: &Watch) -> Vec<Trouble> {
-        let mut troubles: Vec<Trouble> = self.outages.get(edge).into_iter().flatten().map(|outage| outage.trouble).collect();
-        let others: Vec<Trouble> = watch
+    fn troubles(&self, edge: &TrafficEdge, watch: &AnomalyDetector) -> Vec<EdgeTrouble> {
+        let mut troubles: Vec<EdgeTrouble> = self.outages.get(edge).into_iter().flatten().map(|outage| outage.trouble).collect();
+        let others: Vec<EdgeTrouble> = watch
             .troubles()
             .filter(|other| troubles.iter().all(|own| own.kind != other.kind))
             .collect();
@@ -268,7 +274,7 @@ impl Monitor {
         troubles
     }
 
-    fn describe(&self, now: u64, ledger: &Ledger, edge: &Edge, watch: &Watch) -> DegradedEdge {
+    fn describe(&self, now: u64, ledger: &TrafficCounters, edge: &TrafficEdge, watch: &AnomalyDetector) -> DegradedEdge {
         let mut troubles = self.troubles(edge, watch);
         let is_http = self.last_calls.get(edge).is_some_and(|last| last.counts.requests > 0);
         for trouble in &mut troubles {
@@ -285,7 +291,7 @@ impl Monitor {
         DegradedEdge {
             edge: edge.clone(),
             troubles,
-            health: outage_since.map_or_else(|| watch.health(), |since| Health::of_outage(since, worst_since, now)),
+            health: outage_since.map_or_else(|| watch.health(), |since| EdgeHealth::of_outage(since, worst_since, now)),
             usual_p95: outages().find_map(|outage| outage.usual_p95).or_else(|| watch.usual_p95()),
             last_bad: ledger.last_bad(edge),
             quiet_since: last.filter(|last| last.is_quiet(now)).map(|last| last.at),
@@ -297,8 +303,8 @@ impl Monitor {
         }
     }
 
-    /// Restores an edge's baseline from before this process started (see [`Watch::recall`]).
-    pub fn recall(&mut self, edge: Arc<Edge>, watch: Watch) {
+    /// Restores an edge's baseline from before this process started (see [`AnomalyDetector::recall`]).
+    pub fn recall(&mut self, edge: Arc<TrafficEdge>, watch: AnomalyDetector) {
         self.watches.insert(edge, watch);
     }
 
@@ -308,12 +314,12 @@ impl Monitor {
     }
 
     /// Returns the edges whose newest calls often fail or are denied, except those that `is_left_out` accepts.
-    fn failing(now: u64, ledger: &Ledger, is_left_out: impl Fn(&Edge) -> bool) -> Vec<FailingEdge> {
+    fn failing(now: u64, ledger: &TrafficCounters, is_left_out: impl Fn(&TrafficEdge) -> bool) -> Vec<FailingEdge> {
         let edges = ledger.with_bad_calls(now).filter(|(edge, _)| !is_left_out(edge));
         let failing = edges.filter_map(|(edge, _)| {
             let counts = ledger.counts(edge, now, FAILING_SECONDS);
             let bad = counts.failed() + counts.calls_with(Reason::is_denial);
-            let edge = Edge::clone(edge);
+            let edge = TrafficEdge::clone(edge);
             (bad >= MIN_FAILING_CALLS && bad * 5 >= counts.calls()).then_some(FailingEdge { edge, bad })
         });
         let mut failing: Vec<FailingEdge> = failing.collect();
@@ -326,19 +332,19 @@ impl Monitor {
     pub fn findings(
         &self,
         now: u64,
-        ledger: &Ledger,
-        wanted: impl Fn(&Edge) -> bool,
-        services: impl Fn(&str, &str) -> Vec<Callee>,
-    ) -> Findings {
+        ledger: &TrafficCounters,
+        wanted: impl Fn(&TrafficEdge) -> bool,
+        services: impl Fn(&str, &str) -> Vec<CalledServicePort>,
+    ) -> DegradationReport {
         let troubled = self.watches.iter().filter(|(edge, watch)| !self.troubles(edge, watch).is_empty());
         let mut troubled: Vec<_> = troubled.filter(|(edge, _)| wanted(edge)).collect();
         troubled.sort_by(|a, b| a.0.cmp(b.0));
-        let places: HashMap<&Edge, usize> = troubled.iter().enumerate().map(|(at, (edge, _))| (edge.as_ref(), at)).collect();
+        let places: HashMap<&TrafficEdge, usize> = troubled.iter().enumerate().map(|(at, (edge, _))| (edge.as_ref(), at)).collect();
         let changes = self.changes.iter().map(|change| {
             let mut touched = ChangeImpact {
                 revision: change.revision.clone(),
                 edges: Vec::new(),
-                others: Others::default(),
+                others: ChangedEdgeCounts::default(),
                 services: Vec::new(),
             };
             // If this zone has no degraded edges, report only the changed services. Their callers in other zones may be affected.
@@ -363,10 +369,10 @@ impl Monitor {
         let changes = changes
             .filter(|change| !change.edges.is_empty() || !change.services.is_empty())
             .collect();
-        let is_left_out = |edge: &Edge| places.contains_key(edge) || self.accepted_refusals.contains_key(edge) || !wanted(edge);
+        let is_left_out = |edge: &TrafficEdge| places.contains_key(edge) || self.accepted_refusals.contains_key(edge) || !wanted(edge);
         let failing = Self::failing(now, ledger, is_left_out);
         let edges = troubled.into_iter().map(|(edge, watch)| self.describe(now, ledger, edge, watch));
-        Findings {
+        DegradationReport {
             edges: edges.collect(),
             changes,
             failing,

@@ -6,10 +6,10 @@
 //! a threshold share by the most, and requires bad calls in each third of that run.
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
-use crate::detector::{Kind, Level, Trouble};
-use crate::latency::Latency;
-use crate::ledger::{RECENT, Recent};
+use crate::counts::CallCounts;
+use crate::detector::{AlarmKind, EdgeTrouble, TroubleLevel};
+use crate::latency::LatencyHistogram;
+use crate::ledger::{RECENT, RecentEdgeCounts};
 use crate::reason::Reason;
 
 /// Seconds between two checks.
@@ -54,8 +54,8 @@ const SLOW_RECENT: u64 = 30;
 
 /// An edge's ongoing outage of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Outage {
-    pub trouble: Trouble,
+pub struct EdgeOutage {
+    pub trouble: EdgeTrouble,
     /// When the outage reached its present extent, in seconds since 1970. This is later than its start if a partial outage became total.
     pub worst_since: u64,
     /// The 95th percentile of the latency before the outage, in milliseconds. Set only for slow calls.
@@ -68,7 +68,7 @@ pub struct Outage {
 
 /// Facts about an edge's past, with which the outage test compares the edge's recent calls.
 #[derive(Clone, Copy, Debug)]
-pub struct Baseline {
+pub struct OutageBaseline {
     /// The usual share of bad calls, if the edge has a history.
     pub usual: Option<f64>,
     /// The usual 95th percentile of the latency, in milliseconds, if the edge has a history.
@@ -81,7 +81,7 @@ pub struct Baseline {
 }
 
 /// The kind of the bad calls, and the usual 95th percentile that slow ones are compared with.
-type Measure = (Kind, Option<f64>);
+type Measure = (AlarmKind, Option<f64>);
 
 /// Bad calls and all calls.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,16 +94,16 @@ struct Tally {
 
 impl Tally {
     #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
-    fn of((kind, usual_p95): Measure, counts: &Counts) -> Self {
+    fn of((kind, usual_p95): Measure, counts: &CallCounts) -> Self {
         let (bad, calls) = match kind {
-            Kind::Refused => (counts.refused(), counts.calls()),
+            AlarmKind::Refused => (counts.refused(), counts.calls()),
             // One caller's stalled pool is no outage while others get answers.
-            Kind::Failed if counts.received_bytes > 0 => (counts.failures(), counts.calls().saturating_add(counts.stalls())),
-            Kind::Failed => (
+            AlarmKind::Failed if counts.received_bytes > 0 => (counts.failures(), counts.calls().saturating_add(counts.stalls())),
+            AlarmKind::Failed => (
                 counts.failures().saturating_add(counts.stalls()),
                 counts.calls().saturating_add(counts.stalls()),
             ),
-            Kind::Slow => {
+            AlarmKind::Slow => {
                 let limit = usual_p95.map_or(f64::MAX, |usual| (usual * SLOW_FACTOR).max(usual + SLOW_RISE));
                 (counts.latency.slower(limit), counts.latency.calls())
             }
@@ -129,17 +129,17 @@ impl Tally {
 }
 
 /// The tallies of the last two minutes, each with its time, oldest first.
-fn tallies(measure: Measure, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
+fn tallies(measure: Measure, recent: RecentEdgeCounts<'_>, now: u64) -> Vec<(u64, Tally)> {
     let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
     steps.map(|step| (step.begin, Tally::of(measure, &step.counts))).collect()
 }
 
 /// Counts the calls that can show the end of an outage. For HTTP these are only requests, because proxies also ping idle connections. A
 /// TCP pool opens no connections when it is well again, so answers on its old ones count as a good call.
-fn tally_of_recovery(measure: Measure, counts: &Counts, is_http: bool) -> Tally {
+fn tally_of_recovery(measure: Measure, counts: &CallCounts, is_http: bool) -> Tally {
     if is_http && counts.requests == 0 {
         // Envoy reports latencies later than their requests.
-        return if measure.0 == Kind::Slow {
+        return if measure.0 == AlarmKind::Slow {
             Tally::of(measure, counts)
         } else {
             Tally::default()
@@ -153,7 +153,7 @@ fn tally_of_recovery(measure: Measure, counts: &Counts, is_http: bool) -> Tally 
 }
 
 /// Like [`tallies`], for the end of an outage.
-fn tallies_of_recovery(measure: Measure, recent: Recent<'_>, is_http: bool, now: u64) -> Vec<(u64, Tally)> {
+fn tallies_of_recovery(measure: Measure, recent: RecentEdgeCounts<'_>, is_http: bool, now: u64) -> Vec<(u64, Tally)> {
     let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
     steps
         .map(|step| (step.begin, tally_of_recovery(measure, &step.counts, is_http)))
@@ -161,8 +161,8 @@ fn tallies_of_recovery(measure: Measure, recent: Recent<'_>, is_http: bool, now:
 }
 
 /// Returns the 95th percentile of the calls before the last [`SLOW_RECENT`] seconds, if there were enough.
-fn earlier_p95(recent: Recent<'_>, now: u64) -> Option<f64> {
-    let mut newest = Latency::default();
+fn earlier_p95(recent: RecentEdgeCounts<'_>, now: u64) -> Option<f64> {
+    let mut newest = LatencyHistogram::default();
     let steps = recent.steps.iter().filter(|step| step.begin + SLOW_RECENT > now);
     steps.for_each(|step| newest.add(&step.counts.latency));
     recent
@@ -196,12 +196,12 @@ fn find_run(steps: &[(u64, Tally)], share: f64, rule: &Rule) -> Option<(u64, Tal
     (seconds >= rule.seconds && tally.bad >= rule.bad_calls && (0..3).all(is_bad)).then_some((since, tally))
 }
 
-impl Outage {
+impl EdgeOutage {
     /// Returns the outage that an edge's recent calls show, if any.
-    pub fn begin(kind: Kind, recent: Recent<'_>, baseline: Baseline, now: u64) -> Option<Self> {
+    pub fn begin(kind: AlarmKind, recent: RecentEdgeCounts<'_>, baseline: OutageBaseline, now: u64) -> Option<Self> {
         let usual_p95 = match kind {
-            Kind::Slow => Some(baseline.usual_p95.or_else(|| earlier_p95(recent, now))?),
-            Kind::Failed | Kind::Refused => None,
+            AlarmKind::Slow => Some(baseline.usual_p95.or_else(|| earlier_p95(recent, now))?),
+            AlarmKind::Failed | AlarmKind::Refused => None,
         };
         let mut steps = tallies((kind, usual_p95), recent, now);
         steps.retain(|(at, _)| *at >= baseline.last_end);
@@ -212,9 +212,9 @@ impl Outage {
         let own = Tally::sum(steps.iter().filter(|(at, _)| *at >= since));
         let measured = (all.calls > own.calls).then(|| ((all.bad - own.bad) / (all.calls - own.calls)).clamp(0.0, 1.0));
         let usual = baseline.usual.or(measured.filter(|_| all.calls - own.calls >= LEAST_BEFORE));
-        let is_never_normal = !baseline.needs_good_past && (kind == Kind::Failed || run.denied * 2.0 > run.bad);
+        let is_never_normal = !baseline.needs_good_past && (kind == AlarmKind::Failed || run.denied * 2.0 > run.bad);
         let is_outage = match usual {
-            _ if kind == Kind::Slow => total.is_some() && run.bad >= LEAST_BEFORE,
+            _ if kind == AlarmKind::Slow => total.is_some() && run.bad >= LEAST_BEFORE,
             _ if total.is_some() && is_never_normal => true,
             // Ignore a usual share near 0.5. The detector caps the usual share at 0.5, so such a value may come from a history of only bad
             // calls.
@@ -222,9 +222,9 @@ impl Outage {
             None => is_never_normal,
         };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
-        let trouble = Trouble {
+        let trouble = EdgeTrouble {
             kind,
-            level: Level::Alarm,
+            level: TroubleLevel::Alarm,
             // Subtract one step, because calls happen before they are reported.
             since: since.saturating_sub(STEP).max(baseline.last_end),
             // Calls that never worked have no usual share to which they could return.
@@ -249,7 +249,7 @@ impl Outage {
     }
 
     /// Takes the edge's counts since the last call of this method.
-    pub(crate) fn count(&mut self, counts: &Counts) {
+    pub(crate) fn count(&mut self, counts: &CallCounts) {
         self.is_http |= counts.requests > 0;
         let tally = tally_of_recovery((self.trouble.kind, self.usual_p95), counts, self.is_http);
         self.good_in_a_row = if tally.bad > 0.0 { 0.0 } else { self.good_in_a_row + tally.calls };
@@ -257,8 +257,8 @@ impl Outage {
 
     /// Returns the number of good calls that show the end of the outage. `None` while the calls are worse than before it, or too few.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
-    pub fn proof_of_end(&self, recent: Recent<'_>, now: u64) -> Option<u64> {
-        let Trouble { kind, share, usual, .. } = self.trouble;
+    pub fn proof_of_end(&self, recent: RecentEdgeCounts<'_>, now: u64) -> Option<u64> {
+        let EdgeTrouble { kind, share, usual, .. } = self.trouble;
         let steps = tallies_of_recovery((kind, self.usual_p95), recent, self.is_http, now);
         // Look at the calls of the last `RECOVERED_SECONDS`, and go further back if there are too few. A total outage needs fewer good
         // calls to show its end than a partial one.
@@ -276,11 +276,11 @@ impl Outage {
 }
 
 /// Returns the seconds since an edge's last bad call, if enough good calls have followed to show that its trouble is ending.
-pub fn recovering(trouble: &Trouble, recent: Recent<'_>, is_http: bool, now: u64) -> Option<u64> {
+pub fn recovering(trouble: &EdgeTrouble, recent: RecentEdgeCounts<'_>, is_http: bool, now: u64) -> Option<u64> {
     let steps = tallies_of_recovery((trouble.kind, None), recent, is_http, now);
     let good = steps.iter().rev().take_while(|(_, step)| step.bad == 0.0);
     let seconds = now.saturating_sub(good.clone().last()?.0);
-    let is_proven = trouble.kind != Kind::Slow && seconds >= 2 * STEP && Tally::sum(good).calls * trouble.share >= EXPECTED_BAD;
+    let is_proven = trouble.kind != AlarmKind::Slow && seconds >= 2 * STEP && Tally::sum(good).calls * trouble.share >= EXPECTED_BAD;
     is_proven.then_some(seconds)
 }
 
@@ -289,21 +289,25 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
-    use crate::ledger::Step;
+    use crate::ledger::IntervalCounts;
 
     const START: u64 = 1_800_000_000;
 
     /// Simulates calls that are reported every `interval` seconds. `bad` gives the share of bad calls at each second. Returns when outages began and ended.
     fn play(reason: Reason, interval: u64, rate: u64, bad: impl Fn(u64) -> f64) -> Vec<u64> {
-        let kind = if reason.is_refusal() { Kind::Refused } else { Kind::Failed };
-        let (mut steps, mut total, mut outage, mut changes) = (VecDeque::new(), Counts::default(), None::<Outage>, Vec::new());
-        let mut baseline = Baseline {
+        let kind = if reason.is_refusal() {
+            AlarmKind::Refused
+        } else {
+            AlarmKind::Failed
+        };
+        let (mut steps, mut total, mut outage, mut changes) = (VecDeque::new(), CallCounts::default(), None::<EdgeOutage>, Vec::new());
+        let mut baseline = OutageBaseline {
             usual: None,
             usual_p95: None,
             needs_good_past: false,
             last_end: 0,
         };
-        let (mut counts, mut owed) = (Counts::default(), 0.0);
+        let (mut counts, mut owed) = (CallCounts::default(), 0.0);
         for second in 1..400 {
             for _ in 0..rate {
                 counts.requests += 1;
@@ -322,15 +326,15 @@ mod tests {
             if second % interval == 0 {
                 total.add(&counts);
                 let counts = std::mem::take(&mut counts);
-                steps.push_back(Step { begin: now, counts });
+                steps.push_back(IntervalCounts { begin: now, counts });
             }
-            let recent = Recent {
+            let recent = RecentEdgeCounts {
                 steps: &steps,
                 total: &total,
             };
             let next = match outage {
                 Some(outage) => Some(outage).filter(|outage| outage.proof_of_end(recent, now).is_none()),
-                None => Outage::begin(kind, recent, baseline, now),
+                None => EdgeOutage::begin(kind, recent, baseline, now),
             };
             changes.extend((next.is_some() != outage.is_some()).then_some(second));
             if outage.is_some() {

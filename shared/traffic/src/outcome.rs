@@ -17,7 +17,7 @@
 //! `chaos-tests/tests/it/outages` compares the result with what callers see.
 use std::collections::BTreeMap;
 
-use crate::counts::Counts;
+use crate::counts::CallCounts;
 use crate::reason::Reason;
 
 /// The feature flag with which a sidecar announces that it reads the outcome counters.
@@ -64,7 +64,7 @@ pub const HOST: &str = "%UPSTREAM_HOST_NAME%";
 
 /// How one call ended.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum CallOutcome {
     /// An HTTP request succeeded.
     Answered,
     /// The caller disconnected during an HTTP response. That is normal for a stream.
@@ -84,22 +84,22 @@ pub enum Outcome {
 
 /// The meaning of one counter's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counter<'a> {
+pub struct OutcomeCounterName<'a> {
     /// The KRI of the called port, [`PASSTHROUGH`], or the name of an inbound.
     pub called: &'a str,
     /// The cluster to which Envoy has sent the call, if any.
     pub cluster: &'a str,
-    pub outcome: Outcome,
+    pub outcome: CallOutcome,
 }
 
-impl<'a> Counter<'a> {
+impl<'a> OutcomeCounterName<'a> {
     /// Parses the name of an Envoy counter. Returns `None` if the name has another format, or if it does not identify a called service.
     pub fn parse(name: &'a str) -> Option<Self> {
         if let Some(tag) = name.strip_prefix(FAILURES.0) {
             let (called, host) = tag.strip_prefix(".calls.at.")?.split_once(' ')?;
             // For an instance in another zone, `host` is an SNI, and its first label is the instance's id.
             let host = if host.contains(':') { host } else { host.split('.').next()? };
-            let outcome = Outcome::SuspectInstance(host.to_owned());
+            let outcome = CallOutcome::SuspectInstance(host.to_owned());
             return (is_service(called) && !host.is_empty()).then_some(Self {
                 called,
                 cluster: called,
@@ -151,15 +151,15 @@ pub(crate) fn has(flags: &str, wanted: &[&str]) -> bool {
 }
 
 /// Classifies a request. `status` is 0 if no response began. For a gRPC call without a status, Envoy derives one from the HTTP status.
-pub(crate) fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> Outcome {
+pub(crate) fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> CallOutcome {
     const SWITCHING_PROTOCOLS: u16 = 101;
     const UNAVAILABLE: u64 = 14;
     let reason = match status {
-        SWITCHING_PROTOCOLS => return Outcome::Answered,
-        _ if grpc == Some(0) => return Outcome::Answered,
+        SWITCHING_PROTOCOLS => return CallOutcome::Answered,
+        _ if grpc == Some(0) => return CallOutcome::Answered,
         _ if has(flags, &["UT", "SI", "DT", "UMSDR"]) => Reason::Timeout,
         0 if has(flags, &["DC", "DR"]) => Reason::Abandoned,
-        ..400 if has(flags, &["DC", "DR"]) => return Outcome::Cancelled,
+        ..400 if has(flags, &["DC", "DR"]) => return CallOutcome::Cancelled,
         _ if has(flags, &["UH"]) => Reason::NoEndpoint,
         _ if has(flags, &["UF"]) => Reason::Unreachable,
         _ if has(flags, &["UO"]) => Reason::Overflow,
@@ -168,22 +168,22 @@ pub(crate) fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed:
         // Exclude UNAVAILABLE: when Envoy itself fails a gRPC call, it responds with HTTP status 200 and that gRPC status.
         200..400 if has(flags, &["UR", "UC", "UPE", "LR"]) && grpc != Some(UNAVAILABLE) => Reason::BrokeOff,
         _ if status == 0 || has(flags, &["UR", "UC", "UPE", "LR"]) => Reason::Closed,
-        200..400 if grpc.is_none() => return Outcome::Answered,
+        200..400 if grpc.is_none() => return CallOutcome::Answered,
         _ if !is_routed => Reason::NoRoute,
         _ => match grpc.filter(|_| status == 200) {
             Some(grpc) => u8::try_from(grpc).map_or(Reason::Other, Reason::GrpcStatus),
             None => Reason::Status(status),
         },
     };
-    Outcome::BadRequest(reason)
+    CallOutcome::BadRequest(reason)
 }
 
 /// Classifies a TCP connection. Envoy sets a response flag for a failed connection attempt even if a retry succeeds. So only the close
 /// reason shows that all attempts failed.
-pub(crate) fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
+pub(crate) fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> CallOutcome {
     // Match only a prefix, because Envoy misspells the reason as `tcp_initializion_failure`.
     if close.starts_with("tcp_initializ") {
-        return Outcome::Unconnected(match () {
+        return CallOutcome::Unconnected(match () {
             () if has(flags, &["UO"]) => Reason::Overflow,
             () if has(flags, &["UF"]) => Reason::Unreachable,
             () if is_service => Reason::NoEndpoint,
@@ -191,20 +191,20 @@ pub(crate) fn of_connection(flags: &str, close: &str, answer: &str, is_service: 
         });
     }
     match answer {
-        "" => Outcome::AnsweredConnection,
-        _ if has(flags, &["UR", "UC"]) => Outcome::SilentConnection(Some(Reason::Closed)),
-        _ if close.ends_with("timeout") => Outcome::SilentConnection(Some(Reason::Timeout)),
-        _ if answer == BRIEF.0 => Outcome::SilentConnection(None),
-        _ => Outcome::SilentConnection(Some(Reason::Abandoned)),
+        "" => CallOutcome::AnsweredConnection,
+        _ if has(flags, &["UR", "UC"]) => CallOutcome::SilentConnection(Some(Reason::Closed)),
+        _ if close.ends_with("timeout") => CallOutcome::SilentConnection(Some(Reason::Timeout)),
+        _ if answer == BRIEF.0 => CallOutcome::SilentConnection(None),
+        _ => CallOutcome::SilentConnection(Some(Reason::Abandoned)),
     }
 }
 
 /// Calls by their outcome.
-pub type Outcomes = BTreeMap<Outcome, u64>;
+pub type CallsByOutcome = BTreeMap<CallOutcome, u64>;
 
 /// Additional facts about TCP connections, from Envoy's cluster counters. The outcome counters do not provide them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Connections {
+pub struct TcpConnectionStats {
     /// Connections that the application has opened in this period. A connection has an outcome only when it ends.
     pub opened: u64,
     /// Connections of this period that the service or a timeout ended before the caller did.
@@ -214,17 +214,17 @@ pub struct Connections {
 }
 
 /// Whether these are the outcomes of HTTP requests.
-pub fn is_http(outcomes: &Outcomes) -> bool {
+pub fn is_http(outcomes: &CallsByOutcome) -> bool {
     let mut all = outcomes.keys();
-    all.any(|outcome| matches!(outcome, Outcome::Answered | Outcome::Cancelled | Outcome::BadRequest(_)))
+    all.any(|outcome| matches!(outcome, CallOutcome::Answered | CallOutcome::Cancelled | CallOutcome::BadRequest(_)))
 }
 
 /// The number of TCP connections among these outcomes.
-pub fn ended_connections(outcomes: &Outcomes) -> u64 {
-    let is_connection = |outcome: &Outcome| {
+pub fn ended_connections(outcomes: &CallsByOutcome) -> u64 {
+    let is_connection = |outcome: &CallOutcome| {
         matches!(
             outcome,
-            Outcome::AnsweredConnection | Outcome::SilentConnection(_) | Outcome::Unconnected(_)
+            CallOutcome::AnsweredConnection | CallOutcome::SilentConnection(_) | CallOutcome::Unconnected(_)
         )
     };
     outcomes
@@ -236,13 +236,13 @@ pub fn ended_connections(outcomes: &Outcomes) -> u64 {
 
 /// Replaces the request counts in `counts` with numbers computed from `outcomes`. `counts` comes from Envoy's cluster counters, and both
 /// arguments cover the same period.
-pub fn count_requests(counts: &mut Counts, outcomes: &Outcomes) {
+pub fn count_requests(counts: &mut CallCounts, outcomes: &CallsByOutcome) {
     (counts.requests, counts.status_4xx, counts.status_5xx) = (0, 0, 0);
     for (outcome, calls) in outcomes {
         match outcome {
-            Outcome::Answered => {}
-            Outcome::Cancelled => counts.inconclusive += calls,
-            Outcome::BadRequest(reason) => {
+            CallOutcome::Answered => {}
+            CallOutcome::Cancelled => counts.inconclusive += calls,
+            CallOutcome::BadRequest(reason) => {
                 counts.add_reason(*reason, *calls);
                 *if reason.is_refusal() {
                     &mut counts.status_4xx
@@ -262,12 +262,12 @@ pub fn count_requests(counts: &mut Counts, outcomes: &Outcomes) {
 ///
 /// In some protocols, such as syslog, the service never sends data. So a connection without a response counts as failed only if the service
 /// closed it, or if the service has responded on other connections.
-pub fn count_connections(counts: &mut Counts, outcomes: &Outcomes, connections: Connections) {
-    let calls_of = |wanted: Outcome| outcomes.get(&wanted).copied().unwrap_or(0);
+pub fn count_connections(counts: &mut CallCounts, outcomes: &CallsByOutcome, connections: TcpConnectionStats) {
+    let calls_of = |wanted: CallOutcome| outcomes.get(&wanted).copied().unwrap_or(0);
     let [reset, timed_out, silent, brief] = [Some(Reason::Closed), Some(Reason::Timeout), Some(Reason::Abandoned), None]
-        .map(|reason| calls_of(Outcome::SilentConnection(reason)));
+        .map(|reason| calls_of(CallOutcome::SilentConnection(reason)));
     let mut ended_by_service = connections.ended_by_service.saturating_sub(timed_out);
-    let [closed_silent, closed_brief, cut] = [silent, brief, calls_of(Outcome::AnsweredConnection)].map(|calls| {
+    let [closed_silent, closed_brief, cut] = [silent, brief, calls_of(CallOutcome::AnsweredConnection)].map(|calls| {
         let ended = calls.min(ended_by_service);
         ended_by_service -= ended;
         ended
@@ -281,19 +281,19 @@ pub fn count_connections(counts: &mut Counts, outcomes: &Outcomes, connections: 
         }
     }
     for (outcome, calls) in outcomes {
-        if let Outcome::Unconnected(reason) = outcome {
+        if let CallOutcome::Unconnected(reason) = outcome {
             counts.add_reason(*reason, *calls);
         }
     }
-    counts.no_endpoint = calls_of(Outcome::Unconnected(Reason::NoEndpoint)).min(connections.opened);
+    counts.no_endpoint = calls_of(CallOutcome::Unconnected(Reason::NoEndpoint)).min(connections.opened);
     counts.connections = connections.opened - counts.no_endpoint;
     counts.connect_failures = counts.reasons.values().sum::<u64>() - counts.no_endpoint;
     add_instances(counts, outcomes);
 }
 
-fn add_instances(counts: &mut Counts, outcomes: &Outcomes) {
+fn add_instances(counts: &mut CallCounts, outcomes: &CallsByOutcome) {
     for (outcome, calls) in outcomes {
-        if let (Outcome::SuspectInstance(host), false) = (outcome, counts.reasons.is_empty()) {
+        if let (CallOutcome::SuspectInstance(host), false) = (outcome, counts.reasons.is_empty()) {
             counts.add_instance(host, *calls);
         }
     }
@@ -303,20 +303,20 @@ fn add_instances(counts: &mut Counts, outcomes: &Outcomes) {
 mod tests {
     use super::*;
 
-    fn outcome(name: &str) -> (String, Outcome) {
-        let counter = Counter::parse(name).unwrap();
+    fn outcome(name: &str) -> (String, CallOutcome) {
+        let counter = OutcomeCounterName::parse(name).unwrap();
         (counter.called.to_owned(), counter.outcome)
     }
 
     #[test]
     fn request_is_judged_as_its_caller_saw_it() {
-        let bad = Outcome::BadRequest;
+        let bad = CallOutcome::BadRequest;
         for (result, expected) in [
-            ("-  200", Outcome::Answered),
-            ("- 0 200", Outcome::Answered),
-            ("UR 0 200", Outcome::Answered),
-            ("DC  101", Outcome::Answered),
-            ("DR 2 200", Outcome::Cancelled),
+            ("-  200", CallOutcome::Answered),
+            ("- 0 200", CallOutcome::Answered),
+            ("UR 0 200", CallOutcome::Answered),
+            ("DC  101", CallOutcome::Answered),
+            ("DR 2 200", CallOutcome::Cancelled),
             ("- 13 200", bad(Reason::GrpcStatus(13))),
             ("- 4000 200", bad(Reason::Other)),
             ("- 14 503", bad(Reason::Status(503))),
@@ -336,32 +336,36 @@ mod tests {
             outcome("ursa_calls.http.call.-  500  kri_a"),
             ("kri_a".to_owned(), bad(Reason::NoRoute))
         );
-        assert_eq!(outcome("ursa_calls.http.call.-  302  kri_a").1, Outcome::Answered);
-        assert_eq!(Counter::parse("ursa_calls.http.call.NR  404  -"), None, "no host of a gateway");
+        assert_eq!(outcome("ursa_calls.http.call.-  302  kri_a").1, CallOutcome::Answered);
+        assert_eq!(
+            OutcomeCounterName::parse("ursa_calls.http.call.NR  404  -"),
+            None,
+            "no host of a gateway"
+        );
     }
 
     #[test]
     fn outcome_stat_names_with_dots_parse_correctly() {
         let silent = outcome("ursa_calls.tcp.call.-  kri_a.b kri_a.b.answer.brief");
-        assert_eq!(silent, ("kri_a.b".to_owned(), Outcome::SilentConnection(None)));
+        assert_eq!(silent, ("kri_a.b".to_owned(), CallOutcome::SilentConnection(None)));
         let blocked = outcome("ursa_calls.tcp.call.UH tcp_initializion_failure:2 self_no passthrough.answer.brief");
-        assert_eq!(blocked, (PASSTHROUGH.to_owned(), Outcome::Unconnected(Reason::NoRoute)));
+        assert_eq!(blocked, (PASSTHROUGH.to_owned(), CallOutcome::Unconnected(Reason::NoRoute)));
         for (host, instance) in [("10.0.0.7:80", "10.0.0.7:80"), ("x7q.sni.msvc.default", "x7q")] {
             let found = outcome(&format!("ursa_failures.calls.at.kri_a.b {host}"));
-            assert_eq!(found.1, Outcome::SuspectInstance(instance.to_owned()));
+            assert_eq!(found.1, CallOutcome::SuspectInstance(instance.to_owned()));
         }
     }
 
     #[test]
     fn silent_connection_fails_if_the_service_closed_it_or_usually_answers() {
         let count = |reason, ended_by_service, has_answered| {
-            let mut counts = Counts::default();
-            let connections = Connections {
+            let mut counts = CallCounts::default();
+            let connections = TcpConnectionStats {
                 opened: 10,
                 ended_by_service,
                 has_answered,
             };
-            count_connections(&mut counts, &[(Outcome::SilentConnection(reason), 10)].into(), connections);
+            count_connections(&mut counts, &[(CallOutcome::SilentConnection(reason), 10)].into(), connections);
             (counts.calls(), counts.failed(), counts.inconclusive)
         };
         let silent = Some(Reason::Abandoned);

@@ -24,8 +24,7 @@ pub const POD_SUFFIX: &str = ".pod.mesh.local";
 /// The protocol that a MeshPassthrough has made Envoy detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "OutsideProtocol")]
-pub enum Protocol {
+pub enum OutsideProtocol {
     #[default]
     Unknown,
     Tls,
@@ -35,12 +34,11 @@ pub enum Protocol {
 /// The connections to one port of a host. This is also the stored form, so a new field needs a new format of the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-#[schemars(rename = "OutsideHost")]
-pub struct Host {
+pub struct OutsideHost {
     /// The host's name, or its address if the sidecar knows no name.
     pub host: String,
     pub port: u16,
-    pub protocol: Protocol,
+    pub protocol: OutsideProtocol,
     pub addresses: BTreeSet<IpAddr>,
     /// Connections that have ended. A host without any had open connections, or shares its address with a host that was called.
     pub connections: u64,
@@ -66,7 +64,7 @@ pub fn host_of_cluster(cluster: &str) -> Option<String> {
     ["http", "http2", "grpc"].contains(&protocol).then(|| format!("{host}:{port}"))
 }
 
-impl Host {
+impl OutsideHost {
     /// Returns `WORKLOAD.NAMESPACE` if the host is a Pod of the mesh that was called in plain text, as at a port that it does not declare.
     pub fn pod(&self) -> Option<&str> {
         self.host.strip_suffix(POD_SUFFIX)
@@ -109,7 +107,7 @@ impl Host {
 }
 
 /// Formats as `api.example.com:443`.
-impl std::fmt::Display for Host {
+impl std::fmt::Display for OutsideHost {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.host {
             _ if self.is_others() => write!(f, "hosts beyond the first {MAX_HOSTS}"),
@@ -122,21 +120,21 @@ impl std::fmt::Display for Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Sums, decode};
-    use crate::ledger::Flow;
+    use crate::history::{TrafficSums, decode};
+    use crate::ledger::EdgeTraffic;
 
     #[test]
     fn hosts_above_the_limit_are_summed_and_the_history_keeps_them() {
-        let mut flow = Flow::default();
+        let mut flow = EdgeTraffic::default();
         for n in 0..=255 {
             for host in ["same".to_owned(), format!("host-{n}")] {
                 let addresses = [IpAddr::from([10, 0, 0, n])].into();
-                Host {
+                OutsideHost {
                     host,
                     port: 443,
                     addresses,
                     connections: 1,
-                    ..Host::default()
+                    ..OutsideHost::default()
                 }
                 .add_to(&mut flow.counts.hosts);
             }
@@ -147,7 +145,7 @@ mod tests {
             (hosts[0].connections, hosts[MAX_HOSTS].is_others(), hosts[MAX_HOSTS].connections),
             (256, true, 157)
         );
-        let mut sums = Sums::default();
+        let mut sums = TrafficSums::default();
         sums.add(flow);
         assert_eq!(decode(&sums.encode()).unwrap()[0].counts.hosts, hosts);
     }

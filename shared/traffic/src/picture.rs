@@ -1,13 +1,13 @@
-//! The response of `GET /traffic`, built from the [`Window`]s of one zone or of all zones.
+//! The response of `GET /traffic`, built from the [`TrafficWindow`]s of one zone or of all zones.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::{Counts, Tries};
-use crate::edge::{Callee, Caller, Edge};
-use crate::ledger::{Flow, RECENT, Window};
+use crate::counts::{AttemptCounts, CallCounts};
+use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
+use crate::ledger::{EdgeTraffic, RECENT, TrafficWindow};
 use crate::outcome::PASSTHROUGH;
-use crate::outside::Host;
+use crate::outside::OutsideHost;
 use crate::reason::{self, ReasonCount};
 
 /// Default number of edges in a response.
@@ -18,7 +18,7 @@ const WINDOW: u64 = 60;
 /// A query for traffic statistics: the filters and the time window. Control planes also send such queries to each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Query {
+pub struct TrafficQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mesh: Option<String>,
     /// Matches the zone of the caller or of the service.
@@ -32,7 +32,7 @@ pub struct Query {
     pub from: Option<String>,
     /// The called service. The name must match; the other parts must match only if they are not empty.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<Box<Callee>>,
+    pub to: Option<Box<CalledServicePort>>,
     /// Length of the window, in seconds.
     pub window: u64,
     /// The window ends this many seconds before now.
@@ -44,22 +44,22 @@ pub struct Query {
     /// Asks for degraded edges and their causes, instead of counts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub alarms: bool,
-    /// Asks only for calls that were made within the window, and for the time that the proxies have reported: see [`Window::is_exact`].
+    /// Asks only for calls that were made within the window, and for the time that the proxies have reported: see [`TrafficWindow::is_exact`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub exact: bool,
-    /// Also asks for the edges that the zone remembers without counts ([`crate::callers`]). [`Window::seconds`] is then the time in which
+    /// Also asks for the edges that the zone remembers without counts ([`crate::callers`]). [`TrafficWindow::seconds`] is then the time in which
     /// the zone has counted calls, and no basis for rates. A zone of an older version ignores it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub remembered: bool,
     /// The ServiceAccounts of callers, which `service` and `from` match too. Each control plane fills them in for itself.
     #[serde(skip)]
-    pub accounts: std::sync::Arc<BTreeMap<crate::Caller, String>>,
+    pub accounts: std::sync::Arc<BTreeMap<crate::CallingWorkload, String>>,
     /// With `alarms`, `mesh` and `to`: first ends the alarms of that service, and takes its present calls as usual.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accept: bool,
 }
 
-impl Default for Query {
+impl Default for TrafficQuery {
     fn default() -> Self {
         Self {
             mesh: None,
@@ -79,7 +79,7 @@ impl Default for Query {
     }
 }
 
-impl Query {
+impl TrafficQuery {
     /// The longest window: a week.
     pub const MAX_WINDOW: u64 = 7 * 24 * 3600;
 
@@ -88,10 +88,10 @@ impl Query {
         !self.alarms && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT)
     }
 
-    pub fn wants(&self, edge: &Edge) -> bool {
-        let Edge { mesh, from, to } = edge;
+    pub fn wants(&self, edge: &TrafficEdge) -> bool {
+        let TrafficEdge { mesh, from, to } = edge;
         let is = |wanted: &Option<String>, found: [&String; 2]| wanted.as_ref().is_none_or(|wanted| found.contains(&wanted));
-        let is_callee = |wanted: &Callee| {
+        let is_callee = |wanted: &CalledServicePort| {
             let parts = [
                 (&wanted.kind, &to.kind),
                 (&wanted.zone, &to.zone),
@@ -116,7 +116,7 @@ impl Query {
 /// The sort order of edges and services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Sort {
+pub enum TrafficSortOrder {
     /// The highest share of failed calls first, then the highest share of refused calls.
     #[default]
     Worst,
@@ -128,7 +128,7 @@ pub enum Sort {
 /// The order and length of the lists in a [`TrafficSummary`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListOptions {
-    pub sort: Sort,
+    pub sort: TrafficSortOrder,
     /// Maximum number of edges, and of services.
     pub size: usize,
 }
@@ -136,7 +136,7 @@ pub struct ListOptions {
 impl Default for ListOptions {
     fn default() -> Self {
         Self {
-            sort: Sort::default(),
+            sort: TrafficSortOrder::default(),
             size: SIZE,
         }
     }
@@ -149,7 +149,7 @@ pub struct TrafficSummary {
     /// Seconds that the numbers cover.
     pub seconds: u64,
     /// The sum of all traffic that matches the query.
-    pub total: Figures,
+    pub total: TrafficFigures,
     /// Number of matching edges. `edges` lists only the first ones.
     pub edge_count: usize,
     pub edges: Vec<EdgeFigures>,
@@ -159,12 +159,11 @@ pub struct TrafficSummary {
     pub zones: Vec<ZoneFigures>,
     /// Zones whose traffic is missing here, with the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "MissingZone")]
-pub struct Missing {
+pub struct MissingZone {
     pub zone: String,
     pub reason: String,
     #[serde(skip)]
@@ -182,7 +181,7 @@ pub enum MissingCause {
     Other,
 }
 
-impl Missing {
+impl MissingZone {
     /// Creates an entry with the cause [`MissingCause::Other`].
     pub fn new(zone: impl Into<String>, reason: impl Into<String>) -> Self {
         let (zone, reason, cause) = (zone.into(), reason.into(), MissingCause::Other);
@@ -193,15 +192,15 @@ impl Missing {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct EdgeFigures {
     #[serde(flatten)]
-    pub edge: Edge,
+    pub edge: TrafficEdge,
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficFigures,
     /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub zones: BTreeMap<String, Tries>,
+    pub zones: BTreeMap<String, AttemptCounts>,
     /// The called hosts, if the edge leads to `passthrough`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<OutsideHost>,
 }
 
 /// The response to a request that accepts the calls to a service as usual.
@@ -210,7 +209,7 @@ pub struct EdgeFigures {
 pub struct AcceptedCalls {
     /// The zones that have ended their alarms about the service.
     pub zones: Vec<String>,
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
 }
 
 /// The calls to a service from all callers.
@@ -219,11 +218,11 @@ pub struct ServiceFigures {
     pub mesh: String,
     /// The service, without a port.
     #[serde(flatten)]
-    pub service: Callee,
+    pub service: CalledServicePort,
     /// Workloads that call it.
     pub callers: usize,
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficFigures,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -234,13 +233,14 @@ pub struct ZoneFigures {
     /// bytes per endpoint.
     pub to: String,
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficFigures,
 }
 
 /// Traffic figures for display. Shares are between 0 and 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Figures {
+#[schemars(rename = "Figures")]
+pub struct TrafficFigures {
     /// Number of HTTP requests, or of connections for other protocols.
     pub calls: u64,
     pub calls_per_second: f64,
@@ -256,11 +256,11 @@ pub struct Figures {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<ReasonCount>,
     /// Envoy's counters of failed attempts, by cause.
-    #[serde(skip_serializing_if = "Causes::is_empty")]
-    pub causes: Causes,
+    #[serde(skip_serializing_if = "FailureCauses::is_empty")]
+    pub causes: FailureCauses,
     /// Latency percentiles. `None` if no call has a measured time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub latency: Option<Milliseconds>,
+    pub latency: Option<LatencyPercentiles>,
     /// Whether the calls are TCP connections. `latency` is then the time to connect, and says nothing about the queries inside.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub connect_time: bool,
@@ -273,7 +273,8 @@ pub struct Figures {
 /// Failure events by cause. A retried call may have several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Causes {
+#[schemars(rename = "Causes")]
+pub struct FailureCauses {
     pub timeouts: u64,
     pub resets: u64,
     pub overflows: u64,
@@ -281,7 +282,7 @@ pub struct Causes {
     pub no_endpoint: u64,
 }
 
-impl Causes {
+impl FailureCauses {
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -289,7 +290,8 @@ impl Causes {
 
 /// Latency percentiles. Envoy counts whole milliseconds, so 0 means under 1 ms. Calls that timed out are not included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Milliseconds {
+#[schemars(rename = "Milliseconds")]
+pub struct LatencyPercentiles {
     pub p50: f64,
     pub p95: f64,
     pub p99: f64,
@@ -303,8 +305,8 @@ fn ratio(part: u64, whole: u64) -> f64 {
     }
 }
 
-impl Figures {
-    pub fn of(counts: &Counts, open: u64, seconds: u64) -> Self {
+impl TrafficFigures {
+    pub fn of(counts: &CallCounts, open: u64, seconds: u64) -> Self {
         let (calls, failed, refused) = (counts.calls(), counts.failed(), counts.refused());
         let quantile = |share| counts.latency.quantile(share).map(f64::trunc);
         let latency = quantile(0.5).zip(quantile(0.95)).zip(quantile(0.99));
@@ -317,14 +319,14 @@ impl Figures {
             refused_share: ratio(refused, calls),
             retries: counts.retries,
             reasons: reason::ranked(&counts.reasons),
-            causes: Causes {
+            causes: FailureCauses {
                 timeouts: counts.timeouts,
                 resets: counts.resets,
                 overflows: counts.overflows,
                 connect_failures: counts.connect_failures,
                 no_endpoint: counts.no_endpoint,
             },
-            latency: latency.map(|((p50, p95), p99)| Milliseconds { p50, p95, p99 }),
+            latency: latency.map(|((p50, p95), p99)| LatencyPercentiles { p50, p95, p99 }),
             connect_time: counts.has_connect_time(),
             open,
             sent_bytes: counts.sent_bytes,
@@ -350,20 +352,20 @@ impl Figures {
     }
 
     /// The sort key. Larger values come first.
-    fn rank(&self, sort: Sort) -> (f64, f64) {
+    fn rank(&self, sort: TrafficSortOrder) -> (f64, f64) {
         #[expect(clippy::cast_precision_loss, reason = "only the order counts")]
         let calls = self.calls as f64;
         match sort {
-            Sort::Worst => (self.failed_share + self.refused_share / 1000.0, calls),
-            Sort::Calls => (calls, 0.0),
-            Sort::Slowest => (self.latency.map_or(-1.0, |latency| latency.p99), calls),
+            TrafficSortOrder::Worst => (self.failed_share + self.refused_share / 1000.0, calls),
+            TrafficSortOrder::Calls => (calls, 0.0),
+            TrafficSortOrder::Slowest => (self.latency.map_or(-1.0, |latency| latency.p99), calls),
         }
     }
 }
 
 #[derive(Default)]
 struct Sum {
-    counts: Counts,
+    counts: CallCounts,
     open: u64,
     /// A correction, in calls per second, that is added to the rate computed over the whole window. It is needed because an edge whose
     /// calls began within the window has its rate computed over that shorter time.
@@ -374,7 +376,7 @@ struct Sum {
 
 impl Sum {
     /// Adds the traffic of one edge. `seconds` is the length of the queried window.
-    fn add(&mut self, flow: &Flow, seconds: u64) {
+    fn add(&mut self, flow: &EdgeTraffic, seconds: u64) {
         let rate = |seconds| ratio(flow.counts.calls(), seconds);
         self.extra_rate += rate(flow.seconds.unwrap_or(seconds).min(seconds)) - rate(seconds);
         self.counts.add_calls(&flow.counts);
@@ -384,27 +386,27 @@ impl Sum {
 
     /// Adds the request attempts that went to one destination zone. `whole` holds the counts for all destination zones, and this zone gets
     /// a part of its bytes in proportion to the attempts.
-    fn add_tries(&mut self, tries: Tries, whole: &Counts) {
+    fn add_tries(&mut self, tries: AttemptCounts, whole: &CallCounts) {
         let all: u128 = whole.zones.values().map(|tries| u128::from(tries.calls)).sum();
         let share = |bytes: u64| u64::try_from(u128::from(bytes) * u128::from(tries.calls) / all.max(1)).unwrap_or(u64::MAX);
-        self.counts.add(&Counts {
+        self.counts.add(&CallCounts {
             requests: tries.calls,
             status_5xx: tries.failed,
             sent_bytes: share(whole.sent_bytes),
             received_bytes: share(whole.received_bytes),
-            ..Counts::default()
+            ..CallCounts::default()
         });
     }
 
-    fn figures(&self, seconds: u64) -> Figures {
-        let mut figures = Figures::of(&self.counts, self.open, seconds);
+    fn figures(&self, seconds: u64) -> TrafficFigures {
+        let mut figures = TrafficFigures::of(&self.counts, self.open, seconds);
         figures.calls_per_second += self.extra_rate;
         figures.connect_time = !self.has_requests && self.counts.connections > 0;
         figures
     }
 }
 
-pub(crate) fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &Figures) -> Vec<T> {
+pub(crate) fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &TrafficFigures) -> Vec<T> {
     all.sort_by(|a, b| {
         let (a, b) = (figures(a).rank(options.sort), figures(b).rank(options.sort));
         b.0.total_cmp(&a.0).then(b.1.total_cmp(&a.1))
@@ -414,14 +416,14 @@ pub(crate) fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(
 }
 
 impl TrafficSummary {
-    pub fn of(windows: &[Window], missing: Vec<Missing>, options: ListOptions) -> Self {
+    pub fn of(windows: &[TrafficWindow], missing: Vec<MissingZone>, options: ListOptions) -> Self {
         let seconds = windows.iter().map(|window| window.seconds).max().unwrap_or(0);
         let flows = || windows.iter().flat_map(|window| &window.flows);
         let mut total = Sum::default();
-        let mut services: BTreeMap<(&str, Callee), (BTreeSet<&Caller>, Sum)> = BTreeMap::new();
+        let mut services: BTreeMap<(&str, CalledServicePort), (BTreeSet<&CallingWorkload>, Sum)> = BTreeMap::new();
         let mut zones: BTreeMap<(&str, &str), Sum> = BTreeMap::new();
         for flow in flows() {
-            let Edge { mesh, from, to } = &flow.edge;
+            let TrafficEdge { mesh, from, to } = &flow.edge;
             total.add(flow, seconds);
             let (callers, sum) = services.entry((mesh, to.without_port())).or_default();
             callers.insert(from);
@@ -436,7 +438,7 @@ impl TrafficSummary {
         let edges: Vec<EdgeFigures> = flows()
             .map(|flow| EdgeFigures {
                 edge: flow.edge.clone(),
-                figures: Figures::of(&flow.counts, flow.open, flow.seconds.unwrap_or(seconds).min(seconds)),
+                figures: TrafficFigures::of(&flow.counts, flow.open, flow.seconds.unwrap_or(seconds).min(seconds)),
                 zones: flow.counts.zones.clone(),
                 hosts: flow.counts.hosts.clone(),
             })

@@ -9,7 +9,7 @@
 //!   connection that could be one long query, so there the caller must keep sending.
 //!
 //! One long query sends once, and an idle pool sends nothing, so neither is a sign.
-use crate::counts::Counts;
+use crate::counts::CallCounts;
 use crate::reason::Reason;
 
 /// Number of readings in a row with answers on old connections that show a pool.
@@ -33,7 +33,7 @@ const UNUSUAL: f64 = 4.0;
 
 /// The activity of one caller towards one TCP port, between two readings.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reading {
+pub struct TcpActivitySample {
     pub seconds: f64,
     /// Connections that are open now.
     pub open: u64,
@@ -65,7 +65,7 @@ struct Churn {
 
 /// The state of the test for one caller and one TCP port.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Pool {
+pub struct TcpPoolDetector {
     /// `None` unless the caller keeps a pool.
     usual: Option<Baseline>,
     answered_in_a_row: u32,
@@ -90,9 +90,9 @@ fn number(count: u64) -> f64 {
     count as f64
 }
 
-impl Pool {
+impl TcpPoolDetector {
     /// Takes the counts of one reading, and adds to them the failures that only this test can see.
-    pub fn judge(&mut self, counts: &mut Counts, reading: Reading) {
+    pub fn judge(&mut self, counts: &mut CallCounts, reading: TcpActivitySample) {
         let seconds = reading.seconds.max(0.1);
         let now = Baseline {
             open: number(reading.open),
@@ -136,7 +136,7 @@ impl Pool {
         }
     }
 
-    /// Whether the test needs [`Pool::take_sockets`] before the next reading.
+    /// Whether the test needs [`TcpPoolDetector::take_sockets`] before the next reading.
     pub fn needs_sockets(&self) -> bool {
         match self.silent {
             Some(readings) => readings >= 2 && self.is_waiting.is_none() && self.resting.is_some_and(|share| share >= 0.25),
@@ -171,7 +171,7 @@ impl Pool {
         self.usual.is_some() && self.unanswered >= STALL_READINGS && self.one_way < 0.25
     }
 
-    fn gives_up(&mut self, counts: &Counts, reading: Reading, now: Baseline) -> bool {
+    fn gives_up(&mut self, counts: &CallCounts, reading: TcpActivitySample, now: Baseline) -> bool {
         let Some(usual) = self.usual.filter(|_| counts.connections > 0 || self.churn.is_some()) else {
             return false;
         };
@@ -214,15 +214,15 @@ mod tests {
 
     /// Plays ten readings of `before` and a hundred of `after`. Returns the readings of `after` that have a failure.
     fn failures(before: impl Fn(u64) -> Activity, after: impl Fn(u64) -> Activity) -> Vec<(i32, Reason)> {
-        let mut pool = Pool::default();
+        let mut pool = TcpPoolDetector::default();
         let judge = |(at, [open, connections, brief, sent_bytes, received_bytes]): (i32, Activity)| {
-            let mut counts = Counts {
+            let mut counts = CallCounts {
                 connections,
                 sent_bytes,
                 received_bytes,
-                ..Counts::default()
+                ..CallCounts::default()
             };
-            pool.judge(&mut counts, Reading { seconds: 2.0, open, brief });
+            pool.judge(&mut counts, TcpActivitySample { seconds: 2.0, open, brief });
             Some((at, counts.reasons.into_keys().next()?))
         };
         (-10..)
@@ -270,16 +270,16 @@ mod tests {
             ("uploads", 4, 0, 4, 9_000_000, 0),
             ("consumers that wait for work", 4, 4, 4, 0, 0),
         ] {
-            let (mut pool, mut sum) = (Pool::default(), Counts::default());
+            let (mut pool, mut sum) = (TcpPoolDetector::default(), CallCounts::default());
             for (sent_bytes, received_bytes, waiting) in [[(80, 200, usually_waiting); 10], [(sent, 0, waiting); 10]].concat() {
-                let mut counts = Counts {
+                let mut counts = CallCounts {
                     sent_bytes,
                     received_bytes,
-                    ..Counts::default()
+                    ..CallCounts::default()
                 };
                 pool.judge(
                     &mut counts,
-                    Reading {
+                    TcpActivitySample {
                         seconds: 2.0,
                         open: open.into(),
                         brief: 0,

@@ -9,13 +9,13 @@
 //! unreachable, no counts are lost and the proxy's memory does not grow.
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
+use crate::counts::CallCounts;
 
 /// Maximum report size in bytes. Fits [`MAX_CLUSTERS`] with all counters and thirty buckets each.
 pub const MAX_BYTES: usize = 1024 * 1024;
 /// Maximum services per report. Above it, the services with the fewest calls are summed.
 pub const MAX_CLUSTERS: usize = 1000;
-/// Maximum number of clusters in [`Received::joined`]. The limit is needed because a proxy reads at most 64 KiB of a response.
+/// Maximum number of clusters in [`TrafficReportAck::joined`]. The limit is needed because a proxy reads at most 64 KiB of a response.
 pub const MAX_JOINED: usize = 200;
 /// Maximum number of seconds between two reports of a proxy that has calls. A proxy on a busy machine waits this long.
 pub const MAX_INTERVAL_SECONDS: u64 = 30;
@@ -24,7 +24,7 @@ pub const OTHERS: &str = "others";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Report {
+pub struct TrafficReport {
     pub mesh: String,
     /// The proxy's Dataplane.
     pub name: String,
@@ -39,7 +39,7 @@ pub struct Report {
     /// Whether the proxy will send another report even if it has no more calls. Its silence then means that a report is late.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub continues: bool,
-    pub clusters: Vec<Cluster>,
+    pub clusters: Vec<ClusterTraffic>,
     /// Number of incoming requests that the proxy has answered itself. See [`crate::intercepted`].
     #[serde(skip_serializing_if = "crate::counts::is_zero")]
     pub intercepted: u64,
@@ -48,16 +48,16 @@ pub struct Report {
 /// The counts of one Envoy cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Cluster {
+pub struct ClusterTraffic {
     pub name: String,
     /// Connections that are open now.
     pub open: u64,
-    pub counts: Counts,
+    pub counts: CallCounts,
 }
 
 /// The control plane's response to a traffic report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Received {
+pub struct TrafficReportAck {
     /// Seconds until the next report is due.
     pub next: u64,
     /// The clusters in the report that belong to MeshServices with failover to other zones. In later reports, the proxy should count their
@@ -67,14 +67,14 @@ pub struct Received {
 }
 
 /// Limits a report to [`MAX_CLUSTERS`]: keeps the clusters with the most calls and sums the rest.
-pub fn limit(mut clusters: Vec<Cluster>) -> Vec<Cluster> {
+pub fn limit(mut clusters: Vec<ClusterTraffic>) -> Vec<ClusterTraffic> {
     if clusters.len() <= MAX_CLUSTERS {
         return clusters;
     }
     clusters.sort_by_key(|cluster| std::cmp::Reverse(cluster.counts.calls()));
-    let mut others = Cluster {
+    let mut others = ClusterTraffic {
         name: OTHERS.to_owned(),
-        ..Cluster::default()
+        ..ClusterTraffic::default()
     };
     for cluster in clusters.drain(MAX_CLUSTERS - 1..) {
         others.open = others.open.saturating_add(cluster.open);
@@ -90,12 +90,12 @@ mod tests {
 
     #[test]
     fn clusters_above_the_limit_are_summed_as_others() {
-        let cluster = |number: u64| Cluster {
+        let cluster = |number: u64| ClusterTraffic {
             name: number.to_string(),
             open: 1,
-            counts: Counts {
+            counts: CallCounts {
                 requests: number,
-                ..Counts::default()
+                ..CallCounts::default()
             },
         };
         let few = limit((0..5).map(cluster).collect());

@@ -1,7 +1,7 @@
 //! A tap shows the single calls to one service while they happen.
 //!
 //! ```text
-//! client ◀─ [`Update`] ── control plane ── [`Request`] ──▶ each zone ── [`Request`] ──▶ callers' sidecars ◀── [`crate::call_log`] ── Envoy
+//! client ◀─ [`TapUpdate`] ── control plane ── [`TapRequest`] ──▶ each zone ── [`TapRequest`] ──▶ callers' sidecars ◀── [`crate::call_log`] ── Envoy
 //! ```
 //! The control plane asks once a second, and each sidecar returns the calls since the last request. Only the client's node and the sidecars
 //! keep state. A sidecar forgets a tap after [`LEASE_SECONDS`] without a request, so a tap ends however its client goes.
@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-use crate::edge::Caller;
+use crate::edge::CallingWorkload;
 pub use crate::edge::names;
 use crate::outcome::PASSTHROUGH;
 
 pub mod top;
 
-/// The route of the admin query with which a zone asks a sidecar. The query string is a percent-encoded [`Request`] in JSON.
+/// The route of the admin query with which a zone asks a sidecar. The query string is a percent-encoded [`TapRequest`] in JSON.
 pub const ROUTE: &str = "/ursa/tap";
-/// The start of [`Call::instance`] if only the zone of the instance is known.
+/// The start of [`TappedCall::instance`] if only the zone of the instance is known.
 /// This prefix is part of the protocol: the zones of 0.5 send it, and a global control plane reads it.
 pub const INGRESS_OF: &str = "the ingress of ";
 /// Seconds without a request after which a sidecar ends a tap.
@@ -29,7 +29,7 @@ pub const MAX_CALLS: usize = 100;
 /// A request for the calls of one tap since its last request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Request {
+pub struct TapRequest {
     pub id: u64,
     pub mesh: String,
     /// The called service: `NAME` in all namespaces, or `NAME.NAMESPACE`.
@@ -47,7 +47,7 @@ pub struct Request {
     pub inbounds: Vec<String>,
 }
 
-impl Request {
+impl TapRequest {
     /// Whether an Envoy cluster or listener of this name belongs to the tapped service.
     pub fn wants_destination(&self, destination: &str) -> bool {
         if !self.inbounds.is_empty() {
@@ -61,7 +61,7 @@ impl Request {
     }
 
     /// Whether a call to the tapped service passes the filters for path and result.
-    pub fn wants(&self, call: &Call) -> bool {
+    pub fn wants(&self, call: &TappedCall) -> bool {
         call.path.starts_with(&self.path) && (!self.failed || call.result != CallResult::Ok)
     }
 }
@@ -79,12 +79,11 @@ pub enum CallResult {
 /// One request, or one TCP connection, that has ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[schemars(rename = "TappedCall")]
-pub struct Call {
+pub struct TappedCall {
     /// The start by the caller's clock, in milliseconds since 1970.
     pub start_ms: u64,
     pub duration_ms: u64,
-    pub from: Caller,
+    pub from: CallingWorkload,
     /// The name of the calling proxy, or the address of a caller without one.
     pub proxy: String,
     /// The KRI of the port that the caller's routes chose.
@@ -111,12 +110,12 @@ pub struct Call {
     pub weight: u64,
 }
 
-/// A zone's answer to a [`Request`].
+/// A zone's answer to a [`TapRequest`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ZoneCalls {
+pub struct ZoneTappedCalls {
     pub zone: String,
-    pub calls: Vec<Call>,
+    pub calls: Vec<TappedCall>,
     /// The number of proxies that have answered.
     pub proxies: usize,
     /// The names of the service's instances in this zone, by the ids under which other zones call them.
@@ -127,13 +126,12 @@ pub struct ZoneCalls {
 /// One message of a tap's stream.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[schemars(rename = "TapUpdate")]
-pub struct Update {
+pub struct TapUpdate {
     /// The calls that have ended since the last message, oldest first. Empty if the tap sums them up.
-    pub calls: Vec<Call>,
+    pub calls: Vec<TappedCall>,
     /// The sums, if the tap has the parameter `by`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub top: Option<top::Summary>,
+    pub top: Option<top::TapSummary>,
     /// The number of proxies that are tapped.
     pub proxies: usize,
     /// Sentences about the calls that the tap does not show.
@@ -141,27 +139,27 @@ pub struct Update {
 }
 
 /// Returns the number of calls that these calls stand for.
-pub fn total(calls: &[Call]) -> u64 {
+pub fn total(calls: &[TappedCall]) -> u64 {
     calls.iter().fold(0, |sum, call| sum.saturating_add(call.weight))
 }
 
 /// Reduces `calls` to a random sample of at most `limit` calls of each result, so that a rare failure stays among many good calls. The
 /// weights of each result keep their sum.
-pub fn sample(calls: &mut Vec<Call>, limit: usize, random: &mut impl RngExt) {
+pub fn sample(calls: &mut Vec<TappedCall>, limit: usize, random: &mut impl RngExt) {
     let mut all = std::mem::take(calls);
     for result in [CallResult::Ok, CallResult::Refused, CallResult::Failed] {
-        let alike: Vec<Call> = all.extract_if(.., |call| call.result == result && call.weight > 0).collect();
+        let alike: Vec<TappedCall> = all.extract_if(.., |call| call.result == result && call.weight > 0).collect();
         let share = if alike.len() <= limit {
             0
         } else {
             total(&alike).div_ceil(limit.max(1) as u64)
         };
         // Each run of calls whose weights reach `share` leaves one of them, chosen in proportion to its weight.
-        let mut chosen: Option<Call> = None;
+        let mut chosen: Option<TappedCall> = None;
         for call in alike {
             let weight = call.weight.saturating_add(chosen.as_ref().map_or(0, |chosen| chosen.weight));
             let kept = chosen.filter(|_| random.random_range(0..weight) >= call.weight).unwrap_or(call);
-            chosen = Some(Call { weight, ..kept });
+            chosen = Some(TappedCall { weight, ..kept });
             calls.extend(chosen.take_if(|_| weight >= share));
         }
         calls.extend(chosen);
@@ -176,11 +174,11 @@ mod tests {
 
     #[test]
     fn sampling_preserves_totals_and_rare_failures_without_aliasing() {
-        let call = |n: u64| Call {
+        let call = |n: u64| TappedCall {
             result: if n == 777 { CallResult::Failed } else { CallResult::Ok },
             retries: u32::from(n.is_multiple_of(4)),
             weight: 1,
-            ..Call::default()
+            ..TappedCall::default()
         };
         let (mut calls, mut random) = (Vec::new(), rand::rngs::StdRng::seed_from_u64(1));
         for n in 0..100 {
@@ -196,9 +194,9 @@ mod tests {
     #[test]
     fn name_with_a_namespace_leaves_out_other_namespaces() {
         let wanted = |service: &str| {
-            let request = Request {
+            let request = TapRequest {
                 service: service.to_owned(),
-                ..Request::default()
+                ..TapRequest::default()
             };
             [
                 "kri_msvc_m_z_shop_web_80",

@@ -1,7 +1,7 @@
-//! The time series of `GET /traffic/history`, built from the [`Window`]s of one zone or of all zones.
-use crate::counts::Counts;
-use crate::ledger::Window;
-use crate::picture::{Figures, Missing};
+//! The time series of `GET /traffic/history`, built from the [`TrafficWindow`]s of one zone or of all zones.
+use crate::counts::CallCounts;
+use crate::ledger::TrafficWindow;
+use crate::picture::{MissingZone, TrafficFigures};
 
 /// The response of `GET /traffic/history`.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
@@ -9,33 +9,32 @@ use crate::picture::{Figures, Missing};
 pub struct History {
     /// The length of a step, in seconds.
     pub step: u64,
-    pub steps: Vec<Step>,
+    pub steps: Vec<TrafficStep>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingZone>,
 }
 
 /// The calls of one step of a [`History`].
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "TrafficStep")]
-pub struct Step {
+pub struct TrafficStep {
     /// Start of the step, in RFC 3339.
     pub at: String,
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficFigures,
 }
 
 /// Returns the steps of the `window` before `now`, oldest first, each with its start time. Includes steps without calls. The last step is incomplete,
 /// so its rate covers only the elapsed time. All times are in seconds.
-pub fn of(zones: &[Window], now: u64, window: u64, step: u64) -> Vec<(u64, Figures)> {
+pub fn of(zones: &[TrafficWindow], now: u64, window: u64, step: u64) -> Vec<(u64, TrafficFigures)> {
     let step = step.max(1);
     let figures = |number: u64| {
         let begin = number * step;
-        let mut sum = Counts::default();
+        let mut sum = CallCounts::default();
         zones
             .iter()
             .filter_map(|zone| zone.steps.get(&begin))
             .for_each(|counts| sum.add_calls(counts));
-        (begin, Figures::of(&sum, 0, (now - begin).clamp(1, step)))
+        (begin, TrafficFigures::of(&sum, 0, (now - begin).clamp(1, step)))
     };
     (now.saturating_sub(window) / step..=now / step).map(figures).collect()
 }
@@ -47,13 +46,13 @@ mod tests {
     #[test]
     fn timeline_sums_zones_and_includes_empty_steps() {
         let zone = |steps: &[(u64, u64)]| {
-            let counts = |requests| Counts {
+            let counts = |requests| CallCounts {
                 requests,
-                ..Counts::default()
+                ..CallCounts::default()
             };
-            Window {
+            TrafficWindow {
                 steps: steps.iter().map(|(begin, requests)| (*begin, counts(*requests))).collect(),
-                ..Window::default()
+                ..TrafficWindow::default()
             }
         };
         let steps = of(&[zone(&[(0, 1), (60, 60), (180, 30)]), zone(&[(60, 120)])], 190, 120, 60);

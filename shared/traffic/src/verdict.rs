@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
+use crate::counts::CallCounts;
 use crate::reason::Reason;
 
 /// How long an alarm stays open while no call shows whether it is over, in seconds.
@@ -15,7 +15,7 @@ pub const UNKNOWN_SECONDS: u64 = 24 * 3600;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "is", rename_all = "camelCase")]
 pub enum Assessment {
-    Good { proof: Proof },
+    Good { proof: HealthProof },
     Bad { reason: String },
     Unknown { reason: String },
 }
@@ -23,7 +23,8 @@ pub enum Assessment {
 /// The evidence for a good [`Assessment`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum Proof {
+#[schemars(rename = "Proof")]
+pub enum HealthProof {
     /// This many calls have succeeded.
     Calls(u64),
     /// This many proxies have confirmed it.
@@ -34,9 +35,9 @@ pub enum Proof {
 
 impl Assessment {
     /// Returns a good verdict, unless the proof has no call.
-    pub fn of(proof: Proof) -> Self {
+    pub fn of(proof: HealthProof) -> Self {
         match proof {
-            Proof::Calls(0) => Self::unknown("no call shows whether it works"),
+            HealthProof::Calls(0) => Self::unknown("no call shows whether it works"),
             proof => Self::Good { proof },
         }
     }
@@ -50,11 +51,11 @@ impl Assessment {
     }
 
     /// Judges calls without a baseline. They are bad if more than one in twenty has failed or was denied.
-    pub fn of_calls(counts: &Counts) -> Self {
+    pub fn of_calls(counts: &CallCounts) -> Self {
         let (calls, bad) = (counts.calls(), counts.failed().saturating_add(counts.calls_with(Reason::is_denial)));
         match bad.saturating_mul(20) > calls {
             true => Self::bad(format!("{bad} of {calls} calls failed or were denied")),
-            false => Self::of(Proof::Calls(calls.saturating_sub(bad))),
+            false => Self::of(HealthProof::Calls(calls.saturating_sub(bad))),
         }
     }
 
@@ -65,9 +66,9 @@ impl Assessment {
             (bad @ Self::Bad { .. }, _) | (_, bad @ Self::Bad { .. }) => bad,
             (unknown @ Self::Unknown { .. }, _) | (_, unknown @ Self::Unknown { .. }) => unknown,
             (Self::Good { proof: a }, Self::Good { proof: b }) => Self::of(match (a, b) {
-                (Proof::Calls(a), Proof::Calls(b)) => Proof::Calls(a.saturating_add(b)),
-                (Proof::Proxies(a), Proof::Proxies(b)) => Proof::Proxies(a.saturating_add(b)),
-                (_, Proof::Accepted) => b,
+                (HealthProof::Calls(a), HealthProof::Calls(b)) => HealthProof::Calls(a.saturating_add(b)),
+                (HealthProof::Proxies(a), HealthProof::Proxies(b)) => HealthProof::Proxies(a.saturating_add(b)),
+                (_, HealthProof::Accepted) => b,
                 _ => a,
             }),
         }
@@ -88,11 +89,11 @@ impl fmt::Display for Assessment {
         match self {
             Self::Bad { reason } | Self::Unknown { reason } => f.write_str(reason),
             Self::Good { proof } => match proof {
-                Proof::Calls(1) => f.write_str("1 call succeeded"),
-                Proof::Calls(calls) => write!(f, "{calls} calls succeeded"),
-                Proof::Proxies(1) => f.write_str("1 proxy confirmed it"),
-                Proof::Proxies(proxies) => write!(f, "{proxies} proxies confirmed it"),
-                Proof::Accepted => f.write_str("a user has accepted these calls as usual"),
+                HealthProof::Calls(1) => f.write_str("1 call succeeded"),
+                HealthProof::Calls(calls) => write!(f, "{calls} calls succeeded"),
+                HealthProof::Proxies(1) => f.write_str("1 proxy confirmed it"),
+                HealthProof::Proxies(proxies) => write!(f, "{proxies} proxies confirmed it"),
+                HealthProof::Accepted => f.write_str("a user has accepted these calls as usual"),
             },
         }
     }

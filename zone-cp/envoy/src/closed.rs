@@ -6,28 +6,28 @@
 
 use ursa_model::kind::{
     caller::{SpiffeIdMatch, SpiffeIdMatchType},
-    mesh_traffic_permission::Access,
+    mesh_traffic_permission::PermissionMatch,
 };
 
 use crate::{
     encode::{ByType, EncodingCache, guard_slot},
     names,
     plan::{
-        Extension, Listener, Plan, RouteConfig,
-        listener::{FilterChain, Handler},
-        permission::{Permission, Permissions},
-        route::{PathMatch, Route, RouteMatch},
+        FilterExtension, ListenerPlan, ProxyConfigPlan, RouteConfig,
+        listener::{ConnectionHandler, FilterChain},
+        permission::{RbacPlan, RbacRule},
+        route::{PathMatchPlan, RouteMatch, RoutePlan},
     },
     policy::external_auth,
-    snapshot::{Fallbacks, XdsType},
+    snapshot::{ResourceFallbacks, XdsType},
 };
 
 /// Name of the route that answers in place of the guards.
 const ROUTE: &str = "guard_refused";
 
 /// Returns the fallbacks that come after all others. `encoded` has the plan's resources.
-pub(super) fn fallbacks(cache: &EncodingCache, plan: &Plan, encoded: &ByType) -> Fallbacks {
-    let mut all = Fallbacks::new();
+pub(super) fn fallbacks(cache: &EncodingCache, plan: &ProxyConfigPlan, encoded: &ByType) -> ResourceFallbacks {
+    let mut all = ResourceFallbacks::new();
     for (name, listener) in plan.listeners.iter().filter(|(_, listener)| listener.chains.iter().any(has_guards)) {
         all.insert(
             (XdsType::Listener, name.clone()),
@@ -48,19 +48,23 @@ pub(super) fn fallbacks(cache: &EncodingCache, plan: &Plan, encoded: &ByType) ->
 }
 
 /// Whether a filter of a gateway is a guard. Only a guard has the name of its Gateway listener after its own.
-fn is_guard((name, filter): &(String, Extension)) -> bool {
+fn is_guard((name, filter): &(String, FilterExtension)) -> bool {
     name != filter.name
 }
 
 fn has_guards(chain: &FilterChain) -> bool {
-    let Handler::Http(http) = &chain.handler else { return false };
+    let ConnectionHandler::Http(http) = &chain.handler else {
+        return false;
+    };
     !http.guards.is_empty() || http.public.iter().flat_map(|public| &public.guards).any(is_guard)
 }
 
 /// Replaces each guard of a listener with a check that always fails, whether or not Envoy has its cluster.
-fn close_listener(listener: &mut Listener) {
+fn close_listener(listener: &mut ListenerPlan) {
     for chain in &mut listener.chains {
-        let Handler::Http(http) = &mut chain.handler else { continue };
+        let ConnectionHandler::Http(http) = &mut chain.handler else {
+            continue;
+        };
         let of_hosts = http.public.iter_mut().flat_map(|public| &mut public.guards);
         let of_hosts = of_hosts.filter(|named| is_guard(named)).map(|(_, guard)| guard);
         for guard in http.guards.iter_mut().chain(of_hosts) {
@@ -80,12 +84,12 @@ fn closed_config(config: &RouteConfig) -> RouteConfig {
 }
 
 /// Replaces the guards of a virtual host, if it has any, with a first route that answers every request.
-fn close_host(guards: &mut Vec<Extension>, routes: &mut Vec<Route>) {
+fn close_host(guards: &mut Vec<FilterExtension>, routes: &mut Vec<RoutePlan>) {
     if std::mem::take(guards).is_empty() {
         return;
     }
-    let every_path = RouteMatch::all(PathMatch::Prefix("/".into()));
-    let mut refusal = Route::responding(ROUTE, every_path, 503, "the proxy cannot run a guard of this port");
+    let every_path = RouteMatch::all(PathMatchPlan::Prefix("/".into()));
+    let mut refusal = RoutePlan::responding(ROUTE, every_path, 503, "the proxy cannot run a guard of this port");
     refusal.permissions = routes.iter().any(|route| route.permissions.is_some()).then(everybody);
     for route in routes.iter_mut() {
         route.permissions = None;
@@ -95,19 +99,19 @@ fn close_host(guards: &mut Vec<Extension>, routes: &mut Vec<Route>) {
 }
 
 /// Returns the permissions under which every caller gets the 503. A 403 would look like a denial.
-fn everybody() -> Permissions {
-    let any = Access {
+fn everybody() -> RbacPlan {
+    let any = PermissionMatch {
         spiffe_id: Some(SpiffeIdMatch {
             kind: SpiffeIdMatchType::Prefix,
             value: "spiffe://".into(),
         }),
-        ..Access::default()
+        ..PermissionMatch::default()
     };
-    Permissions {
-        allow: vec![Permission {
+    RbacPlan {
+        allow: vec![RbacRule {
             policy: ROUTE.into(),
             matches: vec![any],
         }],
-        ..Permissions::default()
+        ..RbacPlan::default()
     }
 }

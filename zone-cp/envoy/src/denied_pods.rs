@@ -13,20 +13,20 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         mesh_metric,
-        mesh_traffic_permission::{Access, RuleConf},
+        mesh_traffic_permission::{PermissionConf, PermissionMatch},
     },
     labels::WORKLOAD,
     service_labels::EXCLUDED_PORT,
 };
 use ursa_policy::{
-    Parsed, Policy,
+    ParsedPolicy, ParsedResource,
     select::{is_shadow, selects},
 };
-use ursa_zone_world::{changes::Topic, ranges::Range, world::MeshWorld};
+use ursa_zone_world::{changes::DependencyTopic, ranges::CidrRange, world::MeshSnapshot};
 
 use crate::{
     Builder, names,
-    plan::listener::{FilterChain, Handler, Prefix, TcpProxy, Traffic},
+    plan::listener::{CidrPrefix, ConnectionHandler, FilterChain, FilterChainCondition, TcpProxy},
     tls,
 };
 
@@ -42,52 +42,55 @@ pub(super) fn chains(builder: &mut Builder<'_>, called: BTreeSet<IpAddr>) -> Vec
     let ids = tls::ids_of(mesh, own);
     let permissions = mesh.policies.of(Kind::MeshTrafficPermission).iter();
     let denials = Vec::from_iter(permissions.filter(|policy| denies_all_calls(policy, &ids)));
-    let mut by_ports = BTreeMap::<_, Vec<Prefix>>::new();
+    let mut by_ports = BTreeMap::<_, Vec<CidrPrefix>>::new();
     for (ip, pod) in pods {
         builder
             .reads
-            .add(&Topic::Policies(pod.resource.label(WORKLOAD).unwrap_or_default().into()));
+            .add(&DependencyTopic::Policies(pod.resource.label(WORKLOAD).unwrap_or_default().into()));
         // No permission applies to a Pod without an identity.
         if denials.iter().any(|policy| applies(policy, pod)) && !tls::ids_of(mesh, pod).is_empty() {
-            by_ports.entry(public_ports(mesh, pod)).or_default().push(Range::only(ip).into());
+            by_ports
+                .entry(public_ports(mesh, pod))
+                .or_default()
+                .push(CidrRange::only(ip).into());
         }
     }
     let chains = by_ports.into_iter().enumerate().map(|(index, (except_ports, to))| FilterChain {
         name: Some(format!("denied-pods-{index}")),
-        takes: Some(Traffic {
+        takes: Some(FilterChainCondition {
             to,
             except_ports,
-            ..Traffic::default()
+            ..FilterChainCondition::default()
         }),
-        ..FilterChain::new(Handler::Tcp(TcpProxy::to(names::NO_DESTINATION)))
+        ..FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to(names::NO_DESTINATION)))
     });
     chains.collect()
 }
 
-fn applies(policy: &Policy, pod: &Parsed<Dataplane>) -> bool {
+fn applies(policy: &ParsedPolicy, pod: &ParsedResource<Dataplane>) -> bool {
     !is_shadow(&policy.resource) && selects(&policy.resource, policy.target.as_ref(), pod).is_ok_and(|selected| !selected.is_empty())
 }
 
 /// Whether a permission denies one of these SPIFFE IDs, whatever the port, the SNI and the request are.
-fn denies_all_calls(policy: &Policy, ids: &[String]) -> bool {
-    let is_denied = |entry: &Access| {
+fn denies_all_calls(policy: &ParsedPolicy, ids: &[String]) -> bool {
+    let is_denied = |entry: &PermissionMatch| {
         let caller = entry.spiffe_id.as_ref().filter(|_| entry.sni.is_none() && !entry.names_requests());
         caller.is_some_and(|caller| ids.iter().any(|id| caller.matches(id)))
     };
     let rules = policy.rules.iter().filter(|rule| rule.conf.get("deny").is_some());
-    let mut confs = rules.filter_map(|rule| RuleConf::deserialize(&*rule.conf).ok());
+    let mut confs = rules.filter_map(|rule| PermissionConf::deserialize(&*rule.conf).ok());
     policy.includes("") && confs.any(|conf| conf.deny.iter().any(is_denied))
 }
 
 /// Returns the ports of a Pod that need no permission: those that bypass its sidecar, and those of MeshMetrics.
-fn public_ports(mesh: &MeshWorld, pod: &Parsed<Dataplane>) -> Vec<u16> {
+fn public_ports(mesh: &MeshSnapshot, pod: &ParsedResource<Dataplane>) -> Vec<u16> {
     let excluded = pod
         .resource
         .labels
         .keys()
         .filter_map(|key| key.strip_prefix(EXCLUDED_PORT)?.parse::<u16>().ok());
     let metrics = mesh.policies.of(Kind::MeshMetric).iter().filter(|policy| applies(policy, pod));
-    let backends = metrics.filter_map(|policy| mesh_metric::Conf::deserialize(policy.conf.as_deref()?).ok()?.backends);
+    let backends = metrics.filter_map(|policy| mesh_metric::MetricConf::deserialize(policy.conf.as_deref()?).ok()?.backends);
     excluded
         .chain(
             backends

@@ -7,34 +7,34 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use ursa_zone_world::world::World;
+use ursa_zone_world::world::ZoneSnapshot;
 
 use crate::{
     closed,
     encode::{self, EncodingCache},
     outbound::{MeshCache, SharedParts},
-    plan::Plan,
+    plan::ProxyConfigPlan,
     policy::proxy_patch,
-    snapshot::{ProxySnapshot, Resources},
+    snapshot::{ProxySnapshot, XdsResourceSet},
 };
 
 /// Builds and encodes proxy configurations, with caches that all proxies of a zone share. The
 /// caches only save work and never change a snapshot's versions or content.
 #[derive(Default)]
-pub struct Encoder {
+pub struct ProxyConfigEncoder {
     cache: EncodingCache,
     meshes: Mutex<HashMap<Arc<str>, Arc<MeshCache>>>,
 }
 
-impl fmt::Debug for Encoder {
+impl fmt::Debug for ProxyConfigEncoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Encoder({:?})", self.cache)
+        write!(f, "ProxyConfigEncoder({:?})", self.cache)
     }
 }
 
-impl Encoder {
+impl ProxyConfigEncoder {
     /// Returns the cache of endpoints and outbounds that the proxies of a mesh share. Creates it on first use.
-    pub(super) fn for_all(&self, world: &World, mesh: &Arc<str>) -> Arc<MeshCache> {
+    pub(super) fn for_all(&self, world: &ZoneSnapshot, mesh: &Arc<str>) -> Arc<MeshCache> {
         let mut meshes = self.meshes.lock();
         if let Some(known) = meshes.get(mesh) {
             return known.clone();
@@ -45,7 +45,13 @@ impl Encoder {
 
     /// Encodes a plan, and reuses unchanged resources from the proxy's previous snapshot. The reuse
     /// matters because the shared cache cannot hold all proxies of a large zone.
-    pub(super) fn snapshot(&self, world: &World, plan: Plan, shared: &SharedParts, before: Option<&ProxySnapshot>) -> ProxySnapshot {
+    pub(super) fn snapshot(
+        &self,
+        world: &ZoneSnapshot,
+        plan: ProxyConfigPlan,
+        shared: &SharedParts,
+        before: Option<&ProxySnapshot>,
+    ) -> ProxySnapshot {
         let ports = shared.ports.iter().flat_map(|port| port.encoded(&self.cache));
         let mut own = self.cache.resources_after(&plan, ports, before);
         let (mut fallbacks, problems) = proxy_patch::apply(&plan, &mut own);
@@ -58,12 +64,12 @@ impl Encoder {
         warnings.extend(problems);
         if let Some(outbounds) = &shared.outbounds {
             for (kind, common) in outbounds.encoded(&self.cache) {
-                resources.insert(kind, Resources::new(own.remove(&kind).unwrap_or_default(), common.clone()));
+                resources.insert(kind, XdsResourceSet::new(own.remove(&kind).unwrap_or_default(), common.clone()));
             }
             warnings.extend(outbounds.warnings().cloned());
             fallbacks.extend(outbounds.fallbacks(&self.cache).clone());
         }
-        resources.extend(own.into_iter().map(|(kind, own)| (kind, Resources::new(own, Arc::default()))));
+        resources.extend(own.into_iter().map(|(kind, own)| (kind, XdsResourceSet::new(own, Arc::default()))));
         ProxySnapshot {
             zone_revision: world.zone_revision,
             global: world.global,
@@ -81,6 +87,6 @@ impl Encoder {
 }
 
 /// Adds a listener that serves the snapshot's hostnames and metrics settings, if it has any. `workdir` is the work directory of `kuma-dp`.
-pub fn add_dynamic_config_listener(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &str) {
+pub fn add_dynamic_config_listener(encoder: &ProxyConfigEncoder, snapshot: &mut ProxySnapshot, workdir: &str) {
     encode::add_documents(&encoder.cache, snapshot, workdir);
 }

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use ursa_model::{
     Kri, Resource,
     kind::{
-        dataplane::{Dataplane, Inbound, ListenerState, ListenerType},
-        mesh::OfflineZones,
-        mesh_service::{MeshService, Port, WithoutSidecar},
+        dataplane::{Dataplane, DataplaneInbound, ListenerState, ListenerType},
+        mesh::OfflineZonesMode,
+        mesh_service::{MeshService, MeshServicePort, UnmeshedEndpoints},
         mesh_zone_address::MeshZoneAddress,
     },
     labels,
@@ -21,24 +21,24 @@ use ursa_model::{
     service_labels::withholds,
 };
 use ursa_policy::{
-    Backend, Parsed,
+    DestinationPort, ParsedResource,
     zones::{LOCAL_PRIORITY, REMOTE_PRIORITY, SILENT_PRIORITY},
 };
 use ursa_zone_world::{
-    addresses::{Names, UnreachableIngresses},
+    addresses::{ResolvedNames, UnreachableIngresses},
     instances,
-    phase::{self, Phase},
+    phase::{self, ProxyPhase},
     services::{is_local, takes_tls},
-    world::{Egresses, List, MeshWorld, egress_zone},
+    world::{MeshSnapshot, SortedResources, ZoneEgresses, egress_zone},
 };
 
 use self::remote::RemoteEndpoints;
 pub(super) use self::remote::{lane_suffix, relayed_sni};
 use super::{
-    Reads,
+    ConfigDependencies,
     plan::{
-        Endpoints, Shared, Socket,
-        endpoint::{Endpoint, Group, HASH_KEY, PLAIN_TEXT},
+        IpAndPort, LoadAssignmentPlan, SharedPlanPart,
+        endpoint::{EndpointPlan, HASH_KEY, LocalityGroup, PLAIN_TEXT},
     },
 };
 
@@ -83,9 +83,9 @@ pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<CachedEndpoints>>>);
 #[derive(Debug)]
 pub(super) struct CachedEndpoints {
     basis: Basis,
-    pub(super) endpoints: Shared<Endpoints>,
+    pub(super) endpoints: SharedPlanPart<LoadAssignmentPlan>,
     /// The sick instances of this zone that `endpoints` leaves out.
-    pub(super) sick: Vec<Endpoint>,
+    pub(super) sick: Vec<EndpointPlan>,
     pub(super) unusable: drain::Unusable,
     pub(super) warnings: Vec<String>,
 }
@@ -96,22 +96,22 @@ pub(super) struct CachedEndpoints {
 struct Basis {
     destination: Arc<Resource>,
     /// The destination's port. The cache compares all its fields, because several ports may have the same name.
-    port: Port,
-    members: Vec<Arc<Parsed<MeshService>>>,
-    proxies: Vec<Option<List<Dataplane>>>,
-    addresses: List<MeshZoneAddress>,
+    port: MeshServicePort,
+    members: Vec<Arc<ParsedResource<MeshService>>>,
+    proxies: Vec<Option<SortedResources<Dataplane>>>,
+    addresses: SortedResources<MeshZoneAddress>,
     /// The ingresses of other zones that are known to be unreachable. Set for an external service, or a service in another zone.
     silent: Option<Arc<UnreachableIngresses>>,
-    offline: OfflineZones,
+    offline: OfflineZonesMode,
     /// This zone's egresses. Set for an external service.
-    egresses: Option<Arc<Egresses>>,
-    names: Arc<Names>,
+    egresses: Option<Arc<ZoneEgresses>>,
+    names: Arc<ResolvedNames>,
 }
 
 impl Basis {
-    fn of(mesh: &MeshWorld, to: &Backend<'_>) -> Self {
+    fn of(mesh: &MeshSnapshot, to: &DestinationPort<'_>) -> Self {
         let members = to.destination.members();
-        let proxies = |service: &Arc<Parsed<MeshService>>| mesh.selection.behind(service.resource.name()).cloned();
+        let proxies = |service: &Arc<ParsedResource<MeshService>>| mesh.selection.behind(service.resource.name()).cloned();
         Self {
             destination: to.destination.resource().clone(),
             port: to.port.clone(),
@@ -142,7 +142,7 @@ impl Basis {
 
 /// Returns the newest version of another zone's service. The index of destinations may have an older version, because it is not updated
 /// when only the service's instances change.
-pub(super) fn newest<'a>(mesh: &'a MeshWorld, service: &'a Arc<Parsed<MeshService>>) -> &'a Arc<Parsed<MeshService>> {
+pub(super) fn newest<'a>(mesh: &'a MeshSnapshot, service: &'a Arc<ParsedResource<MeshService>>) -> &'a Arc<ParsedResource<MeshService>> {
     let stored = mesh.services.get(service.resource.name());
     stored.filter(|_| !is_local(&service.resource)).unwrap_or(service)
 }
@@ -156,7 +156,7 @@ fn same<T: ?Sized>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
 }
 
 /// Records in `reads` which parts of the mesh the endpoints of a destination depend on.
-pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
+pub(super) fn note_reads(to: &DestinationPort<'_>, reach: Reach, reads: &mut ConfigDependencies) {
     reads.destination(to.destination.resource());
     for service in to.destination.members() {
         reads.destination(&service.resource);
@@ -172,7 +172,7 @@ pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
 impl SharedEndpoints {
     /// Returns the endpoints of a destination's port. They are the proxies in this zone, and the ingresses of the other zones in which the
     /// destination has a service.
-    pub(super) fn get(&self, mesh: &MeshWorld, to: &Backend<'_>, reach: Reach) -> Arc<CachedEndpoints> {
+    pub(super) fn get(&self, mesh: &MeshSnapshot, to: &DestinationPort<'_>, reach: Reach) -> Arc<CachedEndpoints> {
         let basis = Basis::of(mesh, to);
         let key = (to.kri(), reach);
         if let Some(known) = self.0.lock().get(&key).filter(|known| known.basis.same(&basis)) {
@@ -192,7 +192,7 @@ impl SharedEndpoints {
 
 /// Endpoints grouped by priority and zone, then keyed by address and lane. The keys remove
 /// duplicates and give a stable order.
-type Groups = BTreeMap<(u32, String), BTreeMap<(Socket, Option<String>), Endpoint>>;
+type Groups = BTreeMap<(u32, String), BTreeMap<(IpAndPort, Option<String>), EndpointPlan>>;
 
 /// This zone's instances, by what is known of their health.
 #[derive(Default)]
@@ -207,7 +207,7 @@ struct Instances {
 impl Instances {
     /// Returns the best instances, and the others. Stopped ones are the best if nobody else can take the calls, so that a service works as soon as its
     /// application is back, even while the control plane is down.
-    fn best(self, has_other_zone: bool) -> (Groups, Vec<Endpoint>) {
+    fn best(self, has_other_zone: bool) -> (Groups, Vec<EndpointPlan>) {
         let stopped = (!has_other_zone).then_some(self.stopped);
         let mut all = [self.healthy, self.disconnected].into_iter().chain(stopped);
         let best = all.find(|groups| !groups.is_empty()).unwrap_or_default();
@@ -219,7 +219,7 @@ impl Instances {
 }
 
 impl CachedEndpoints {
-    fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Basis) -> Self {
+    fn of(mesh: &MeshSnapshot, to: &DestinationPort<'_>, reach: Reach, basis: Basis) -> Self {
         let (mut groups, mut warnings) = (Groups::new(), Vec::new());
         let (mut instances, mut remote) = (Instances::default(), RemoteEndpoints::default());
         let suffix = (reach == Reach::Lanes).then(|| lane_suffix(mesh, to)).flatten();
@@ -257,9 +257,9 @@ impl CachedEndpoints {
         let unusable = unusable.collect();
         promote_unreachable_ingresses(&mut groups);
         let groups = groups.into_iter().filter(|(_, hosts)| !hosts.is_empty());
-        let endpoints = Endpoints {
+        let endpoints = LoadAssignmentPlan {
             groups: groups
-                .map(|((priority, zone), hosts)| Group {
+                .map(|((priority, zone), hosts)| LocalityGroup {
                     zone,
                     sub_zone: String::new(),
                     priority,
@@ -282,9 +282,9 @@ impl CachedEndpoints {
 /// Adds the ready inbounds of this zone's proxies that serve the port. If `lane_suffix` is set, each endpoint's hash key is the SNI with
 /// which other zones address that instance.
 fn local(
-    mesh: &MeshWorld,
-    service: &Parsed<MeshService>,
-    port: &Port,
+    mesh: &MeshSnapshot,
+    service: &ParsedResource<MeshService>,
+    port: &MeshServicePort,
     lane_suffix: Option<&str>,
     own: &mut Instances,
     warnings: &mut Vec<String>,
@@ -317,19 +317,19 @@ fn local(
                 .entry((LOCAL_PRIORITY, zone))
                 .or_default()
                 .entry((socket.clone(), None))
-                .or_insert(Endpoint::at(socket, tags));
+                .or_insert(EndpointPlan::at(socket, tags));
         }
     }
 }
 
 /// Adds the endpoints of a Kubernetes Service that are called in plain text.
-fn without_sidecar(service: &Resource, port: &Port, groups: &mut Groups) {
+fn without_sidecar(service: &Resource, port: &MeshServicePort, groups: &mut Groups) {
     let zone = service.zone().unwrap_or_default();
-    for (plain, port) in WithoutSidecar::of(service).at(port.port) {
-        let socket = Socket { ip: plain.ip, port };
+    for (plain, port) in UnmeshedEndpoints::of(service).at(port.port) {
+        let socket = IpAndPort { ip: plain.ip, port };
         let mut tags = plain.labels.clone();
         tags.insert(PLAIN_TEXT.0.into(), PLAIN_TEXT.1.into());
-        let endpoint = Endpoint::at(socket.clone(), tags);
+        let endpoint = EndpointPlan::at(socket.clone(), tags);
         groups
             .entry((LOCAL_PRIORITY, zone.to_owned()))
             .or_default()
@@ -350,8 +350,12 @@ fn promote_unreachable_ingresses(groups: &mut Groups) {
 }
 
 /// Adds this zone's egresses, except those that are starting or draining.
-fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
-    let serving = mesh.egresses.proxies.iter().filter(|d| Phase::of(&d.resource) == Phase::Serving);
+fn egresses(mesh: &MeshSnapshot, groups: &mut Groups, warnings: &mut Vec<String>) {
+    let serving = mesh
+        .egresses
+        .proxies
+        .iter()
+        .filter(|d| ProxyPhase::of(&d.resource) == ProxyPhase::Serving);
     let mut found = false;
     for dataplane in serving {
         let networking = &dataplane.spec.networking;
@@ -373,7 +377,7 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
                 .entry((LOCAL_PRIORITY, zone))
                 .or_default()
                 .entry((socket.clone(), None))
-                .or_insert(Endpoint::at(socket, tags));
+                .or_insert(EndpointPlan::at(socket, tags));
         }
     }
     if !found {
@@ -383,7 +387,7 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
 
 /// Returns the address at which a proxy accepts connections for an inbound. Returns `None` while
 /// its DNS name is not resolved.
-pub(super) fn inbound_socket(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>, inbound: &Inbound) -> Option<Socket> {
+pub(super) fn inbound_socket(mesh: &MeshSnapshot, dataplane: &ParsedResource<Dataplane>, inbound: &DataplaneInbound) -> Option<IpAndPort> {
     let networking = &dataplane.spec.networking;
     mesh.socket(
         if inbound.address.is_empty() {
@@ -395,7 +399,7 @@ pub(super) fn inbound_socket(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>, in
     )
 }
 
-pub(super) fn unresolved(dataplane: &Parsed<Dataplane>) -> String {
+pub(super) fn unresolved(dataplane: &ParsedResource<Dataplane>) -> String {
     format!(
         "the address {:?} of {} is neither an IP address nor a name that resolves",
         dataplane.spec.networking.address, dataplane.resource.key

@@ -27,15 +27,15 @@ use envoy_types::{
     util::pack_any,
 };
 use serde::Serialize;
-use ursa_model::kind::{function::Cloud, mesh_external_service::MeshExternalService};
-use ursa_policy::Parsed;
-use ursa_zone_world::{changes::Topic, external_sources::SecretText, world::Credentials};
+use ursa_model::kind::{function::CloudProvider, mesh_external_service::MeshExternalService};
+use ursa_policy::ParsedResource;
+use ursa_zone_world::{changes::DependencyTopic, external_sources::SecretText, world::CloudCredentials};
 
 use super::{
     Builder,
     encode::{sds, text},
     outside::TokenServer,
-    plan::{Extension, Secret, TextMatch, listener::Handler, route::Action},
+    plan::{FilterExtension, SdsSecret, TextMatch, listener::ConnectionHandler, route::RouteActionPlan},
     policy::Inbound,
 };
 
@@ -50,13 +50,13 @@ const MAX_SIGNED_BODY: u64 = 10 * 1024 * 1024;
 /// Fails if the credentials are unavailable. The egress must then forward no requests to the service.
 pub(super) fn authenticate(
     builder: &mut Builder<'_>,
-    service: &Parsed<MeshExternalService>,
+    service: &ParsedResource<MeshExternalService>,
     name: &str,
     way: &mut Inbound,
 ) -> Result<(), String> {
     let Some(function) = service.spec.function() else { return Ok(()) };
     let function = function.map_err(|found| found.to_string())?;
-    let Handler::Http(http) = &mut way.chain.handler else {
+    let ConnectionHandler::Http(http) = &mut way.chain.handler else {
         return Err("match.protocol must be http, http2 or grpc".into());
     };
     let material = builder.mesh.materials.get(service.resource.name()).cloned().transpose();
@@ -64,7 +64,7 @@ pub(super) fn authenticate(
     let secret = format!("system_function_credentials_{name}");
     let mut of_routes = None;
     match (&function.cloud, credentials) {
-        (Cloud::Aws { region, service }, credentials) => {
+        (CloudProvider::Aws { region, service }, credentials) => {
             let signer = |key| Signer {
                 region: region.clone(),
                 service: service.clone(),
@@ -74,24 +74,24 @@ pub(super) fn authenticate(
             // Give the listener's AWS signing filter a dummy key. Without a key, the filter would request one from the instance metadata
             // service, even while the filter is disabled.
             http.filters
-                .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
+                .push(FilterExtension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
             let key = match function.secret {
                 Some(_) => Some(credentials?.and_then(Key::of).ok_or("its Secret has no key for AWS")?),
                 None => None,
             };
-            of_routes = Some(Extension::new(SIGNING, signer(key), Signer::route));
+            of_routes = Some(FilterExtension::new(SIGNING, signer(key), Signer::route));
         }
         (_, Err(why)) => return Err(why),
-        (Cloud::Google { .. }, Ok(_)) => {
-            builder.reads.add(&Topic::IdTokens);
+        (CloudProvider::Google { .. }, Ok(_)) => {
+            builder.reads.add(&DependencyTopic::IdTokens);
             // Just after the control plane has started, there is no token yet. Envoy then keeps the token that it has.
             if let Some(token) = builder.mesh.id_tokens.get(&service.resource.key).cloned().transpose()? {
-                builder.plan.secrets.insert(secret.clone(), Secret::Text(token));
+                builder.plan.secrets.insert(secret.clone(), SdsSecret::Text(token));
             }
-            http.guards.push(Extension::new(INJECTOR, secret, |secret| bearer(secret)));
+            http.guards.push(FilterExtension::new(INJECTOR, secret, |secret| bearer(secret)));
         }
-        (Cloud::Azure { scope, login }, Ok(credentials)) => {
-            let Some(Credentials::Azure {
+        (CloudProvider::Azure { scope, login }, Ok(credentials)) => {
+            let Some(CloudCredentials::Azure {
                 tenant,
                 client_id,
                 client_secret,
@@ -100,21 +100,21 @@ pub(super) fn authenticate(
                 return Err("its Secret has no client for Azure".into());
             };
             let server = TokenServer::connect(builder, &format!("https://{}/{tenant}/oauth2/v2.0/token", login.authority()), None)?;
-            builder.plan.secrets.insert(secret.clone(), Secret::Text(client_secret));
+            builder.plan.secrets.insert(secret.clone(), SdsSecret::Text(client_secret));
             let client = Client {
                 server,
                 scope: scope.clone(),
                 id: client_id,
                 secret,
             };
-            http.guards.push(Extension::new(INJECTOR, client, Client::filter));
+            http.guards.push(FilterExtension::new(INJECTOR, client, Client::filter));
         }
     }
     for route in way.routes.iter_mut().flat_map(|config| &mut config.routes) {
         route.filters.extend(of_routes.clone());
-        if let Action::Forward(forward) = &mut route.action {
+        if let RouteActionPlan::Forward(forward) = &mut route.action {
             forward.host_rewrite = Some(function.url.authority());
-            forward.buffer_limit = matches!(function.cloud, Cloud::Aws { .. }).then_some(MAX_SIGNED_BODY);
+            forward.buffer_limit = matches!(function.cloud, CloudProvider::Aws { .. }).then_some(MAX_SIGNED_BODY);
         }
     }
     Ok(())
@@ -128,8 +128,8 @@ struct Key {
 }
 
 impl Key {
-    fn of(credentials: Credentials) -> Option<Self> {
-        let Credentials::Aws {
+    fn of(credentials: CloudCredentials) -> Option<Self> {
+        let CloudCredentials::Aws {
             key_id,
             key,
             session_token,

@@ -11,9 +11,9 @@ use std::{
 
 use ursa_model::{
     drain, hostname,
-    kind::mesh_gateway::{AddressSource, Listener as ModelListener, MeshGateway, Protocol},
+    kind::mesh_gateway::{AddressSource, GatewayListener, GatewayProtocol, MeshGateway},
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 use ursa_zone_world::phase;
 
 use self::backends::Backends;
@@ -22,10 +22,10 @@ use super::{
     inbound::{self, InboundTarget},
     names,
     plan::{
-        Cluster, Listener, Secret, Socket,
-        cluster::Members,
-        gateway::{Carried, PublicTls, Transport},
-        listener::{Direction, FilterChain, Handler, Source},
+        ClusterPlan, IpAndPort, ListenerPlan, SdsSecret,
+        cluster::ClusterDiscovery,
+        gateway::{ListenerTransport, PublicTls, TlsInnerProtocol},
+        listener::{ConnectionHandler, ConnectionSource, FilterChain, ListenerDirection},
         protocol::HttpProtocol,
     },
     policy,
@@ -41,14 +41,14 @@ mod upgrades;
 
 /// The listeners of one port, the most specific host name first.
 struct Port<'a> {
-    gateway: &'a Parsed<MeshGateway>,
+    gateway: &'a ParsedResource<MeshGateway>,
     number: u16,
-    listeners: Vec<&'a ModelListener>,
+    listeners: Vec<&'a GatewayListener>,
 }
 
 impl Port<'_> {
     /// Whether requests for a host belong to this listener, and not to a more specific one.
-    fn belongs_to(&self, host: &str, listener: &ModelListener) -> bool {
+    fn belongs_to(&self, host: &str, listener: &GatewayListener) -> bool {
         let first = self.listeners.iter().find(|other| hostname::covers(other.host(), host));
         first.is_some_and(|first| first.name == listener.name)
     }
@@ -69,7 +69,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         IpAddr::V4(_) => vec![("", ipv4)],
         IpAddr::V6(_) => vec![("", ipv6), ("_ipv4", ipv4)],
     };
-    let mut ports: BTreeMap<u16, Vec<&ModelListener>> = BTreeMap::new();
+    let mut ports: BTreeMap<u16, Vec<&GatewayListener>> = BTreeMap::new();
     for listener in &gateway.spec.listeners {
         if let Ok(number) = u16::try_from(listener.port) {
             ports.entry(number).or_default().push(listener);
@@ -77,7 +77,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     }
     let (mesh, workload) = (builder.mesh, gateway.spec.workload().unwrap_or_default());
     if mesh.drains.has_gateway(&mesh.zone, &mesh.mesh, workload) {
-        let marker = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+        let marker = ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT);
         builder.plan.clusters.insert(drain::NOT_READY_CLUSTER.to_owned(), marker);
     }
     let mut backends = Backends::of(gateway);
@@ -101,7 +101,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
 /// Adds the listeners of one port. Each of `addresses` comes with the suffix of its listener's name.
 fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_>, addresses: &[(&str, IpAddr)]) {
     let name = names::gateway(port.number);
-    let is_plain = port.listeners.iter().any(|listener| listener.protocol == Protocol::Http);
+    let is_plain = port.listeners.iter().any(|listener| listener.protocol == GatewayProtocol::Http);
     let (mut chains, mut of_quic) = (Vec::new(), Vec::new());
     if is_plain {
         chains.extend(http::chain(builder, backends, port, &port.listeners, &name));
@@ -130,10 +130,10 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
         builder.count_calls(ursa_traffic::outcome::ABSENT, chains);
     }
     for &(suffix, ip) in addresses {
-        let listener = Listener {
-            socket: Socket { ip, port: port.number },
-            source: Source::OwnSocket,
-            direction: Direction::Inbound,
+        let listener = ListenerPlan {
+            socket: IpAndPort { ip, port: port.number },
+            source: ConnectionSource::OwnSocket,
+            direction: ListenerDirection::Inbound,
             tls_inspector: !is_plain,
             crosses_zones: builder.has_edge_socket_options,
             has_short_queue: false,
@@ -141,13 +141,17 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
             logs_outside: false,
             first_bytes: None,
             pipe: None,
-            public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),
+            public: Some(if has_header {
+                ListenerTransport::ProxyProtocol
+            } else {
+                ListenerTransport::Tcp
+            }),
             chains: chains.clone(),
             tags: phase::shown(&builder.dataplane.resource),
         };
-        let quic = (!of_quic.is_empty()).then(|| Listener {
+        let quic = (!of_quic.is_empty()).then(|| ListenerPlan {
             tls_inspector: false,
-            public: Some(Transport::Quic),
+            public: Some(ListenerTransport::Quic),
             chains: of_quic.clone(),
             ..listener.clone()
         });
@@ -165,16 +169,16 @@ fn encrypted(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
     port: &Port<'_>,
-    listener: &ModelListener,
+    listener: &GatewayListener,
 ) -> Result<Vec<FilterChain>, String> {
     let certificates = certificates(builder, port.gateway, listener)?;
     let name = format!("{}_{}", names::gateway(port.number), listener.name.replace('.', "_"));
     let (carries, mut chains) = match listener.protocol {
-        Protocol::Tls => (Carried::Bytes, tls::chains(builder, backends, port, listener, &name)),
-        Protocol::Http | Protocol::Https => {
+        GatewayProtocol::Tls => (TlsInnerProtocol::Bytes, tls::chains(builder, backends, port, listener, &name)),
+        GatewayProtocol::Http | GatewayProtocol::Https => {
             let chain = http::chain(builder, backends, port, &[listener], &name);
             (
-                Carried::Http,
+                TlsInnerProtocol::Http,
                 chain.map(|chain| for_host(chain, &name, listener.host())).into_iter().collect(),
             )
         }
@@ -196,8 +200,8 @@ fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
 fn for_http3(mut chain: FilterChain) -> FilterChain {
     // Envoy allows no other network filter in front of HTTP/3.
     chain.filters.clear();
-    chain.public_tls.iter_mut().for_each(|tls| tls.carries = Carried::Http3);
-    if let Handler::Http(http) = &mut chain.handler {
+    chain.public_tls.iter_mut().for_each(|tls| tls.carries = TlsInnerProtocol::Http3);
+    if let ConnectionHandler::Http(http) = &mut chain.handler {
         http.public.iter_mut().for_each(|public| public.http3 = true);
     }
     chain
@@ -205,7 +209,11 @@ fn for_http3(mut chain: FilterChain) -> FilterChain {
 
 /// Adds a listener's certificates to the plan, and returns their secret names. An unusable certificate is skipped with a warning. Returns
 /// an error if all of them are unusable.
-fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &ModelListener) -> Result<Vec<String>, String> {
+fn certificates(
+    builder: &mut Builder<'_>,
+    gateway: &ParsedResource<MeshGateway>,
+    listener: &GatewayListener,
+) -> Result<Vec<String>, String> {
     let (mut names, mut problems) = (Vec::new(), Vec::new());
     for secret in listener.secrets() {
         builder.check_token(gateway)?;
@@ -218,7 +226,10 @@ fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listen
             Ok(certificate) => {
                 let (chain_pem, key_pem) = (certificate.chain_pem.clone(), certificate.key_pem.clone());
                 let name = names::gateway_certificate(secret);
-                builder.plan.secrets.insert(name.clone(), Secret::Identity { chain_pem, key_pem });
+                builder
+                    .plan
+                    .secrets
+                    .insert(name.clone(), SdsSecret::Identity { chain_pem, key_pem });
                 if !names.contains(&name) {
                     names.push(name);
                 }
@@ -236,13 +247,13 @@ fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listen
 }
 
 /// Applies the `rules` of policies to a listener. The result has no routes yet.
-fn with_policies(builder: &Builder<'_>, listener: &ModelListener, name: &str) -> policy::Inbound {
+fn with_policies(builder: &Builder<'_>, listener: &GatewayListener, name: &str) -> policy::Inbound {
     let way = InboundTarget {
         name: name.to_owned(),
-        protocol: (listener.protocol != Protocol::Tls).then_some(HttpProtocol::Http1),
+        protocol: (listener.protocol != GatewayProtocol::Tls).then_some(HttpProtocol::Http1),
         tls: None,
         sni: None,
-        cluster: Cluster::new(Members::Nobody, CONNECT_TIMEOUT),
+        cluster: ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT),
     };
     inbound::made_for(builder.matched, &listener.name, way)
 }

@@ -12,18 +12,18 @@ use serde::Serialize;
 use ursa_model::{
     Kind, Kri,
     kind::{
-        dataplane::Inbound as ModelInbound,
-        mesh_gateway::{Listener, MeshGateway},
+        dataplane::DataplaneInbound,
+        mesh_gateway::{GatewayListener, MeshGateway},
     },
 };
-use ursa_policy::{InboundRules, Parsed, policy::GUARD_KINDS};
+use ursa_policy::{InboundRules, ParsedResource, policy::GUARD_KINDS};
 
 use crate::{
     Builder, CONNECT_TIMEOUT, encode, names,
     plan::{
-        Cluster, Extension, Plan, Target,
-        cluster::{HttpVersion, Members, UpstreamHttp},
-        listener::Handler,
+        ClusterPlan, FilterExtension, ProxyConfigPlan, WeightedTarget,
+        cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
+        listener::ConnectionHandler,
         permission::RequestCheck,
     },
     policy::{
@@ -39,10 +39,10 @@ mod login;
 /// The part of a proxy that receives the calls to check.
 #[derive(Clone, Copy)]
 pub(crate) enum Entrance<'a> {
-    Inbound(&'a ModelInbound),
+    Inbound(&'a DataplaneInbound),
     /// An egress' filter chain for this external service.
     Egress(&'a Kri),
-    Gateway(&'a Parsed<MeshGateway>, &'a Listener),
+    Gateway(&'a ParsedResource<MeshGateway>, &'a GatewayListener),
 }
 
 /// Adds the guards that policies ask for at the section named `section`. Call it after the upstream of `inbound` is set. The routes of
@@ -55,7 +55,7 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
     };
     let guards = build(builder, section, entrance, &title, inbound);
     match &mut inbound.chain.handler {
-        Handler::Tcp(tcp) => {
+        ConnectionHandler::Tcp(tcp) => {
             let mut is_closed = false;
             if matches!(entrance, Entrance::Inbound(port) if builder.is_unlisted(port)) {
                 // Without a Service, a port cannot name its protocol. Under a guard, it takes no more calls than a port without an inbound.
@@ -71,11 +71,11 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
             }
             if is_closed {
                 let cluster = refusing_cluster(&mut builder.plan);
-                tcp.targets = vec![Target { cluster, weight: 1 }];
+                tcp.targets = vec![WeightedTarget { cluster, weight: 1 }];
             }
             Vec::new()
         }
-        Handler::Http(_) => {
+        ConnectionHandler::Http(_) => {
             let guard = enforce(&mut builder.plan, &title, guards);
             let written = guard.written_headers.clone();
             install(builder, guard, inbound);
@@ -108,7 +108,7 @@ fn build(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, title
 
 /// Joins the guards of HTTP requests into one. A guard that could not be built becomes a filter that answers 503. Adds the warnings to the
 /// plan, in which `title` names what is guarded.
-pub(crate) fn enforce(plan: &mut Plan, title: &str, guards: Vec<Built>) -> Guard {
+pub(crate) fn enforce(plan: &mut ProxyConfigPlan, title: &str, guards: Vec<Built>) -> Guard {
     let mut all = Guard::default();
     for built in guards {
         let guard = built.unwrap_or_else(|refusal| Guard {
@@ -142,7 +142,7 @@ fn closes_connections(builder: &mut Builder<'_>, title: &str, guard: Built) -> b
 
 /// Adds the filters of a guard to the routes of an HTTP port, or to its listener if the routes cannot carry them.
 fn install(builder: &Builder<'_>, guard: Guard, inbound: &mut Inbound) {
-    let (Handler::Http(http), Some(routes)) = (&mut inbound.chain.handler, &mut inbound.routes) else {
+    let (ConnectionHandler::Http(http), Some(routes)) = (&mut inbound.chain.handler, &mut inbound.routes) else {
         return;
     };
     if guard.reads_paths {
@@ -155,7 +155,7 @@ fn install(builder: &Builder<'_>, guard: Guard, inbound: &mut Inbound) {
         paths: http.clear_paths_only,
         upgrades: checks_requests && is_http2,
     });
-    let filters: Vec<Extension> = check.into_iter().chain(guard.filters).collect();
+    let filters: Vec<FilterExtension> = check.into_iter().chain(guard.filters).collect();
     http.has_guard_slot = inbound.at_gateway || !builder.lacks_route_filters;
     // A MeshProxyPatch finds filters by their names in the listener.
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
@@ -168,8 +168,8 @@ fn install(builder: &Builder<'_>, guard: Guard, inbound: &mut Inbound) {
 }
 
 /// Returns the filter for a [`RequestCheck`], or `None` if it refuses nothing.
-pub(crate) fn request_check(check: RequestCheck) -> Option<Extension> {
-    (check != RequestCheck::default()).then(|| Extension::new("ursa.request_check", check, encode::request_check))
+pub(crate) fn request_check(check: RequestCheck) -> Option<FilterExtension> {
+    (check != RequestCheck::default()).then(|| FilterExtension::new("ursa.request_check", check, encode::request_check))
 }
 
 /// Returns the name of the route configuration for a listener that contains these guards. Each set of guards has its own name.
@@ -181,10 +181,10 @@ pub(crate) fn routes_name<T: Serialize>(name: &str, guards: &[T]) -> String {
 }
 
 /// Adds the cluster without hosts to the plan, and returns its name.
-fn refusing_cluster(plan: &mut Plan) -> String {
-    let nobody = Cluster {
+fn refusing_cluster(plan: &mut ProxyConfigPlan) -> String {
+    let nobody = ClusterPlan {
         http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
-        ..Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
+        ..ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT)
     };
     plan.clusters.insert(names::GUARD_REFUSAL.into(), nobody);
     names::GUARD_REFUSAL.into()

@@ -8,11 +8,11 @@ use std::{
 };
 
 use ursa_model::kind::{
-    caller::Match,
-    dataplane::{Dataplane, Inbound, NO_SERVICE_PORT},
+    caller::CallerMatch,
+    dataplane::{Dataplane, DataplaneInbound, NO_SERVICE_PORT},
 };
 use ursa_model::service_labels::second_address;
-use ursa_policy::{Matched, Parsed, callers};
+use ursa_policy::{ParsedResource, ProxyPolicies, callers};
 use ursa_zone_world::phase;
 
 use super::{
@@ -20,11 +20,11 @@ use super::{
     guard::{self, Entrance},
     names,
     plan::{
-        Cluster, Extension, Listener, RouteConfig, Socket, Target,
-        cluster::{HttpVersion, Leg, Members, UpstreamHttp},
-        listener::{Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy},
-        permission::Permissions,
-        route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
+        ClusterPlan, FilterExtension, IpAndPort, ListenerPlan, RouteConfig, WeightedTarget,
+        cluster::{ClusterDiscovery, CrossZoneHop, HttpVersion, UpstreamHttp},
+        listener::{ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, HttpManager, ListenerDirection, TcpProxy},
+        permission::RbacPlan,
+        route::{ForwardAction, HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
     },
     policy,
     tls::Security,
@@ -55,7 +55,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     }
 }
 
-fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
+fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
     let dataplane = builder.dataplane;
     let section = inbound.section();
     let name = names::inbound(&section);
@@ -83,7 +83,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     }
     made.separate_logins(builder.has_peer_defaults);
     made.cluster.source = to_application;
-    made.cluster.leg = Some(Leg::ToApplication);
+    made.cluster.leg = Some(CrossZoneHop::ToApplication);
     let ports = dataplane
         .spec
         .networking
@@ -100,14 +100,14 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     if let (true, [_, plain @ ..]) = (counts_outside, &mut chains[..]) {
         builder.count_calls(&name, plain);
     }
-    let listener = Listener {
+    let listener = ListenerPlan {
         socket,
         source: if builder.redirected.inbound.is_some() {
-            Source::HandedOver
+            ConnectionSource::HandedOver
         } else {
-            Source::OwnSocket
+            ConnectionSource::OwnSocket
         },
-        direction: Direction::Inbound,
+        direction: ListenerDirection::Inbound,
         tls_inspector,
         crosses_zones: true,
         has_short_queue: false,
@@ -128,20 +128,20 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
 
 /// Builds an inbound with its policies. Without `tls`, callers are not authenticated. `application` is where the application listens.
 pub(super) fn made(
-    matched: &Matched,
+    matched: &ProxyPolicies,
     section: &str,
     protocol: Option<HttpProtocol>,
     tls: Option<DownstreamTls>,
-    application: Socket,
+    application: IpAndPort,
 ) -> policy::Inbound {
     let way = InboundTarget {
         name: names::inbound(section),
         protocol,
         tls,
         sni: None,
-        cluster: Cluster {
+        cluster: ClusterPlan {
             http: protocol.map(|protocol| UpstreamHttp::plain(protocol.version())),
-            ..Cluster::new(Members::Static(application), CONNECT_TIMEOUT)
+            ..ClusterPlan::new(ClusterDiscovery::Static(application), CONNECT_TIMEOUT)
         },
     };
     made_for(matched, section, way)
@@ -156,11 +156,11 @@ pub(super) struct InboundTarget {
     pub(super) tls: Option<DownstreamTls>,
     /// The SNI of all connections to an external service. It is `None` if the upstream is an application in the mesh.
     pub(super) sni: Option<String>,
-    pub(super) cluster: Cluster,
+    pub(super) cluster: ClusterPlan,
 }
 
 /// Builds an inbound or an egress filter chain, and applies the policies that select it by its section name.
-pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> policy::Inbound {
+pub(super) fn made_for(matched: &ProxyPolicies, section: &str, way: InboundTarget) -> policy::Inbound {
     let InboundTarget {
         name,
         protocol,
@@ -169,7 +169,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> 
         cluster,
     } = way;
     let handler = match protocol {
-        Some(protocol) => Handler::Http(HttpManager {
+        Some(protocol) => ConnectionHandler::Http(HttpManager {
             forward_client_cert: sni.is_none(),
             deny_by_default: tls.is_some(),
             remember_caller: tls.is_some(),
@@ -178,7 +178,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> 
             filters: policy::inbound_filters(),
             ..HttpManager::new(&name)
         }),
-        None => Handler::Tcp(TcpProxy::to(&name)),
+        None => ConnectionHandler::Tcp(TcpProxy::to(&name)),
     };
     let kinds = matched.inbound.get(section).map(|kinds| match &sni {
         Some(sni) => Cow::Owned(kinds.iter().map(|(kind, rules)| (*kind, rules.for_fixed_sni(sni))).collect()),
@@ -212,23 +212,25 @@ fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
         ..chain.clone()
     };
     match &mut others.handler {
-        Handler::Http(http) => {
+        ConnectionHandler::Http(http) => {
             http.deny_by_default = false;
             http.remember_caller = false;
         }
-        Handler::Tcp(tcp) => tcp.permissions = None,
+        ConnectionHandler::Tcp(tcp) => tcp.permissions = None,
     }
     // Envoy never returns to a less specific match, so TLS that the application terminates needs its own chain.
     // Source: Envoy, `FilterChainMatch` in `listener_components.proto`.
-    let own_tls = matches!(others.handler, Handler::Tcp(_)).then(|| {
+    let own_tls = matches!(others.handler, ConnectionHandler::Tcp(_)).then(|| {
         let mut chain = FilterChain {
             only_tls: true,
             ..others.clone()
         };
         // The zone's ingress checks no certificate, so anybody who reaches it could come here.
-        chain.filters.push(Extension::new("envoy.filters.network.rbac", MESH_SNI, |regex| {
-            encode::refuse_server_names(regex)
-        }));
+        chain
+            .filters
+            .push(FilterExtension::new("envoy.filters.network.rbac", MESH_SNI, |regex| {
+                encode::refuse_server_names(regex)
+            }));
         chain
     });
     let of_mesh = FilterChain { of_mesh: true, ..chain };
@@ -242,11 +244,11 @@ fn asks_for_sni(inbound: &policy::Inbound) -> bool {
         .clone()
         .any(|route| route.matcher.caller.as_ref().is_some_and(|caller| caller.sni.is_some()));
     let of_connection = match &inbound.chain.handler {
-        Handler::Tcp(tcp) => tcp.permissions.as_ref(),
-        Handler::Http(_) => None,
+        ConnectionHandler::Tcp(tcp) => tcp.permissions.as_ref(),
+        ConnectionHandler::Http(_) => None,
     };
     let permissions = of_routes.filter_map(|route| route.permissions.as_ref()).chain(of_connection);
-    by_route || permissions.take(1).any(Permissions::needs_sni) || policy::access_log::asks_for_sni(&inbound.chain.handler)
+    by_route || permissions.take(1).any(RbacPlan::needs_sni) || policy::access_log::asks_for_sni(&inbound.chain.handler)
 }
 
 /// Returns the address of the application behind an inbound. `own` is the proxy's address.
@@ -258,7 +260,7 @@ fn asks_for_sni(inbound: &policy::Inbound) -> bool {
 /// If the application has the same port as the inbound and there is no transparent proxying, Ursa uses loopback. The proxy itself listens
 /// on that port at the inbound's address, so it would otherwise call itself, as it does in Kuma. Source: Kuma,
 /// `api/mesh/v1alpha1/dataplane_helpers.go`, `ToInboundInterface`.
-fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Result<Socket, String> {
+fn application(inbound: &DataplaneInbound, own: &IpAndPort, redirected: Redirected) -> Result<IpAndPort, String> {
     let port = if inbound.service_port == 0 {
         inbound.port
     } else {
@@ -273,7 +275,7 @@ fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Resul
             .parse()
             .map_err(|_| format!("serviceAddress {given:?} is not an IP address"))?,
     };
-    let application = Socket { ip, port };
+    let application = IpAndPort { ip, port };
     if application == *own && redirected.inbound.is_none() {
         return Err(format!(
             "its application would be at {own}, where the proxy itself listens; give the application another port, and set servicePort to it"
@@ -286,13 +288,13 @@ fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Resul
 /// Inbounds whose address is a DNS name are not checked.
 pub fn without_application(dataplane: &Dataplane) -> Vec<String> {
     let networking = &dataplane.networking;
-    let reason = |inbound: &Inbound| {
+    let reason = |inbound: &DataplaneInbound| {
         let address = if inbound.address.is_empty() {
             &networking.address
         } else {
             &inbound.address
         };
-        let own = Socket {
+        let own = IpAndPort {
             ip: address.parse().ok()?,
             port: u16::try_from(inbound.port).ok()?,
         };
@@ -305,28 +307,28 @@ pub fn without_application(dataplane: &Dataplane) -> Vec<String> {
 
 /// Returns a listener's tags. They are the Dataplane's labels, by which Kuma users select
 /// listeners. If there are no labels, the listener's name is the only tag.
-fn tags(dataplane: &Parsed<Dataplane>, name: &str) -> std::collections::BTreeMap<String, String> {
+fn tags(dataplane: &ParsedResource<Dataplane>, name: &str) -> std::collections::BTreeMap<String, String> {
     let labels = phase::shown(&dataplane.resource);
     if labels.is_empty() { names::unified(name) } else { labels }
 }
 
 /// Builds one route for each caller that some policy names, followed by one for all other requests.
-fn routes(name: &str, callers: &[&Match], version: HttpVersion) -> RouteConfig {
+fn routes(name: &str, callers: &[&CallerMatch], version: HttpVersion) -> RouteConfig {
     let is_http2 = version == HttpVersion::Http2;
-    let route = |caller: Option<&Match>| Route {
+    let route = |caller: Option<&CallerMatch>| RoutePlan {
         name: ROUTE.into(),
         matcher: RouteMatch {
             caller: caller.cloned(),
-            ..RouteMatch::all(PathMatch::Prefix("/".into()))
+            ..RouteMatch::all(PathMatchPlan::Prefix("/".into()))
         },
-        action: Action::Forward(Box::new(Forward {
-            targets: vec![Target {
+        action: RouteActionPlan::Forward(Box::new(ForwardAction {
+            targets: vec![WeightedTarget {
                 cluster: name.into(),
                 weight: 1,
             }],
             retry: is_http2.then(encode::defaults::refused_stream_retries),
             buffer_limit: is_http2.then_some(crate::capacity::RETRIED_BODY),
-            ..Forward::default()
+            ..ForwardAction::default()
         })),
         request_headers: HeaderEdits::default(),
         response_headers: HeaderEdits::default(),

@@ -1,4 +1,4 @@
-//! Builds the Envoy configuration of one proxy from the [`World`]. The result is a [`ProxySnapshot`]: all resources for its Envoy, encoded, with
+//! Builds the Envoy configuration of one proxy from the [`ZoneSnapshot`]. The result is a [`ProxySnapshot`]: all resources for its Envoy, encoded, with
 //! versions. The build is pure: no clock, no I/O, no randomness. Equal worlds give equal versions, and a change that a proxy does not depend on
 //! leaves its versions alone. A snapshot contains every resource that it refers to ([`plan::check`]).
 //!
@@ -14,17 +14,17 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use ursa_model::kind::{
-    dataplane::{Dataplane, Inbound},
+    dataplane::{Dataplane, DataplaneInbound},
     mesh_gateway::MeshGateway,
 };
-use ursa_policy::{Destinations, Matched, Mesh, Parsed, Shadow};
+use ursa_policy::{DestinationIndex, MatchingContext, ParsedResource, ProxyPolicies, ShadowPolicies};
 use ursa_zone_world::{
-    demand::Demand,
-    proxy::{Files, ProxyId},
-    reads::Reads,
-    world::{MeshWorld, World},
+    demand::OnDemandState,
+    proxy::{ProxyId, SidecarFiles},
+    reads::ConfigDependencies,
+    world::{MeshSnapshot, ZoneSnapshot},
 };
-use ursa_zone_xds::{Generator, quotas};
+use ursa_zone_xds::{ProxyConfigGenerator, quotas};
 
 mod capacity;
 mod closed;
@@ -48,13 +48,13 @@ mod transparent;
 mod zone_egress;
 mod zone_ingress;
 
-pub use encoder::{Encoder, add_dynamic_config_listener};
+pub use encoder::{ProxyConfigEncoder, add_dynamic_config_listener};
 use outbound::MeshCache;
 pub use outbound::{CalledPort, SharedParts};
-pub use plan::Plan;
+pub use plan::ProxyConfigPlan;
 use plan::{
-    Listener, Socket,
-    listener::{FilterChain, Handler, Source},
+    IpAndPort, ListenerPlan,
+    listener::{ConnectionHandler, ConnectionSource, FilterChain},
 };
 use policy::{collectors, trace::Tracer};
 use snapshot::{EndpointSource, ProxySnapshot};
@@ -67,24 +67,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Builds the configuration of a proxy, or `None` if the world has no such proxy. `encoder` is only a cache.
 ///
 /// It reads the zone's name, the proxy's mesh, certificate and node metadata, and copies the world's revisions into the snapshot.
-pub fn build(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<ProxySnapshot> {
+pub fn build(world: &ZoneSnapshot, proxy: &ProxyId, encoder: &ProxyConfigEncoder) -> Option<ProxySnapshot> {
     build_tracked(world, proxy, encoder).map(|(snapshot, _)| snapshot)
 }
 
 /// Like [`build`], and also returns the parts of the mesh that it read.
-pub fn build_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(ProxySnapshot, Reads)> {
+pub fn build_tracked(world: &ZoneSnapshot, proxy: &ProxyId, encoder: &ProxyConfigEncoder) -> Option<(ProxySnapshot, ConfigDependencies)> {
     encoder.generate(world, proxy, None, None)
 }
 
-impl Generator for Encoder {
+impl ProxyConfigGenerator for ProxyConfigEncoder {
     fn generate(
         &self,
-        world: &World,
+        world: &ZoneSnapshot,
         proxy: &ProxyId,
-        demand: Option<&Demand>,
+        demand: Option<&OnDemandState>,
         before: Option<&ProxySnapshot>,
-    ) -> Option<(ProxySnapshot, Reads)> {
-        let planned = plan_with(world, proxy, demand, Shadow::Ignored, self)?;
+    ) -> Option<(ProxySnapshot, ConfigDependencies)> {
+        let planned = plan_with(world, proxy, demand, ShadowPolicies::Ignored, self)?;
         let snapshot = ProxySnapshot {
             endpoint_source: planned.endpoint_source,
             ..self.snapshot(world, planned.plan.own, &planned.plan.shared, before)
@@ -92,12 +92,12 @@ impl Generator for Encoder {
         Some((snapshot, planned.reads))
     }
 
-    fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot> {
+    fn preview(&self, world: &ZoneSnapshot, proxy: &ProxyId, shadow: ShadowPolicies) -> Option<ProxySnapshot> {
         let encoder = Self::default();
         plan_with(world, proxy, None, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan.own, &planned.plan.shared, None))
     }
 
-    fn scratch(&self) -> Box<dyn Generator> {
+    fn scratch(&self) -> Box<dyn ProxyConfigGenerator> {
         Box::new(Self::default())
     }
 
@@ -118,25 +118,25 @@ impl Generator for Encoder {
 }
 
 /// Returns the plan that [`build`] would encode, for tests, dry runs and diffs.
-pub fn plan(world: &World, proxy: &ProxyId) -> Option<Plan> {
-    plan_tracked(world, proxy, &Encoder::default()).map(|(plan, _)| plan.whole())
+pub fn plan(world: &ZoneSnapshot, proxy: &ProxyId) -> Option<ProxyConfigPlan> {
+    plan_tracked(world, proxy, &ProxyConfigEncoder::default()).map(|(plan, _)| plan.whole())
 }
 
 /// Like [`plan`], and also returns the parts of the mesh that it read. `encoder` is only a cache.
-pub fn plan_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(SplitPlan, Reads)> {
-    plan_with(world, proxy, None, Shadow::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
+pub fn plan_tracked(world: &ZoneSnapshot, proxy: &ProxyId, encoder: &ProxyConfigEncoder) -> Option<(SplitPlan, ConfigDependencies)> {
+    plan_with(world, proxy, None, ShadowPolicies::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
 }
 
 /// A proxy's plan, with the parts that it shares with other proxies kept apart.
 #[derive(Clone, Debug)]
 pub struct SplitPlan {
-    pub own: Plan,
+    pub own: ProxyConfigPlan,
     pub shared: SharedParts,
 }
 
 impl SplitPlan {
     /// Returns the plan with the shared parts copied into it.
-    pub fn whole(mut self) -> Plan {
+    pub fn whole(mut self) -> ProxyConfigPlan {
         self.shared.copy_into(&mut self.own);
         self.own
     }
@@ -144,23 +144,29 @@ impl SplitPlan {
 
 struct Planned {
     plan: SplitPlan,
-    reads: Reads,
+    reads: ConfigDependencies,
     endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
 
-fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Shadow, encoder: &Encoder) -> Option<Planned> {
+fn plan_with(
+    world: &ZoneSnapshot,
+    proxy: &ProxyId,
+    demand: Option<&OnDemandState>,
+    shadow: ShadowPolicies,
+    encoder: &ProxyConfigEncoder,
+) -> Option<Planned> {
     let mesh = world.mesh(&proxy.mesh)?;
     let dataplane = mesh.dataplanes.get(&proxy.name)?;
-    let rules = Mesh {
+    let rules = MatchingContext {
         name: &mesh.mesh,
         policies: &mesh.policies,
         destinations: &mesh.destinations,
         shared: &mesh.rules,
     };
     let matched = rules.matched(dataplane, shadow);
-    let mut plan = Plan {
+    let mut plan = ProxyConfigPlan {
         has_endpoint_labels: matched.reads_endpoint_labels,
-        ..Plan::default()
+        ..ProxyConfigPlan::default()
     };
     let stream = world.stream(proxy).map(|stream| &*stream.new);
     let security = tls::security(world, mesh, dataplane, &matched, world.svids.get(proxy), stream, &mut plan);
@@ -178,7 +184,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         security,
         plan,
         shared: SharedParts::default(),
-        reads: Reads::of(&dataplane.resource),
+        reads: ConfigDependencies::of(&dataplane.resource),
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
         followed: outbound::Followed::default(),
@@ -227,15 +233,15 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
 
 /// A plan under construction, with its inputs.
 struct Builder<'a> {
-    mesh: &'a MeshWorld,
+    mesh: &'a MeshSnapshot,
     for_all: &'a Arc<MeshCache>,
-    dataplane: &'a Parsed<Dataplane>,
-    destinations: &'a Destinations,
-    matched: &'a Matched,
+    dataplane: &'a ParsedResource<Dataplane>,
+    destinations: &'a DestinationIndex,
+    matched: &'a ProxyPolicies,
     security: tls::Security,
-    plan: Plan,
+    plan: ProxyConfigPlan,
     shared: SharedParts,
-    reads: Reads,
+    reads: ConfigDependencies,
     /// The addresses that already have a listener, by port. Envoy rejects a second listener on the same socket.
     used: BTreeMap<u16, Vec<IpAddr>>,
     /// The clusters of outbounds, each with the services that provide its endpoints.
@@ -245,12 +251,12 @@ struct Builder<'a> {
     /// into this proxy's own plan.
     ports: Option<Arc<outbound::Ports>>,
     /// The addresses and services that this Envoy has requested. It is `None` if the proxy is not in on-demand mode.
-    demand: Option<&'a Demand>,
+    demand: Option<&'a OnDemandState>,
     redirected: Redirected,
     /// How calls to virtual IPs reach Envoy. It is `None` if the proxy has no outbounds at virtual IPs.
-    outbounds: Option<Source>,
+    outbounds: Option<ConnectionSource>,
     /// The memory and open files with which the proxy's Envoy started.
-    capacity: Option<ursa_zone_world::proxy::Capacity>,
+    capacity: Option<ursa_zone_world::proxy::ProxyCapacity>,
     /// Whether the proxy's listeners get the defaults for their kind of peer.
     has_peer_defaults: bool,
     /// Whether the proxy's listeners may get socket options.
@@ -276,7 +282,7 @@ struct Builder<'a> {
     /// Path of the system CA bundle on the proxy's machine.
     system_ca: Option<Arc<str>>,
     /// Files that Envoy shares with the sidecar process.
-    files: Option<Arc<Files>>,
+    files: Option<Arc<SidecarFiles>>,
 }
 
 impl Builder<'_> {
@@ -291,7 +297,7 @@ impl Builder<'_> {
     }
 
     /// Adds the cluster of a collector that is a service of the mesh, and speaks this HTTP `version`.
-    fn call_collector(&mut self, service: &ursa_policy::Backend<'_>, name: &str, version: plan::cluster::HttpVersion) {
+    fn call_collector(&mut self, service: &ursa_policy::DestinationPort<'_>, name: &str, version: plan::cluster::HttpVersion) {
         outbound::build_system_cluster(self, service, name);
         // At a TCP port the collector's sidecar only forwards bytes, so the collector gets the protocol that this proxy sends.
         let http = self.plan.clusters.get_mut(name).and_then(|cluster| cluster.http.as_mut());
@@ -301,7 +307,7 @@ impl Builder<'_> {
     }
 
     /// Checks that the proxy's token allows it to have the gateway's secrets. Labels prove nothing, because a proxy sets its own.
-    fn check_token(&self, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
+    fn check_token(&self, gateway: &ParsedResource<MeshGateway>) -> Result<(), String> {
         let workload = gateway.spec.workload().unwrap_or_default();
         match self.token_workload == Some(workload) {
             true => Ok(()),
@@ -322,9 +328,9 @@ impl Builder<'_> {
 
     /// Makes the TCP chains check their permissions right after the TLS handshake, before the
     /// server can send anything. It does nothing if this Envoy lacks support.
-    fn decide_at_handshake(&mut self, name: &str, listener: &mut Listener) {
+    fn decide_at_handshake(&mut self, name: &str, listener: &mut ListenerPlan) {
         for chain in listener.chains.iter_mut().filter(|_| self.delays_tcp_routes) {
-            if let Handler::Tcp(tcp) = &mut chain.handler
+            if let ConnectionHandler::Tcp(tcp) = &mut chain.handler
                 && let (Some(permissions), [target]) = (&tcp.permissions, &tcp.targets[..])
             {
                 tcp.decides_at_handshake =
@@ -338,7 +344,7 @@ impl Builder<'_> {
     }
 
     /// Adds a listener. Returns `false` if another listener has its name or socket.
-    fn listen(&mut self, name: &str, mut listener: Listener) -> bool {
+    fn listen(&mut self, name: &str, mut listener: ListenerPlan) -> bool {
         listener.crosses_zones &= self.has_socket_options;
         self.decide_at_handshake(name, &mut listener);
         if let Some(capacity) = self.capacity {
@@ -361,11 +367,11 @@ impl Builder<'_> {
 
     /// Like [`Self::listen`], and also adds a copy of the listener at the address `second`. One listener with both addresses would lose its
     /// connections when the second one comes or goes.
-    fn listen_twice(&mut self, name: &str, listener: Listener, second: Option<IpAddr>) -> bool {
+    fn listen_twice(&mut self, name: &str, listener: ListenerPlan, second: Option<IpAddr>) -> bool {
         let copy = second
-            .filter(|_| self.redirected.ipv6 && listener.source == Source::HandedOver)
-            .map(|ip| Listener {
-                socket: Socket { ip, ..listener.socket },
+            .filter(|_| self.redirected.ipv6 && listener.source == ConnectionSource::HandedOver)
+            .map(|ip| ListenerPlan {
+                socket: IpAndPort { ip, ..listener.socket },
                 ..listener.clone()
             });
         let listens = self.listen(name, listener);
@@ -376,7 +382,7 @@ impl Builder<'_> {
     }
 
     /// Whether an inbound is a port that the proxy's Pod declares, and that no Service lists.
-    fn is_unlisted(&self, inbound: &Inbound) -> bool {
+    fn is_unlisted(&self, inbound: &DataplaneInbound) -> bool {
         inbound.is_ignored() && ursa_model::service_labels::is_pod(&self.dataplane.resource)
     }
 
@@ -385,14 +391,14 @@ impl Builder<'_> {
     }
 
     /// Reserves a socket for a listener. Returns `false` if another listener has it.
-    fn take(&mut self, name: &str, socket: &Socket, source: Source) -> bool {
-        let Socket { ip, port } = *socket;
+    fn take(&mut self, name: &str, socket: &IpAndPort, source: ConnectionSource) -> bool {
+        let IpAndPort { ip, port } = *socket;
         let others = self.used.entry(port).or_default();
         // A wildcard address conflicts only with addresses of its own IP family, because Envoy's
         // `[::]` accepts no IPv4 (`ipv4_compat` in its `core/v3/address.proto`). A listener that
         // opens no socket conflicts only with the same address.
         let is_any = |other: &IpAddr| {
-            source != Source::HandedOver && other.is_ipv4() == ip.is_ipv4() && (other.is_unspecified() || ip.is_unspecified())
+            source != ConnectionSource::HandedOver && other.is_ipv4() == ip.is_ipv4() && (other.is_unspecified() || ip.is_unspecified())
         };
         if others.iter().any(|other| *other == ip || is_any(other)) {
             self.plan.warn(format!("{name} does not listen at {socket}: another listener does"));

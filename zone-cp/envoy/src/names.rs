@@ -7,7 +7,7 @@ use ursa_model::url::HttpsUrl;
 pub use ursa_zone_xds::names::{INBOUND, TRUST_BUNDLE, ZONE_EGRESS, inbound, pods};
 
 pub use super::plan::secret::{SPIRE_AGENT, SPIRE_BUNDLES};
-use super::plan::{Socket, listener::Direction};
+use super::plan::{IpAndPort, listener::ListenerDirection};
 
 /// Name of the cluster without hosts, for connections that have no destination.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
@@ -22,8 +22,12 @@ pub const POD: &str = "self_pod_";
 pub const SECOND_ADDRESS: &str = "@second-address";
 
 /// Name of the listener and cluster for redirected connections that match no other listener.
-pub fn passthrough(direction: Direction, ipv6: bool) -> String {
-    let direction = if direction == Direction::Inbound { "inbound" } else { "outbound" };
+pub fn passthrough(direction: ListenerDirection, ipv6: bool) -> String {
+    let direction = if direction == ListenerDirection::Inbound {
+        "inbound"
+    } else {
+        "outbound"
+    };
     format!("self_transparentproxy_passthrough_{direction}_ipv{}", if ipv6 { 6 } else { 4 })
 }
 
@@ -76,7 +80,7 @@ pub fn client_certificate(cluster: &str) -> String {
 
 /// Returns the name of an outbound listener, which is the destination's name. For an additional listener to the same destination, pass its
 /// socket as `second`. The socket is then appended to the name.
-pub fn outbound(destination: &str, second: Option<&Socket>) -> String {
+pub fn outbound(destination: &str, second: Option<&IpAndPort>) -> String {
     second.map_or_else(|| destination.to_owned(), |socket| format!("{destination}@{socket}"))
 }
 

@@ -21,10 +21,10 @@ use std::{net::IpAddr, time::Duration};
 use ursa_model::Kind;
 use ursa_model::on_demand::{FIRST_CALL, SKIP_POD_LOOKUPS, ZONE_UNREACHABLE};
 use ursa_zone_world::{
-    changes::Topic,
-    demand::{Chosen, Demand, MAX_POD_LOOKUPS},
-    ranges::Range,
-    world::World,
+    changes::DependencyTopic,
+    demand::{MAX_POD_LOOKUPS, OnDemandServices, OnDemandState},
+    ranges::CidrRange,
+    world::ZoneSnapshot,
 };
 use ursa_zone_xds::names::WANTED;
 
@@ -34,9 +34,9 @@ use crate::{
     names,
     outbound::own_addresses,
     plan::{
-        Cluster, Listener, Socket,
-        cluster::Members,
-        listener::{FilterChain, Handler, Prefix, Source, TcpProxy, Traffic},
+        ClusterPlan, IpAndPort, ListenerPlan,
+        cluster::ClusterDiscovery,
+        listener::{CidrPrefix, ConnectionHandler, ConnectionSource, FilterChain, FilterChainCondition, TcpProxy},
     },
 };
 
@@ -65,11 +65,11 @@ const LIMITS: [Limit; 2] = [
 /// Chooses the services that a sidecar gets on demand. Returns `None` if it gets every service that
 /// it may call. A proxy with a MeshProxyPatch always gets all, because a patch may name any
 /// cluster.
-pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen> {
+pub(super) fn choose(builder: &mut Builder<'_>, world: &ZoneSnapshot) -> Option<OnDemandServices> {
     let demand = builder.demand.filter(|demand| !demand.has_all)?;
     let spec = &builder.dataplane.spec;
     let has_list = spec.networking.transparent_proxying.as_ref()?.reachable_backends.is_some() || builder.mesh.is_closed;
-    let is_sidecar = !spec.is_zone_proxy() && builder.matched.gateway.is_none() && builder.outbounds == Some(Source::HandedOver);
+    let is_sidecar = !spec.is_zone_proxy() && builder.matched.gateway.is_none() && builder.outbounds == Some(ConnectionSource::HandedOver);
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
     let is_on_demand = builder.mesh.is_on_demand && is_sidecar && builder.files.is_some() && !has_list && !is_patched;
     is_on_demand.then(|| demand.choose(world, builder.mesh, &builder.dataplane.resource, &mut builder.reads))
@@ -77,7 +77,7 @@ pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen>
 
 /// Adds the filter chain that holds connections to unconfigured services to an outbound listener. Also adds the listener and clusters
 /// through which those connections continue.
-pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen: Option<&Chosen>) {
+pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut ListenerPlan, chosen: Option<&OnDemandServices>) {
     let (Some(demand), Some(files)) = (builder.demand, &builder.files) else {
         return;
     };
@@ -98,8 +98,8 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     // After a connection has waited for its service's configuration, Envoy passes it to a second listener. That listener has copies of the
     // outbound listener's filter chains. So if the address belongs to no service, the connection is handled like any other outbound
     // connection.
-    let second_pass = Listener {
-        socket: Socket {
+    let second_pass = ListenerPlan {
+        socket: IpAndPort {
             port: 0,
             ..listener.socket
         },
@@ -134,19 +134,19 @@ fn choose_by_matcher(chain: &mut FilterChain, family: IpAddr) {
     }
     let mut to = std::mem::take(&mut chain.addresses);
     if to.is_empty() {
-        to.push(Range::around(family, 0).into());
+        to.push(CidrRange::around(family, 0).into());
     }
     chain.name.get_or_insert_with(|| "blocked".into());
-    chain.takes = Some(Traffic {
+    chain.takes = Some(FilterChainCondition {
         to,
         port: chain.port.take(),
-        ..Traffic::default()
+        ..FilterChainCondition::default()
     });
 }
 
 /// Returns the connections that wait because their address may be a service's.
-fn of_services(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen) -> Traffic {
-    builder.reads.add(&Topic::Ranges);
+fn of_services(builder: &mut Builder<'_>, demand: &OnDemandState, chosen: &OnDemandServices) -> FilterChainCondition {
+    builder.reads.add(&DependencyTopic::Ranges);
     let mesh = builder.mesh;
     let ranges = mesh
         .directory
@@ -154,46 +154,49 @@ fn of_services(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen) -> T
         .all()
         .into_iter()
         .chain(mesh.cluster_ranges.iter().copied());
-    Traffic {
+    FilterChainCondition {
         to: match demand.scans {
             true => mesh.directory.addresses().map(exact).collect(),
-            false => ranges.map(Prefix::from).collect(),
+            false => ranges.map(CidrPrefix::from).collect(),
         },
         except: chosen.vacant.iter().copied().chain(own_addresses(builder)).map(exact).collect(),
-        ..Traffic::default()
+        ..FilterChainCondition::default()
     }
 }
 
 /// Returns the connections that wait because their address may be a Pod's.
-fn of_pods(builder: &mut Builder<'_>, demand: &Demand) -> Traffic {
-    builder.reads.add(&Topic::PodRanges);
+fn of_pods(builder: &mut Builder<'_>, demand: &OnDemandState) -> FilterChainCondition {
+    builder.reads.add(&DependencyTopic::PodRanges);
     let pods = &builder.mesh.pods;
     let asked = || demand.asked.iter().copied().filter(|address| pods.covers(*address));
     if asked().count() >= MAX_POD_LOOKUPS {
         return of_known_pods(builder, demand);
     }
-    Traffic {
-        to: pods.ranges().map(Prefix::from).collect(),
+    FilterChainCondition {
+        to: pods.ranges().map(CidrPrefix::from).collect(),
         except: asked().filter(|address| is_answered(demand, address)).map(exact).collect(),
         unless: Some(SKIP_POD_LOOKUPS),
-        ..Traffic::default()
+        ..FilterChainCondition::default()
     }
 }
 
 /// Returns the connections that wait, even during an outage of the zone, because a Pod of the mesh has their address.
-fn of_known_pods(builder: &mut Builder<'_>, demand: &Demand) -> Traffic {
-    builder.reads.add(&Topic::AnyPod);
+fn of_known_pods(builder: &mut Builder<'_>, demand: &OnDemandState) -> FilterChainCondition {
+    builder.reads.add(&DependencyTopic::AnyPod);
     let addresses = builder.mesh.pods.addresses();
     let to = addresses.filter(|address| !is_answered(demand, address)).map(exact).collect();
-    Traffic { to, ..Traffic::default() }
+    FilterChainCondition {
+        to,
+        ..FilterChainCondition::default()
+    }
 }
 
-fn is_answered(demand: &Demand, address: &IpAddr) -> bool {
+fn is_answered(demand: &OnDemandState, address: &IpAddr) -> bool {
     demand.asked.contains(address) && !demand.waiting.contains(address)
 }
 
 /// Builds a chain that holds those connections of `takes` that have the IP family of `family`.
-fn waiting_chain(name: &str, mut takes: Traffic, family: IpAddr) -> FilterChain {
+fn waiting_chain(name: &str, mut takes: FilterChainCondition, family: IpAddr) -> FilterChain {
     for ranges in [&mut takes.to, &mut takes.except] {
         ranges.retain(|range| range.ip.is_ipv4() == family.is_ipv4());
     }
@@ -210,18 +213,18 @@ fn waiting_chain(name: &str, mut takes: Traffic, family: IpAddr) -> FilterChain 
         name: Some(name.into()),
         takes: Some(takes),
         filters: LIMITS.map(Limit::filter).into_iter().chain([name_cluster()]).collect(),
-        ..FilterChain::new(Handler::Tcp(proxy))
+        ..FilterChain::new(ConnectionHandler::Tcp(proxy))
     }
 }
 
-fn to_second_pass(path: &str) -> Cluster {
-    Cluster {
+fn to_second_pass(path: &str) -> ClusterPlan {
+    ClusterPlan {
         stat_name: Some(names::ON_DEMAND.into()),
         sends_addresses: true,
-        ..Cluster::new(Members::Pipe(path.to_owned()), CONNECT_TIMEOUT)
+        ..ClusterPlan::new(ClusterDiscovery::Pipe(path.to_owned()), CONNECT_TIMEOUT)
     }
 }
 
-fn exact(address: IpAddr) -> Prefix {
-    Range::only(address).into()
+fn exact(address: IpAddr) -> CidrPrefix {
+    CidrRange::only(address).into()
 }

@@ -10,25 +10,25 @@ use std::{
 use ursa_model::{
     Kind, Kri,
     kind::{
-        dataplane::{ListenerType, Outbound},
+        dataplane::{DataplaneOutbound, ListenerType},
         mesh_service::{MeshService, ServiceState},
     },
     labels, service_labels,
 };
-use ursa_policy::{Backend, Parsed, name_of_outbound, resolve_outbound};
-use ursa_zone_world::{demand::Chosen, services::scales_from_zero, world::egress_zone};
+use ursa_policy::{DestinationPort, ParsedResource, name_of_outbound, resolve_outbound};
+use ursa_zone_world::{demand::OnDemandServices, services::scales_from_zero, world::egress_zone};
 
 use super::{
-    Builder, CONNECT_TIMEOUT, Plan,
+    Builder, CONNECT_TIMEOUT, ProxyConfigPlan,
     endpoints::Reach,
     names,
     plan::{
-        Cluster, Listener, RouteConfig, Socket, Target,
-        balancer::Balancer,
-        cluster::{HttpVersion, Members, UpstreamHttp},
-        listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
+        ClusterPlan, IpAndPort, ListenerPlan, RouteConfig, WeightedTarget,
+        balancer::BalancerPlan,
+        cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
+        listener::{ConnectionHandler, ConnectionSource, FilterChain, HttpManager, ListenerDirection, TcpProxy},
     },
-    policy::{self, holds, load_balancing::locality::Order, tcp_route::Split},
+    policy::{self, holds, load_balancing::locality::Order, tcp_route::TcpTrafficSplit},
     routes,
     tls::{self, Upstream},
 };
@@ -53,7 +53,7 @@ pub use shared::SharedParts;
 pub(super) use virtual_ips::own_addresses;
 
 /// Builds all outbounds. If the proxy loads its outbounds on demand, `chosen` lists the services to build them for.
-pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
+pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<OnDemandServices>) {
     let networking = &builder.dataplane.spec.networking;
     if networking.outbound.is_empty() && builder.outbounds.is_none() {
         return;
@@ -94,7 +94,7 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
     }
 }
 
-fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
+fn build_one(builder: &mut Builder<'_>, outbound: &DataplaneOutbound) {
     let Some(reference) = &outbound.backend_ref else {
         builder
             .plan
@@ -115,11 +115,11 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
         builder.plan.warn(format!("outbound {socket} is left out: there is no {reference}"));
         return;
     };
-    build_to(builder, &backend, socket, None, Source::OwnSocket);
+    build_to(builder, &backend, socket, None, ConnectionSource::OwnSocket);
 }
 
 /// Builds the listener for one port of a destination, and the clusters of its routes. `second` is the destination's IPv6 address.
-fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, second: Option<IpAddr>, source: Source) {
+fn build_to(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, socket: IpAndPort, second: Option<IpAddr>, source: ConnectionSource) {
     let port = match &builder.ports {
         Some(ports) => ports.get(builder, backend),
         None => Arc::new(CalledPort::new(builder, backend)),
@@ -140,13 +140,13 @@ fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, se
 }
 
 /// Builds a listener whose calls count for the port with the KRI `called`.
-fn listener(builder: &Builder<'_>, called: &str, socket: Socket, source: Source, handler: Handler) -> Listener {
+fn listener(builder: &Builder<'_>, called: &str, socket: IpAndPort, source: ConnectionSource, handler: ConnectionHandler) -> ListenerPlan {
     let mut chains = vec![FilterChain::new(handler)];
     builder.count_calls(called, &mut chains);
-    Listener {
+    ListenerPlan {
         socket,
         source,
-        direction: Direction::Outbound,
+        direction: ListenerDirection::Outbound,
         tls_inspector: false,
         crosses_zones: false,
         has_short_queue: false,
@@ -161,7 +161,7 @@ fn listener(builder: &Builder<'_>, called: &str, socket: Socket, source: Source,
 }
 
 /// Builds the handler for one port of a destination, and its routes if it speaks HTTP. Adds the clusters to the plan.
-fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name: &str) -> (Handler, Option<RouteConfig>) {
+fn handler_to(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, kri: &Kri, name: &str) -> (ConnectionHandler, Option<RouteConfig>) {
     let (destinations, matched) = (builder.destinations, builder.matched);
     let rules = |kind| matched.outbound.get(&kind).map(Arc::as_ref);
     for kind in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute] {
@@ -175,7 +175,7 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
         None => policy::http_route::routes(rules(Kind::MeshHTTPRoute), backend, destinations),
     };
     let (mut handler, routes) = if http.is_empty() {
-        (Handler::Tcp(tcp_proxy(builder, backend, name, split)), None)
+        (ConnectionHandler::Tcp(tcp_proxy(builder, backend, name, split)), None)
     } else {
         let mut may_hold = false;
         for used in policy::http_route::clusters(&http) {
@@ -197,10 +197,10 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
             needs_normalized_paths: reads_paths && !is_patched,
             ..routes::build(builder, backend, &http)
         };
-        (Handler::Http(manager), Some(routes))
+        (ConnectionHandler::Http(manager), Some(routes))
     };
     policy::outbound(matched, kri, &mut handler);
-    if let Handler::Tcp(tcp) = &mut handler {
+    if let ConnectionHandler::Tcp(tcp) = &mut handler {
         tcp.hashes_source = policy::load_balancing::has_affinity(backend);
         if backend.destination.is_joined() {
             policy::failover::connect(tcp);
@@ -210,7 +210,7 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
 }
 
 /// Builds the TCP proxy to a destination, or to the backends of a `split`. Adds the clusters to the plan.
-fn tcp_proxy(builder: &mut Builder<'_>, to: &Backend<'_>, name: &str, split: Option<Split>) -> TcpProxy {
+fn tcp_proxy(builder: &mut Builder<'_>, to: &DestinationPort<'_>, name: &str, split: Option<TcpTrafficSplit>) -> TcpProxy {
     let Some(split) = split else {
         build_cluster(builder, to);
         return TcpProxy::to(name);
@@ -226,28 +226,28 @@ fn tcp_proxy(builder: &mut Builder<'_>, to: &Backend<'_>, name: &str, split: Opt
 }
 
 /// Returns the weighted clusters of a split. The backends' clusters must already be in the plan.
-pub(super) fn tcp_targets(plan: &mut Plan, split: &Split) -> Vec<Target> {
+pub(super) fn tcp_targets(plan: &mut ProxyConfigPlan, split: &TcpTrafficSplit) -> Vec<WeightedTarget> {
     if split.nowhere > 0 {
-        let nobody = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+        let nobody = ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT);
         plan.clusters.entry(names::NO_DESTINATION.into()).or_insert(nobody);
     }
     routes::targets(&split.backends, split.nowhere, &plan.clusters)
 }
 
 /// Returns the address at which an outbound listens. The default IP is 127.0.0.1.
-fn socket(outbound: &Outbound) -> Option<Socket> {
+fn socket(outbound: &DataplaneOutbound) -> Option<IpAndPort> {
     let ip = match outbound.address.as_str() {
         "" => IpAddr::V4(Ipv4Addr::LOCALHOST),
         given => given.parse().ok()?,
     };
-    Some(Socket {
+    Some(IpAndPort {
         ip,
         port: u16::try_from(outbound.port).ok().filter(|p| *p != 0)?,
     })
 }
 
 /// Adds the cluster and endpoints of a destination, unless the plan has them already.
-pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
+pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &DestinationPort<'_>) {
     let name = backend.kri().to_string();
     build_cluster_as(builder, backend, name.clone());
     // A route may send requests to a TCP port. The sidecar there only forwards bytes, so the application must get what the caller speaks.
@@ -259,14 +259,14 @@ pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
 
 /// Adds a cluster, with its endpoints, through which the proxy itself calls a destination. Its name differs from that of an outbound's cluster,
 /// which may be shared with other proxies or loaded on demand.
-pub(super) fn build_system_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>, name: &str) {
+pub(super) fn build_system_cluster(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, name: &str) {
     let others = std::mem::take(&mut builder.eds_clusters);
     build_cluster_as(builder, backend, name.to_owned());
     let own = std::mem::replace(&mut builder.eds_clusters, others);
     builder.add_endpoints(own);
 }
 
-fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: String) {
+fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, name: String) {
     if builder.plan.clusters.contains_key(&name) {
         return;
     }
@@ -289,20 +289,21 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
             // Do not warn about a new service. It has no identities until its first proxy is ready,
             // and that is not a fault of the caller.
             let members = backend.destination.members();
-            let is_new =
-                |service: &Arc<Parsed<MeshService>>| service.spec.state == ServiceState::Unavailable && service.spec.identities.is_empty();
+            let is_new = |service: &Arc<ParsedResource<MeshService>>| {
+                service.spec.state == ServiceState::Unavailable && service.spec.identities.is_empty()
+            };
             if members.is_empty() || !members.iter().all(is_new) {
                 builder.plan.warn(format!("{name} has no endpoints: {reason}"));
             }
             (None, Reach::Nobody)
         }
     };
-    let mut cluster = Cluster {
+    let mut cluster = ClusterPlan {
         // Proxies speak HTTP/2 to each other, whatever the application speaks.
         http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
         tls,
         slow_start: service_labels::slow_start(backend.destination.service_labels()),
-        ..Cluster::new(Members::Eds, CONNECT_TIMEOUT)
+        ..ClusterPlan::new(ClusterDiscovery::Eds, CONNECT_TIMEOUT)
     };
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
@@ -312,7 +313,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, backend, !builder.lacks_route_filters);
     let has_reserve = policy::ejection::set_default(builder.matched, backend, &mut cluster);
     let reach = match reach {
-        Reach::Tls if cluster.balancer.as_ref().is_some_and(Balancer::hashes) => Reach::Hashed,
+        Reach::Tls if cluster.balancer.as_ref().is_some_and(BalancerPlan::hashes) => Reach::Hashed,
         other => other,
     };
     if reach == Reach::Tls {

@@ -7,18 +7,20 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 use envoy_types::pb::envoy::config::core::v3::{HttpUri, http_uri::HttpUpstreamType};
 use serde::Serialize;
 use ursa_model::{
-    kind::mesh_external_service::{Endpoint, Match, MeshExternalService, SanMatchType, Tls, TlsVersion, VerificationMode},
+    kind::mesh_external_service::{
+        ExternalEndpoint, ExternalServiceMatch, ExternalServiceTls, MeshExternalService, SanMatchType, TlsVersion, VerificationMode,
+    },
     url::HttpsUrl,
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use super::{
     Builder, CONNECT_TIMEOUT,
     encode::duration,
     names,
     plan::{
-        Cluster, Secret, TextMatch,
-        cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
+        ClusterPlan, SdsSecret, TextMatch,
+        cluster::{ClusterDiscovery, ExternalServer, ExternalServerTls, HttpVersion, TrustedCaSource, UpstreamHttp},
         protocol::HttpProtocol,
     },
     policy::failover,
@@ -31,16 +33,16 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Returns the reason why the cluster has no usable server.
-pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, name: &str) -> Result<Cluster, String> {
+pub(super) fn cluster(builder: &mut Builder<'_>, service: &ParsedResource<MeshExternalService>, name: &str) -> Result<ClusterPlan, String> {
     if let Some(function) = service.spec.function() {
         let url = function.map_err(|found| found.to_string())?.url;
         let mut spec = at_url(&url, &service.spec.matching.protocol);
-        spec.tls = Some(Tls {
+        spec.tls = Some(ExternalServiceTls {
             enabled: true,
             ..service.spec.tls.clone().unwrap_or_default()
         });
         let resource = service.resource.clone();
-        let mut cluster = cluster(builder, &Parsed { resource, spec }, name)?;
+        let mut cluster = cluster(builder, &ParsedResource { resource, spec }, name)?;
         let speaks_http2 = cluster.http.as_ref().is_some_and(|http| http.version == HttpVersion::Http2);
         cluster.server_tls.iter_mut().for_each(|tls| tls.offers_http2 = speaks_http2);
         return Ok(cluster);
@@ -62,10 +64,10 @@ pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalSe
             .warn(format!("{name}: the name {} does not resolve in this zone", endpoint.address));
     }
     let protocol = HttpProtocol::parse(&service.spec.matching.protocol);
-    let mut cluster = Cluster {
+    let mut cluster = ClusterPlan {
         http: protocol.map(|protocol| UpstreamHttp::plain(protocol.version())),
         server_tls: tls,
-        ..Cluster::new(Members::Outside(servers), CONNECT_TIMEOUT)
+        ..ClusterPlan::new(ClusterDiscovery::Outside(servers), CONNECT_TIMEOUT)
     };
     // Enable outlier detection. Without it, Envoy would not know when to fail over to the next priority.
     if service.spec.endpoints.len() > 1 {
@@ -77,11 +79,11 @@ pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalSe
 /// Builds an external service with a single server at this URL.
 fn at_url(url: &HttpsUrl, protocol: &str) -> MeshExternalService {
     MeshExternalService {
-        matching: Match {
+        matching: ExternalServiceMatch {
             protocol: protocol.into(),
-            ..Match::default()
+            ..ExternalServiceMatch::default()
         },
-        endpoints: vec![Endpoint {
+        endpoints: vec![ExternalEndpoint {
             address: url.host.clone(),
             port: url.port.into(),
             priority: None,
@@ -109,13 +111,13 @@ impl TokenServer {
                 builder
                     .plan
                     .secrets
-                    .insert(secret.clone(), Secret::Authorities { pem: pem.clone() });
-                Authorities::Secret(secret)
+                    .insert(secret.clone(), SdsSecret::Authorities { pem: pem.clone() });
+                TrustedCaSource::Secret(secret)
             }
-            (None, Some(file)) => Authorities::File(file.to_owned()),
+            (None, Some(file)) => TrustedCaSource::File(file.to_owned()),
             (None, None) => return Err("the proxy's machine has no CA bundle: install ca-certificates there".into()),
         };
-        let tls = ServerTls {
+        let tls = ExternalServerTls {
             sni: dns_name(&url.host).unwrap_or_default().to_owned(),
             oldest: TlsVersion::V12,
             newest: TlsVersion::V13,
@@ -125,10 +127,10 @@ impl TokenServer {
             renegotiates: false,
             offers_http2: false,
         };
-        let members = Members::Outside(servers(&at_url(&url, "http"), Some(&tls)));
-        let cluster = Cluster {
+        let members = ClusterDiscovery::Outside(servers(&at_url(&url, "http"), Some(&tls)));
+        let cluster = ClusterPlan {
             server_tls: Some(tls),
-            ..Cluster::new(members, CONNECT_TIMEOUT)
+            ..ClusterPlan::new(members, CONNECT_TIMEOUT)
         };
         builder.plan.clusters.insert(name.clone(), cluster);
         Ok(Self {
@@ -151,13 +153,13 @@ fn dns_name(address: &str) -> Option<&str> {
     address.parse::<IpAddr>().is_err().then(|| address.trim_end_matches('.'))
 }
 
-fn servers(service: &MeshExternalService, tls: Option<&ServerTls>) -> Vec<Server> {
+fn servers(service: &MeshExternalService, tls: Option<&ExternalServerTls>) -> Vec<ExternalServer> {
     // Renumber the priorities, because Envoy requires them without gaps.
     let priorities: BTreeSet<u32> = service.endpoints.iter().map(|e| e.priority.unwrap_or(0)).collect();
     let rank = |priority: u32| (0..).zip(&priorities).find(|(_, p)| **p == priority).map_or(0, |(rank, _)| rank);
     let known_as = tls.map(|tls| tls.sni.as_str()).filter(|name| !name.is_empty());
     let default_port = if tls.is_some() { 443 } else { 80 };
-    let server = |endpoint: &Endpoint| {
+    let server = |endpoint: &ExternalEndpoint| {
         let port = u16::try_from(endpoint.port).ok().filter(|port| *port != 0)?;
         let is_nowhere = endpoint
             .address
@@ -170,20 +172,25 @@ fn servers(service: &MeshExternalService, tls: Option<&ServerTls>) -> Vec<Server
             port if port == default_port => host.to_owned(),
             port => format!("{host}:{port}"),
         });
-        Some(Server {
+        Some(ExternalServer {
             address: endpoint.address.clone(),
             port,
             priority: rank(endpoint.priority.unwrap_or(0)),
             host,
         })
     };
-    let mut servers: Vec<Server> = service.endpoints.iter().filter_map(server).collect();
+    let mut servers: Vec<ExternalServer> = service.endpoints.iter().filter_map(server).collect();
     servers.sort();
     servers.dedup();
     servers
 }
 
-fn server_tls(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, tls: &Tls, name: &str) -> Result<ServerTls, String> {
+fn server_tls(
+    builder: &mut Builder<'_>,
+    service: &ParsedResource<MeshExternalService>,
+    tls: &ExternalServiceTls,
+    name: &str,
+) -> Result<ExternalServerTls, String> {
     let verification = tls.verification.clone().unwrap_or_default();
     let material = match builder.mesh.materials.get(service.resource.name()) {
         Some(found) => found.clone()?,
@@ -198,10 +205,10 @@ fn server_tls(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, 
         VerificationMode::Secured | VerificationMode::SkipSAN => Some(match material.authorities {
             Some(pem) => {
                 let secret = names::authorities(name);
-                builder.plan.secrets.insert(secret.clone(), Secret::Authorities { pem });
-                Authorities::Secret(secret)
+                builder.plan.secrets.insert(secret.clone(), SdsSecret::Authorities { pem });
+                TrustedCaSource::Secret(secret)
             }
-            None => Authorities::File(
+            None => TrustedCaSource::File(
                 builder
                     .system_ca
                     .as_deref()
@@ -227,13 +234,16 @@ fn server_tls(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, 
         });
     let certificate = material.client.map(|(chain_pem, key_pem)| {
         let secret = names::client_certificate(name);
-        builder.plan.secrets.insert(secret.clone(), Secret::Identity { chain_pem, key_pem });
+        builder
+            .plan
+            .secrets
+            .insert(secret.clone(), SdsSecret::Identity { chain_pem, key_pem });
         secret
     });
     let version = tls.version.unwrap_or_default();
     let said = |version: Option<TlsVersion>, default| version.filter(|v| *v != TlsVersion::Auto).unwrap_or(default);
     let newest = said(version.max, TlsVersion::V13);
-    Ok(ServerTls {
+    Ok(ExternalServerTls {
         sni: sni.unwrap_or_default(),
         oldest: said(version.min, TlsVersion::V12).min(newest),
         newest,

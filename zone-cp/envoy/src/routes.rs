@@ -3,31 +3,33 @@
 
 use std::collections::BTreeMap;
 
-use ursa_model::kind::mesh_http_route::{Filter, HeaderModifier, PathRewrite as ModelRewrite, PathRewriteType, RequestRedirect};
+use ursa_model::kind::mesh_http_route::{HeaderModifier, HttpRouteFilter, PathRewrite as ModelRewrite, PathRewriteType, RequestRedirect};
 use ursa_policy::{
-    Backend,
-    paths::{Matched, replaced_prefix, rooted},
+    DestinationPort,
+    paths::{PathMatchExtent, replaced_prefix, rooted},
 };
 
 use super::{
     Builder, names,
     plan::{
-        RouteConfig, Target,
-        balancer::{HashPolicy, Hashed},
-        route::{Action, Forward, HeaderEdits, Mirror, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
+        RouteConfig, WeightedTarget,
+        balancer::{HashPolicyPlan, HashSource},
+        route::{
+            ForwardAction, HeaderEdits, MirrorPlan, PathRewritePlan, RedirectPath, RedirectPlan, RouteActionPlan, RouteMatch, RoutePlan,
+        },
     },
     policy::{
         self, holds,
-        http_route::{Route as PolicyRoute, RouteBackend},
+        http_route::{ResolvedHttpRoute, RouteBackend},
         matches::{WHOLE, matcher, paths, percentage},
     },
 };
 
 /// Builds the route configuration of a destination. The clusters of its routes must already be in the plan.
-pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRoute]) -> RouteConfig {
+pub(super) fn build(builder: &Builder<'_>, to: &DestinationPort<'_>, routes: &[ResolvedHttpRoute]) -> RouteConfig {
     let mut routes = Vec::from_iter(routes.iter().flat_map(|route| of_policy(builder, Some(to), route)));
     for route in routes.iter_mut().filter(|_| to.port.app_protocol == "http") {
-        if let Action::Forward(forward) = &mut route.action {
+        if let RouteActionPlan::Forward(forward) = &mut route.action {
             forward.buffer_limit = Some(crate::capacity::RETRIED_BODY);
         }
     }
@@ -39,7 +41,7 @@ pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRou
 
 /// Builds the Envoy routes for one policy route. `to` is the destination whose timeouts and retries
 /// apply. It is `None` for a route that forwards nothing.
-pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: &PolicyRoute) -> Vec<Route> {
+pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&DestinationPort<'_>>, route: &ResolvedHttpRoute) -> Vec<RoutePlan> {
     let mut out = Vec::new();
     let edits = Edits::of(route, &builder.plan.clusters);
     let targets = targets(&route.backends, 0, &builder.plan.clusters);
@@ -47,7 +49,7 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
     let hold = holds::of_route(builder, &route.backends);
     for (path, prefix) in paths(&route.matching) {
         let matcher = matcher(&route.matching, path);
-        let make = |share, action, edits: &Edits| Route {
+        let make = |share, action, edits: &Edits| RoutePlan {
             name: route.name.clone(),
             matcher: RouteMatch { share, ..matcher.clone() },
             action,
@@ -57,14 +59,14 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
             filters: Vec::new(),
         };
         if let Some(redirect) = &edits.redirect {
-            out.push(make(None, Action::Redirect(to_redirect(redirect, prefix)), &edits));
+            out.push(make(None, RouteActionPlan::Redirect(to_redirect(redirect, prefix)), &edits));
             continue;
         }
         if let Some(share) = failing {
             let share = (share < WHOLE).then_some(share);
             out.push(make(
                 share,
-                Action::Respond {
+                RouteActionPlan::Respond {
                     status: route.error_status,
                     body: "",
                 },
@@ -74,26 +76,26 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
                 continue;
             }
         }
-        let mut forward = Forward {
+        let mut forward = ForwardAction {
             targets: targets.clone(),
             host_rewrite: edits.host.clone(),
             path_rewrite: edits.path.as_ref().and_then(|p| to_rewrite(p, prefix)),
             mirrors: edits.mirrors.clone(),
-            ..Forward::default()
+            ..ForwardAction::default()
         };
         if let Some(to) = to {
             policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
             if forward.hash.is_empty() && policy::load_balancing::has_affinity(to) {
-                forward.hash.push(HashPolicy {
-                    of: Hashed::SourceIp,
+                forward.hash.push(HashPolicyPlan {
+                    of: HashSource::SourceIp,
                     terminal: false,
                 });
             }
         }
         forward.timeout = route.timeout.or(forward.timeout);
-        out.push(Route {
+        out.push(RoutePlan {
             filters: hold.iter().cloned().collect(),
-            ..make(None, Action::Forward(Box::new(forward)), &edits)
+            ..make(None, RouteActionPlan::Forward(Box::new(forward)), &edits)
         });
     }
     out
@@ -102,7 +104,11 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
 /// Converts backends to weighted clusters, and merges duplicates. Weights are scaled down if their
 /// sum exceeds Envoy's limit. `nowhere` is the weight of the traffic that is refused because it has
 /// no backend.
-pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeMap<String, super::plan::Cluster>) -> Vec<Target> {
+pub(super) fn targets(
+    backends: &[RouteBackend],
+    nowhere: u32,
+    clusters: &BTreeMap<String, super::plan::ClusterPlan>,
+) -> Vec<WeightedTarget> {
     let mut weights: Vec<(String, u64)> = Vec::new();
     if nowhere > 0 {
         weights.push((names::NO_DESTINATION.to_owned(), nowhere.into()));
@@ -126,7 +132,7 @@ pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeM
     };
     let weights = weights.into_iter();
     weights
-        .map(|(cluster, w)| Target {
+        .map(|(cluster, w)| WeightedTarget {
             cluster,
             weight: u32::try_from(w / scale).unwrap_or(u32::MAX).max(1),
         })
@@ -135,7 +141,7 @@ pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeM
 
 /// Returns the share of requests that fail because their backend is unknown, in millionths. Returns
 /// `None` if no request fails.
-fn failing_share(route: &PolicyRoute, nowhere: bool) -> Option<u32> {
+fn failing_share(route: &ResolvedHttpRoute, nowhere: bool) -> Option<u32> {
     if nowhere {
         return Some(WHOLE);
     }
@@ -152,11 +158,11 @@ struct Edits<'a> {
     redirect: Option<&'a RequestRedirect>,
     host: Option<String>,
     path: Option<&'a ModelRewrite>,
-    mirrors: Vec<Mirror>,
+    mirrors: Vec<MirrorPlan>,
 }
 
 impl<'a> Edits<'a> {
-    fn of(route: &'a PolicyRoute, clusters: &BTreeMap<String, super::plan::Cluster>) -> Self {
+    fn of(route: &'a ResolvedHttpRoute, clusters: &BTreeMap<String, super::plan::ClusterPlan>) -> Self {
         let mut out = Self::default();
         for (index, filter) in route.filters.iter().enumerate() {
             out.add(filter);
@@ -164,7 +170,7 @@ impl<'a> Edits<'a> {
             if let Some((mirror, cluster)) = mirror
                 && clusters.contains_key(&cluster.to_string())
             {
-                out.mirrors.push(Mirror {
+                out.mirrors.push(MirrorPlan {
                     cluster: cluster.to_string(),
                     share: percentage(mirror.percentage.as_ref()),
                 });
@@ -173,7 +179,7 @@ impl<'a> Edits<'a> {
         out
     }
 
-    fn add(&mut self, filter: &'a Filter) {
+    fn add(&mut self, filter: &'a HttpRouteFilter) {
         let edit = |out: &mut HeaderEdits, modifier: &HeaderModifier| {
             let pairs = |list: &Option<Vec<ursa_model::kind::mesh_http_route::HeaderValue>>| -> Vec<(String, String)> {
                 list.iter().flatten().map(|h| (h.name.clone(), h.value.clone())).collect()
@@ -199,29 +205,29 @@ impl<'a> Edits<'a> {
 }
 
 /// Builds a path rewrite. `matched` says which part of the path the route matched. Returns `None` if the rewrite has no value.
-fn to_rewrite(rewrite: &ModelRewrite, matched: Matched) -> Option<PathRewrite> {
+fn to_rewrite(rewrite: &ModelRewrite, matched: PathMatchExtent) -> Option<PathRewritePlan> {
     match rewrite.kind {
         PathRewriteType::ReplaceFullPath => {
             let path = rooted(rewrite.replace_full_path.as_deref()?);
             // In a substitution a backslash starts a reference to a group.
-            Some(PathRewrite::Regex {
+            Some(PathRewritePlan::Regex {
                 pattern: "^/.*$".into(),
                 with: path.replace('\\', "\\\\"),
             })
         }
-        PathRewriteType::ReplacePrefixMatch => Some(PathRewrite::Prefix(replaced_prefix(rewrite, matched)?)),
+        PathRewriteType::ReplacePrefixMatch => Some(PathRewritePlan::Prefix(replaced_prefix(rewrite, matched)?)),
     }
 }
 
-fn to_redirect(redirect: &RequestRedirect, matched: Matched) -> Redirect {
-    Redirect {
+fn to_redirect(redirect: &RequestRedirect, matched: PathMatchExtent) -> RedirectPlan {
+    RedirectPlan {
         scheme: redirect.scheme.map(|s| s.as_str().to_owned()),
         host: redirect.hostname.clone(),
         port: redirect.port,
         status: redirect.status_code,
         path: redirect.path.as_ref().and_then(|path| match path.kind {
             PathRewriteType::ReplaceFullPath => Some(RedirectPath::Full(rooted(path.replace_full_path.as_deref()?))),
-            PathRewriteType::ReplacePrefixMatch => Some(RedirectPath::Rewrite(PathRewrite::Prefix(replaced_prefix(path, matched)?))),
+            PathRewriteType::ReplacePrefixMatch => Some(RedirectPath::Rewrite(PathRewritePlan::Prefix(replaced_prefix(path, matched)?))),
         }),
     }
 }

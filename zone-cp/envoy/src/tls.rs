@@ -8,22 +8,22 @@ use ursa_model::{
     kind::{dataplane::Dataplane, mesh_identity::MeshIdentity},
     labels::K8S_NAMESPACE,
 };
-use ursa_policy::{Backend, Matched, Parsed, identity::selecting};
+use ursa_policy::{DestinationPort, ParsedResource, ProxyPolicies, identity::selecting};
 use ursa_zone_world::{
-    authority::Authority,
+    authority::CaState,
     identity,
     proxy::{IssuedSvid, NewStream},
     services::{is_local, takes_tls},
-    world::{Egresses, MeshWorld, World, egress_zone, ids_of_other_zone},
+    world::{MeshSnapshot, ZoneEgresses, ZoneSnapshot, egress_zone, ids_of_other_zone},
 };
 
 use super::{
     names,
     plan::{
-        Plan, Secret,
-        cluster::{Cluster, HttpVersion, Members, UpstreamHttp, UpstreamTls},
+        ProxyConfigPlan, SdsSecret,
+        cluster::{ClusterDiscovery, ClusterPlan, HttpVersion, UpstreamHttp, UpstreamTls},
         listener::DownstreamTls,
-        tls::TlsTerms,
+        tls::TlsParams,
     },
 };
 
@@ -53,7 +53,7 @@ pub(super) struct MeshTls {
     pub(super) trust: &'static str,
     /// The sorted `spiffe://<trust domain>/` prefixes of all trusted domains.
     pub(super) prefixes: Vec<String>,
-    pub(super) terms: TlsTerms,
+    pub(super) terms: TlsParams,
 }
 
 impl MeshTls {
@@ -81,13 +81,13 @@ impl MeshTls {
 
 /// Finds out how a proxy is secured, and puts its secrets into the plan.
 pub(super) fn security(
-    world: &World,
-    mesh: &MeshWorld,
-    dataplane: &Parsed<Dataplane>,
-    matched: &Matched,
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
+    dataplane: &ParsedResource<Dataplane>,
+    matched: &ProxyPolicies,
     svid: Option<&Arc<IssuedSvid>>,
     stream: Option<&NewStream>,
-    plan: &mut Plan,
+    plan: &mut ProxyConfigPlan,
 ) -> Security {
     for identity in selecting(mesh.identities.iter(), dataplane) {
         if let Some(why) = mesh.why_not_in_force(identity) {
@@ -99,7 +99,7 @@ pub(super) fn security(
         }
     }
     if let Some(chosen) = mesh.spire_identity(dataplane) {
-        let terms = TlsTerms::of(matched, &mesh.policies);
+        let terms = TlsParams::of(matched, &mesh.policies);
         return by_spire(world, chosen, dataplane, stream, plan).map_or_else(Security::Broken, |identity| {
             Security::Mutual(MeshTls {
                 identity,
@@ -118,10 +118,10 @@ pub(super) fn security(
         return Security::Broken("no trust domain has a usable certificate authority".into());
     }
     let prefixes = domains.keys().map(|domain| format!("spiffe://{domain}/")).collect();
-    plan.secrets.insert(names::TRUST_BUNDLE.into(), Secret::Trust { domains });
+    plan.secrets.insert(names::TRUST_BUNDLE.into(), SdsSecret::Trust { domains });
     plan.secrets.insert(
         svid.secret_name.clone(),
-        Secret::Identity {
+        SdsSecret::Identity {
             chain_pem: svid.chain_pem.clone(),
             key_pem: svid.key_pem.clone(),
         },
@@ -130,17 +130,17 @@ pub(super) fn security(
         identity: svid.secret_name.clone(),
         trust: names::TRUST_BUNDLE,
         prefixes,
-        terms: TlsTerms::of(matched, &mesh.policies),
+        terms: TlsParams::of(matched, &mesh.policies),
     })
 }
 
 /// Puts the cluster of the SPIRE agent into the plan. Returns the proxy's SPIFFE ID, which is the name of its certificate at the agent.
 fn by_spire(
-    world: &World,
-    chosen: &Parsed<MeshIdentity>,
-    dataplane: &Parsed<Dataplane>,
+    world: &ZoneSnapshot,
+    chosen: &ParsedResource<MeshIdentity>,
+    dataplane: &ParsedResource<Dataplane>,
     stream: Option<&NewStream>,
-    plan: &mut Plan,
+    plan: &mut ProxyConfigPlan,
 ) -> Result<String, String> {
     let id = identity::spiffe_id(chosen, world.zone.as_str(), dataplane).map_err(|why| why.to_string())?;
     let socket = stream.and_then(|stream| stream.spire_socket.as_deref());
@@ -152,10 +152,10 @@ fn by_spire(
     }
     let spire = chosen.spec.provider.as_ref().and_then(|provider| provider.spire.as_ref());
     let timeout = spire.and_then(|spire| spire.agent.as_ref()?.timeout).map(|timeout| timeout.0);
-    let agent = Cluster {
+    let agent = ClusterPlan {
         http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
-        ..Cluster::new(
-            Members::Pipe(socket.unwrap_or(SPIRE_SOCKET).to_owned()),
+        ..ClusterPlan::new(
+            ClusterDiscovery::Pipe(socket.unwrap_or(SPIRE_SOCKET).to_owned()),
             timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(SPIRE_TIMEOUT),
         )
     };
@@ -166,29 +166,29 @@ fn by_spire(
 /// Decides how a proxy without a certificate is secured. It uses plaintext in three cases: no MeshIdentity selects it, its MeshIdentity
 /// issues no certificates, or the zone is still generating the CA of a new MeshIdentity. The last case keeps traffic flowing until the
 /// certificate arrives.
-fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Security {
+fn without_certificate(world: &ZoneSnapshot, mesh: &MeshSnapshot, dataplane: &ParsedResource<Dataplane>) -> Security {
     let chosen = mesh.identities_of(dataplane).first().copied();
     let Some(chosen) = chosen.filter(|chosen| asks_for_tls(mesh, chosen)) else {
         return Security::None;
     };
     let name = chosen.resource.display_name();
     match mesh.authority(chosen) {
-        Authority::NotNeeded => Security::None,
-        Authority::Missing(_) | Authority::Untrusted(_) => Security::Broken(format!("MeshIdentity {name} is about to get another CA")),
-        Authority::Ready(_) | Authority::Spire => {
+        CaState::NotNeeded => Security::None,
+        CaState::Missing(_) | CaState::Untrusted(_) => Security::Broken(format!("MeshIdentity {name} is about to get another CA")),
+        CaState::Ready(_) | CaState::Spire => {
             Security::Broken(format!("MeshIdentity {name} selects it, and no certificate is issued to it"))
         }
-        Authority::Failed(why) => Security::Broken(format!("MeshIdentity {name} cannot issue in zone {}: {why}", world.zone)),
+        CaState::Failed(why) => Security::Broken(format!("MeshIdentity {name} cannot issue in zone {}: {why}", world.zone)),
     }
 }
 
 /// Whether the proxies that this MeshIdentity selects must use TLS. While the CA of a new MeshIdentity is still being generated, they keep
 /// using plaintext.
-fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
+fn asks_for_tls(mesh: &MeshSnapshot, identity: &ParsedResource<MeshIdentity>) -> bool {
     match mesh.authority(identity) {
-        Authority::NotNeeded => false,
-        Authority::Missing(_) | Authority::Untrusted(_) => identity::was_ready(&identity.resource),
-        Authority::Ready(_) | Authority::Spire | Authority::Failed(_) => true,
+        CaState::NotNeeded => false,
+        CaState::Missing(_) | CaState::Untrusted(_) => identity::was_ready(&identity.resource),
+        CaState::Ready(_) | CaState::Spire | CaState::Failed(_) => true,
     }
 }
 
@@ -205,7 +205,7 @@ pub(super) enum Upstream {
 
 /// Decides whether and how a proxy uses TLS to a port. Source: Kuma,
 /// `pkg/plugins/policies/core/xds/meshroute/clusters.go`.
-pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) -> Upstream {
+pub(super) fn upstream(security: &Security, mesh: &MeshSnapshot, to: &DestinationPort<'_>) -> Upstream {
     if let Some(service) = to.destination.outside() {
         let egresses = match egress_zone(mesh, service) {
             Some(zone) => ids_of_other_zone(mesh, zone),
@@ -237,7 +237,7 @@ pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) 
 }
 
 /// Returns the SPIFFE IDs that a proxy of this zone may present. Empty if it accepts no TLS.
-pub(super) fn ids_of(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Vec<String> {
+pub(super) fn ids_of(mesh: &MeshSnapshot, dataplane: &ParsedResource<Dataplane>) -> Vec<String> {
     let issuing = mesh
         .identities_of(dataplane)
         .into_iter()
@@ -257,7 +257,7 @@ pub(super) fn to_sidecars(security: &Security, ids: BTreeSet<String>) -> Upstrea
 }
 
 /// SPIFFE ids of this zone's egresses, or why they cannot be called.
-fn own_egresses(egresses: &Egresses) -> Result<Vec<String>, String> {
+fn own_egresses(egresses: &ZoneEgresses) -> Result<Vec<String>, String> {
     if egresses.proxies.is_empty() {
         return Err("this zone has no egress; run a zone-ingress with --egress-port".into());
     }
@@ -268,7 +268,7 @@ fn own_egresses(egresses: &Egresses) -> Result<Vec<String>, String> {
 }
 
 /// Decides how to call an external service through a zone egress with one of these IDs.
-fn to_egress(security: &Security, egresses: Result<Vec<String>, String>, to: &Backend<'_>) -> Upstream {
+fn to_egress(security: &Security, egresses: Result<Vec<String>, String>, to: &DestinationPort<'_>) -> Upstream {
     let ids = match egresses {
         Ok(ids) => ids,
         Err(reason) => return Upstream::Closed(reason),
@@ -283,7 +283,7 @@ fn to_egress(security: &Security, egresses: Result<Vec<String>, String>, to: &Ba
     mutual(own, ids, to)
 }
 
-fn mutual(own: &MeshTls, sans: Vec<String>, to: &Backend<'_>) -> Upstream {
+fn mutual(own: &MeshTls, sans: Vec<String>, to: &DestinationPort<'_>) -> Upstream {
     let Some(sni) = to.sent_sni() else {
         return Upstream::Closed("its name cannot be an SNI".into());
     };

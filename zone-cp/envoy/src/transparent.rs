@@ -13,18 +13,20 @@ use ursa_model::{
     Kind,
     kind::{
         dataplane::Dataplane,
-        mesh_passthrough::{Conf, Mode},
+        mesh_passthrough::{PassthroughConf, PassthroughMode},
     },
     service_labels::is_pod,
 };
-use ursa_zone_world::demand::Chosen;
+use ursa_zone_world::demand::OnDemandServices;
 
 use super::{
     Builder, names, on_demand,
     plan::{
-        Cluster, Listener, Plan, Socket,
-        cluster::Members,
-        listener::{Direction, FilterChain, Handler, Ports, Prefix, Source, TcpProxy, Traffic},
+        ClusterPlan, IpAndPort, ListenerPlan, ProxyConfigPlan,
+        cluster::ClusterDiscovery,
+        listener::{
+            CidrPrefix, ConnectionHandler, ConnectionSource, FilterChain, FilterChainCondition, ListenerDirection, PortFilter, TcpProxy,
+        },
     },
     policy::{
         self,
@@ -64,10 +66,10 @@ impl Redirected {
 
     /// Returns how calls to virtual IPs reach Envoy. If `binds` is set, the proxy listens on the virtual IPs itself, and nothing is
     /// redirected.
-    pub(super) fn outbounds(self, binds: bool) -> Option<Source> {
+    pub(super) fn outbounds(self, binds: bool) -> Option<ConnectionSource> {
         match binds {
-            true => Some(Source::OwnSocket),
-            false => self.outbound.map(|_| Source::HandedOver),
+            true => Some(ConnectionSource::OwnSocket),
+            false => self.outbound.map(|_| ConnectionSource::HandedOver),
         }
     }
 
@@ -80,38 +82,43 @@ impl Redirected {
 
 /// Builds the listeners that receive redirected connections. `chosen` is set if the proxy loads services on demand, and has the services
 /// that it currently gets.
-pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
+pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&OnDemandServices>) {
     let Redirected { inbound, outbound, .. } = builder.redirected;
     if let Some(port) = inbound {
         let anywhere = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
         let is_closed = is_closed(builder);
-        redirected(builder, Direction::Inbound, port, anywhere, None, |plan, family, name| {
+        redirected(builder, ListenerDirection::Inbound, port, anywhere, None, |plan, family, name| {
             if is_closed {
                 return vec![to(names::NO_DESTINATION)].into();
             }
-            let passed_on = Cluster {
+            let passed_on = ClusterPlan {
                 source: TO_APPLICATION.into_iter().find(|ip| ip.is_ipv6() == (family == Family::V6)),
-                ..Cluster::new(Members::OriginalDestination, CONNECT_TIMEOUT)
+                ..ClusterPlan::new(ClusterDiscovery::OriginalDestination, CONNECT_TIMEOUT)
             };
             plan.clusters.insert(name.into(), passed_on);
             vec![to(name)].into()
         });
     }
-    if let Some(port) = outbound.filter(|_| builder.outbounds == Some(Source::HandedOver)) {
+    if let Some(port) = outbound.filter(|_| builder.outbounds == Some(ConnectionSource::HandedOver)) {
         // Listen only on loopback. Redirected outgoing connections of this machine arrive there, and other machines cannot connect to it.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         let said = passthrough::of(builder.matched, builder.mesh.is_closed);
-        let virtual_ips = builder.mesh.directory.virtual_ips.all().map(Prefix::from);
-        redirected(builder, Direction::Outbound, port, loopback, chosen, |plan, family, name| {
-            way_out(plan, &said, virtual_ips, family, name)
-        });
+        let virtual_ips = builder.mesh.directory.virtual_ips.all().map(CidrPrefix::from);
+        redirected(
+            builder,
+            ListenerDirection::Outbound,
+            port,
+            loopback,
+            chosen,
+            |plan, family, name| way_out(plan, &said, virtual_ips, family, name),
+        );
     } else if builder.matched.proxy.contains_key(&Kind::MeshPassthrough) && builder.dataplane.spec.networking.listeners.is_empty() {
         builder
             .plan
             .warn("MeshPassthrough has no effect: the Dataplane has no transparentProxying.redirectPortOutbound".into());
     }
     if inbound.or(outbound).is_some() {
-        let nobody = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+        let nobody = ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT);
         builder.plan.clusters.insert(names::NO_DESTINATION.into(), nobody);
     }
 }
@@ -147,7 +154,7 @@ fn families(ipv6: bool) -> impl Iterator<Item = Family> {
 /// The filter chains for connections that no other listener takes.
 struct Chains {
     chains: Vec<FilterChain>,
-    first_bytes: Option<Ports>,
+    first_bytes: Option<PortFilter>,
 }
 
 impl From<Vec<FilterChain>> for Chains {
@@ -158,30 +165,30 @@ impl From<Vec<FilterChain>> for Chains {
 
 fn redirected(
     builder: &mut Builder<'_>,
-    direction: Direction,
+    direction: ListenerDirection,
     port: u16,
     addresses: [IpAddr; 2],
-    chosen: Option<&Chosen>,
-    chains: impl Fn(&mut Plan, Family, &str) -> Chains,
+    chosen: Option<&OnDemandServices>,
+    chains: impl Fn(&mut ProxyConfigPlan, Family, &str) -> Chains,
 ) {
     for (family, ip) in families(builder.redirected.ipv6).zip(addresses) {
         let name = names::passthrough(direction, family == Family::V6);
         let Chains { mut chains, first_bytes } = chains(&mut builder.plan, family, &name);
-        if direction == Direction::Outbound {
+        if direction == ListenerDirection::Outbound {
             builder.count_calls(ursa_traffic::outcome::PASSTHROUGH, &mut chains);
         }
         chains.insert(0, to_itself(port, chains.iter().any(|chain| chain.takes.is_some())));
-        if direction == Direction::Outbound {
+        if direction == ListenerDirection::Outbound {
             chains.iter_mut().for_each(|chain| policy::passthrough(builder.matched, chain));
         }
-        let mut listener = Listener {
+        let mut listener = ListenerPlan {
             pipe: None,
-            crosses_zones: direction == Direction::Inbound,
+            crosses_zones: direction == ListenerDirection::Inbound,
             has_short_queue: false,
             closes_stalled_readers: false,
-            logs_outside: direction == Direction::Outbound && builder.has_call_log,
-            socket: Socket { ip, port },
-            source: Source::Redirected,
+            logs_outside: direction == ListenerDirection::Outbound && builder.has_call_log,
+            socket: IpAndPort { ip, port },
+            source: ConnectionSource::Redirected,
             direction,
             tls_inspector: false,
             first_bytes,
@@ -190,7 +197,7 @@ fn redirected(
             tags: names::unified(&name),
         };
         // Only a cluster gives destinations IPv6 addresses.
-        if direction == Direction::Outbound && (family == Family::V4 || is_pod(&builder.dataplane.resource)) {
+        if direction == ListenerDirection::Outbound && (family == Family::V4 || is_pod(&builder.dataplane.resource)) {
             on_demand::add_to(builder, &mut listener, chosen);
         }
         builder.listen(&name, listener);
@@ -198,21 +205,21 @@ fn redirected(
 }
 
 /// Builds a chain that closes connections which were made directly to the listener's own port. If they were forwarded to their original
-/// destination, they would loop until Envoy has no connections left. `by_traffic` says that the listener chooses chains by [`Traffic`].
+/// destination, they would loop until Envoy has no connections left. `by_traffic` says that the listener chooses chains by [`FilterChainCondition`].
 fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
     FilterChain {
         name: Some("own-port".into()),
         port: Some(port).filter(|_| !by_traffic),
-        takes: by_traffic.then(|| Traffic {
+        takes: by_traffic.then(|| FilterChainCondition {
             port: Some(port),
-            ..Traffic::default()
+            ..FilterChainCondition::default()
         }),
         ..to(names::NO_DESTINATION)
     }
 }
 
 /// Builds the chains for connections to addresses outside of the mesh.
-fn way_out(plan: &mut Plan, said: &Conf, virtual_ips: [Prefix; 3], family: Family, name: &str) -> Chains {
+fn way_out(plan: &mut ProxyConfigPlan, said: &PassthroughConf, virtual_ips: [CidrPrefix; 3], family: Family, name: &str) -> Chains {
     // Immediately close a connection to a virtual IP that has no listener, which happens when its service is new or was deleted. If Envoy
     // forwarded such a connection, it would hang.
     let nobody = FilterChain {
@@ -220,8 +227,8 @@ fn way_out(plan: &mut Plan, said: &Conf, virtual_ips: [Prefix; 3], family: Famil
         ..to(names::NO_DESTINATION)
     };
     match said.mode() {
-        Mode::All => {
-            let cluster = Cluster::new(Members::OriginalDestination, CONNECT_TIMEOUT);
+        PassthroughMode::All => {
+            let cluster = ClusterPlan::new(ClusterDiscovery::OriginalDestination, CONNECT_TIMEOUT);
             plan.clusters.insert(name.into(), cluster);
             let nobody = FilterChain {
                 addresses: virtual_ips.into(),
@@ -233,15 +240,15 @@ fn way_out(plan: &mut Plan, said: &Conf, virtual_ips: [Prefix; 3], family: Famil
             };
             vec![nobody, passed_on].into()
         }
-        Mode::None => vec![to(names::NO_DESTINATION)].into(),
-        Mode::Matched => {
+        PassthroughMode::None => vec![to(names::NO_DESTINATION)].into(),
+        PassthroughMode::Matched => {
             let ways = passthrough::matched(said.append_match.as_deref().unwrap_or_default(), family == Family::V6);
             plan.clusters.extend(ways.clusters);
             plan.routes.extend(ways.routes);
             let nobody = FilterChain {
-                takes: Some(Traffic {
+                takes: Some(FilterChainCondition {
                     to: virtual_ips.into(),
-                    ..Traffic::default()
+                    ..FilterChainCondition::default()
                 }),
                 ..nobody
             };
@@ -254,5 +261,5 @@ fn way_out(plan: &mut Plan, said: &Conf, virtual_ips: [Prefix; 3], family: Famil
 }
 
 fn to(cluster: &str) -> FilterChain {
-    FilterChain::new(Handler::Tcp(TcpProxy::to(cluster)))
+    FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to(cluster)))
 }

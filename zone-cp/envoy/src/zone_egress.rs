@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use ursa_model::{
     kind::{
-        dataplane::{Listener as ModelListener, ListenerType},
+        dataplane::{DataplaneListener, ListenerType},
         mesh_external_service::MeshExternalService,
     },
     sni::sni as sni_of,
 };
-use ursa_policy::{Backend, Parsed};
+use ursa_policy::{DestinationPort, ParsedResource};
 use ursa_zone_world::{
     phase,
     world::{egress_zone, is_egress},
@@ -24,11 +24,11 @@ use super::{
     inbound::{self, InboundTarget},
     names, outside,
     plan::{
-        Cluster, Listener,
-        cluster::Members,
-        listener::{Direction, DownstreamTls, FilterChain, Handler, Source},
+        ClusterPlan, ListenerPlan,
+        cluster::ClusterDiscovery,
+        listener::{ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, ListenerDirection},
         protocol::HttpProtocol,
-        route::Action,
+        route::RouteActionPlan,
     },
     policy,
     tls::Security,
@@ -40,7 +40,7 @@ const MAX_CONNECT_ATTEMPTS: u32 = 5;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
     let listeners = builder.dataplane.spec.networking.listeners.iter();
-    let listeners: Vec<&ModelListener> = listeners.filter(|l| l.kind == ListenerType::ZoneEgress).collect();
+    let listeners: Vec<&DataplaneListener> = listeners.filter(|l| l.kind == ListenerType::ZoneEgress).collect();
     if listeners.is_empty() {
         return;
     }
@@ -61,7 +61,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     builder.plan.warn(format!("the proxy cannot act as an egress: {reason}"));
 }
 
-fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamTls) {
+fn build_one(builder: &mut Builder<'_>, model: &DataplaneListener, tls: &DownstreamTls) {
     let section = model.section();
     let name = names::zone_egress(&section);
     let Some(socket) = zone_ingress::socket(builder, model, &name) else {
@@ -77,7 +77,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         if egress_zone(builder.mesh, service).is_some() {
             continue;
         }
-        let to = Backend { destination, port };
+        let to = DestinationPort { destination, port };
         let cluster_name = to.kri().to_string();
         let Some(sni) = sni_of(destination.resource(), &port.section()) else {
             builder
@@ -97,10 +97,10 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
     if chains.is_empty() {
         return;
     }
-    let listener = Listener {
+    let listener = ListenerPlan {
         socket,
-        source: Source::OwnSocket,
-        direction: Direction::Unspecified,
+        source: ConnectionSource::OwnSocket,
+        direction: ListenerDirection::Unspecified,
         tls_inspector: true,
         crosses_zones: builder.has_edge_socket_options,
         has_short_queue: false,
@@ -120,8 +120,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
 fn chain(
     builder: &mut Builder<'_>,
     section: &str,
-    service: &Parsed<MeshExternalService>,
-    to: &Backend<'_>,
+    service: &ParsedResource<MeshExternalService>,
+    to: &DestinationPort<'_>,
     sni: &str,
     tls: &DownstreamTls,
 ) -> FilterChain {
@@ -129,10 +129,10 @@ fn chain(
     // If the service has no usable server, use a cluster without hosts, so that calls fail immediately at this egress.
     let cluster = outside::cluster(builder, service, name).unwrap_or_else(|reason| {
         builder.plan.warn(format!("{name} has no endpoints: {reason}"));
-        Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
+        ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT)
     });
     let servers = match &cluster.members {
-        Members::Outside(servers) => servers.len(),
+        ClusterDiscovery::Outside(servers) => servers.len(),
         _ => 0,
     };
     let protocol = HttpProtocol::parse(&service.spec.matching.protocol);
@@ -151,20 +151,20 @@ fn chain(
     let is_first = listeners
         .find(|l| l.kind == ListenerType::ZoneEgress)
         .is_some_and(|first| first.section() == section);
-    if let (Handler::Http(http), false) = (&mut made.chain.handler, is_first) {
+    if let (ConnectionHandler::Http(http), false) = (&mut made.chain.handler, is_first) {
         http.routes = names::variant(name, section);
     }
     guard::protect(builder, section, Entrance::Egress(&to.kri()), &mut made);
     if let Err(reason) = function::authenticate(builder, service, name, &mut made) {
         builder.plan.warn(format!("{name} has no endpoints: {reason}"));
-        made.cluster = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+        made.cluster = ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT);
     }
     for route in made.routes.iter_mut().flat_map(|config| &mut config.routes) {
-        if let Action::Forward(forward) = &mut route.action {
+        if let RouteActionPlan::Forward(forward) = &mut route.action {
             forward.host_of_server = true;
         }
     }
-    if let (Handler::Tcp(tcp), 2..) = (&mut made.chain.handler, servers) {
+    if let (ConnectionHandler::Tcp(tcp), 2..) = (&mut made.chain.handler, servers) {
         let tries = u32::try_from(servers).unwrap_or(u32::MAX).min(MAX_CONNECT_ATTEMPTS);
         tcp.max_connect_attempts = Some(tries);
     }

@@ -15,13 +15,13 @@ use std::{
 
 use ursa_model::{
     kind::{
-        dataplane::{Listener as ModelListener, ListenerType},
+        dataplane::{DataplaneListener, ListenerType},
         mesh_external_service::{EGRESS_ZONE, MeshExternalService},
     },
     service_labels,
     sni::sni as sni_of,
 };
-use ursa_policy::{Backend, Destination, Parsed};
+use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination};
 use ursa_zone_world::{phase, services::is_local, world::is_egress};
 use ursa_zone_xds::ingress::{self, IngressPorts};
 
@@ -31,11 +31,11 @@ use super::{
     names,
     outbound::EdsCluster,
     plan::{
-        Cluster, Listener, Socket,
-        balancer::Balancer,
-        cluster::{Leg, Members},
-        extension::Extension,
-        listener::{Direction, FilterChain, Handler, Source, TcpProxy},
+        ClusterPlan, IpAndPort, ListenerPlan,
+        balancer::BalancerPlan,
+        cluster::{ClusterDiscovery, CrossZoneHop},
+        extension::FilterExtension,
+        listener::{ConnectionHandler, ConnectionSource, FilterChain, ListenerDirection, TcpProxy},
     },
     policy,
 };
@@ -52,7 +52,7 @@ const RING_SIZE: u32 = 256;
 
 /// A port that other zones can call through the ingress.
 struct Port<'a> {
-    to: Backend<'a>,
+    to: DestinationPort<'a>,
     kri: String,
     sni: String,
     /// All SNIs of the port itself.
@@ -72,7 +72,7 @@ pub(super) fn build(builder: &mut Builder<'_>, instance: Option<&str>) {
 
 /// Returns the address of a zone proxy's listener. If the address or port is invalid, adds a
 /// warning and returns `None`.
-pub(super) fn socket(builder: &mut Builder<'_>, model: &ModelListener, name: &str) -> Option<Socket> {
+pub(super) fn socket(builder: &mut Builder<'_>, model: &DataplaneListener, name: &str) -> Option<IpAndPort> {
     let networking = &builder.dataplane.spec.networking;
     let address = if model.address.is_empty() {
         &networking.address
@@ -81,7 +81,7 @@ pub(super) fn socket(builder: &mut Builder<'_>, model: &ModelListener, name: &st
     };
     // Unlike other sockets, this one may be a wildcard address, because a zone proxy may listen on all addresses.
     match (builder.mesh.ip(address), u16::try_from(model.port)) {
-        (Some(ip), Ok(port)) if port != 0 => Some(Socket { ip, port }),
+        (Some(ip), Ok(port)) if port != 0 => Some(IpAndPort { ip, port }),
         _ => {
             builder.plan.warn(format!(
                 "{name} is left out: {address:?} port {} is not a valid port with an IP address or a name that resolves",
@@ -97,8 +97,8 @@ pub(super) fn socket(builder: &mut Builder<'_>, model: &ModelListener, name: &st
 fn ports<'a>(builder: &mut Builder<'a>) -> Vec<Port<'a>> {
     builder.reads.looked_for(None);
     let (mesh, mut ports, mut taken) = (builder.mesh, Vec::new(), BTreeSet::new());
-    let is_pinned_here = |service: &Arc<Parsed<MeshExternalService>>| service.resource.label(EGRESS_ZONE) == Some(&*mesh.zone);
-    let is_here = |destination: &&Destination| {
+    let is_pinned_here = |service: &Arc<ParsedResource<MeshExternalService>>| service.resource.label(EGRESS_ZONE) == Some(&*mesh.zone);
+    let is_here = |destination: &&ServiceDestination| {
         destination.members().iter().any(|service| is_local(&service.resource)) || destination.outside().is_some_and(is_pinned_here)
     };
     for destination in builder.destinations.iter().filter(is_here) {
@@ -106,7 +106,7 @@ fn ports<'a>(builder: &mut Builder<'a>) -> Vec<Port<'a>> {
             builder.reads.egresses();
         }
         for port in destination.ports() {
-            let to = Backend { destination, port };
+            let to = DestinationPort { destination, port };
             let kri = to.kri().to_string();
             let Some(sni) = to.sni() else {
                 builder
@@ -141,7 +141,7 @@ fn ports<'a>(builder: &mut Builder<'a>) -> Vec<Port<'a>> {
     ports
 }
 
-fn build_one(builder: &mut Builder<'_>, model: &ModelListener, instance: &str, is_only: bool) {
+fn build_one(builder: &mut Builder<'_>, model: &DataplaneListener, instance: &str, is_only: bool) {
     let section = model.section();
     let name = names::zone_ingress(&section);
     let Some(socket) = socket(builder, model, &name) else {
@@ -169,10 +169,10 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, instance: &str, i
     if chains.is_empty() {
         return;
     }
-    let listener = Listener {
+    let listener = ListenerPlan {
         socket,
-        source: Source::OwnSocket,
-        direction: Direction::Unspecified,
+        source: ConnectionSource::OwnSocket,
+        direction: ListenerDirection::Unspecified,
         tls_inspector: true,
         crosses_zones: true,
         has_short_queue: false,
@@ -196,10 +196,10 @@ fn build_port(builder: &mut Builder<'_>, section: &str, port: &Port<'_>) -> impl
     let mut chain = FilterChain {
         name: Some(port.kri.clone()),
         server_names: port.server_names.clone(),
-        ..FilterChain::new(Handler::Tcp(TcpProxy::to(&name)))
+        ..FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to(&name)))
     };
-    let mut cluster = Cluster::new(Members::Eds, CONNECT_TIMEOUT);
-    cluster.leg = Some(Leg::FromIngress);
+    let mut cluster = ClusterPlan::new(ClusterDiscovery::Eds, CONNECT_TIMEOUT);
+    cluster.leg = Some(CrossZoneHop::FromIngress);
     cluster.slow_start = service_labels::slow_start(port.to.destination.service_labels());
     policy::ingress(builder.matched, section, &port.sni, &mut chain, &mut cluster);
     let lanes = port
@@ -213,13 +213,13 @@ fn build_port(builder: &mut Builder<'_>, section: &str, port: &Port<'_>) -> impl
 
 /// Builds the filter chain and cluster for connections whose SNI names a single instance of a port. They are copies of the port's own chain
 /// and cluster, so they keep its policies and count in its statistics.
-fn build_lanes(builder: &mut Builder<'_>, port: &Port<'_>, mut chain: FilterChain, mut cluster: Cluster) -> FilterChain {
+fn build_lanes(builder: &mut Builder<'_>, port: &Port<'_>, mut chain: FilterChain, mut cluster: ClusterPlan) -> FilterChain {
     let name = ingress::lanes(&port.kri);
     chain.name = Some(name.clone());
     chain.server_names.clone_from(&port.lane_names);
     hash_by_sni(&mut chain, &name);
     cluster.stat_name = Some(port.kri.clone());
-    cluster.balancer = Some(Balancer::RingHash {
+    cluster.balancer = Some(BalancerPlan::RingHash {
         is_murmur: false,
         smallest: Some(RING_SIZE),
         largest: None,
@@ -231,9 +231,9 @@ fn build_lanes(builder: &mut Builder<'_>, port: &Port<'_>, mut chain: FilterChai
 
 /// Leads a chain to `cluster`, and gives each connection the position of its SNI on a hash ring.
 fn hash_by_sni(chain: &mut FilterChain, cluster: &str) {
-    let position = Extension::new("envoy.filters.network.set_filter_state", LANE, encode::crossing::ring_position);
+    let position = FilterExtension::new("envoy.filters.network.set_filter_state", LANE, encode::crossing::ring_position);
     chain.filters.push(position);
-    if let Handler::Tcp(tcp) = &mut chain.handler {
+    if let ConnectionHandler::Tcp(tcp) = &mut chain.handler {
         tcp.targets = TcpProxy::to(cluster).targets;
         tcp.hashed_state = Some(LANE);
     }

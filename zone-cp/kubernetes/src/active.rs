@@ -25,15 +25,15 @@ use kube::{
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
-use ursa_plane::Host;
+use ursa_plane::ControlPlaneProcess;
 use ursa_runtime::{
-    Backoff, CancellationToken, Readiness, ReadinessGuard, Stages,
+    Backoff, CancellationToken, PropagationLog, Readiness, ReadinessGuard,
     diagnostics::{self, new_registry_of},
-    error::Chain,
+    error::ErrorChain,
     heartbeat,
     lease::{Deadline, passed, within},
-    serve::{self, Limits},
-    tasks::{ExitStatus, OnExit, Tasks},
+    serve::{self, ListenerLimits},
+    tasks::{ExitStatus, OnExit, TaskGroup},
 };
 
 use super::watch::{Access, Update, Watch};
@@ -191,7 +191,7 @@ impl Candidate {
                     if !std::mem::replace(&mut is_away, true) {
                         let why = failed.map_or_else(
                             |late| late.to_string(),
-                            |failed| failed.err().map(|e| Chain(&e).to_string()).unwrap_or_default(),
+                            |failed| failed.err().map(|e| ErrorChain(&e).to_string()).unwrap_or_default(),
                         );
                         warn!(error = why, "Lease {} cannot be read: trying again", self.name);
                     }
@@ -287,7 +287,7 @@ impl Candidate {
             while changes.recv().await.is_some() {
                 let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
                 while let Err(error) = self.show().await {
-                    warn!(error = %Chain(&error), "the label of the active Pod cannot be set: trying again");
+                    warn!(error = %ErrorChain(&error), "the label of the active Pod cannot be set: trying again");
                     if !backoff.wait(&cancel).await {
                         return;
                     }
@@ -309,16 +309,16 @@ pub(super) async fn stand_by<T>(
     diagnostics_address: SocketAddr,
     prepare: impl Future<Output = Result<T>>,
 ) -> Result<Result<(Active, T), ExitStatus>> {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let listener = serve::bind(diagnostics_address)
         .await
         .with_context(|| diagnostics_address.to_string())?;
     let readiness = Readiness::new();
     let starting = readiness.guard("active");
-    let router = diagnostics::router(readiness.clone(), new_registry_of(None), Stages::new(1));
+    let router = diagnostics::router(readiness.clone(), new_registry_of(None), PropagationLog::new(1));
     let serving = tasks.clone();
     tasks.spawn("diagnostics", OnExit::Shutdown, move |cancel| {
-        serve::http(listener, router, Limits::default(), serving, cancel)
+        serve::http(listener, router, ListenerLimits::default(), serving, cancel)
     });
     let turn = async {
         let prepared = prepare.await;
@@ -350,7 +350,7 @@ impl Active {
     }
 
     /// Renews the Lease from now on. The process exits if another Pod takes the Lease.
-    pub(super) fn keep(&self, host: &Host) {
+    pub(super) fn keep(&self, host: &ControlPlaneProcess) {
         let Some(candidate) = self.candidate.clone() else { return };
         let until = self.until.clone();
         host.tasks.spawn("kubernetes-lease", OnExit::Shutdown, |cancel| async move {
@@ -364,10 +364,10 @@ impl Active {
                     }
                     Ok(Ok(false)) => return,
                     Ok(Err(error)) if is_refused(&error) && until.borrow().has_passed() => {
-                        warn!(error = %Chain(&error), "the Lease has expired, and this Pod may not renew it: another Pod takes over");
+                        warn!(error = %ErrorChain(&error), "the Lease has expired, and this Pod may not renew it: another Pod takes over");
                         return;
                     }
-                    Ok(Err(error)) => Chain(&error).to_string(),
+                    Ok(Err(error)) => ErrorChain(&error).to_string(),
                     Err(late) => late.to_string(),
                 };
                 warn!(error, "the Lease cannot be renewed: trying again");
@@ -376,7 +376,7 @@ impl Active {
     }
 
     /// Makes the Service select this Pod from now on.
-    pub(super) fn show(&self, host: &Host) {
+    pub(super) fn show(&self, host: &ControlPlaneProcess) {
         let Some(candidate) = self.candidate.clone() else { return };
         host.tasks
             .spawn("kubernetes-active", OnExit::Ignore, |cancel| candidate.keep_showing(cancel));
@@ -394,7 +394,7 @@ impl Active {
         });
         let error = match released.await {
             Ok(Ok(())) => return info!("this Pod no longer holds the Lease"),
-            Ok(Err(error)) => Chain(&error).to_string(),
+            Ok(Err(error)) => ErrorChain(&error).to_string(),
             Err(late) => late.to_string(),
         };
         warn!(error, "the Lease could not be released; another Pod takes it when it expires");

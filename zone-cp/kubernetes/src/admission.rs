@@ -26,9 +26,9 @@ use kube::{
 };
 use serde_json::{Value, json};
 use ursa_backend::validation::earlier::StoredVersion;
-use ursa_model::labels::table::{self, Form};
+use ursa_model::labels::table::{self, LabelOrAnnotation};
 use ursa_model::{
-    Kind, Origin, Violations,
+    FieldViolations, Kind, ResourceOrigin,
     kind::mesh::{BY_NAME, GUARDS, PORT_PROTOCOLS, TOKEN_BINDING},
     labels, role,
 };
@@ -235,7 +235,7 @@ fn judge_global(request: &Request, place: &Installation, has_global_api: bool) -
         return refused("the annotation ursa.io/rollout needs the label ursa.io/scope: global").filter(|_| asks_for_waves);
     }
     let old = request.old_object.as_ref().filter(|old| objects::is_global(old));
-    let is_known = |found: &Violations| {
+    let is_known = |found: &FieldViolations| {
         old.is_some_and(|old| old.annotations() == new.annotations() && Desired::read(kind, old, place).err().as_ref() == Some(found))
     };
     Some(match Desired::read(kind, new, place) {
@@ -246,7 +246,7 @@ fn judge_global(request: &Request, place: &Installation, has_global_api: bool) -
 }
 
 /// Returns the warnings about a user's object, and the violations for which the REST API would refuse it.
-fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<String>, Violations) {
+fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<String>, FieldViolations) {
     let written = match kind.written(object.data.get("spec").unwrap_or(&json!({}))) {
         Ok(written) => written,
         Err(found) => return (Vec::new(), objects::in_spec(found)),
@@ -254,7 +254,7 @@ fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<Str
     let mut findings = objects::validate(kind, object, &written.spec);
     // The object of a stored resource has a generated name.
     if objects::is_copy(kind, object, place) {
-        findings.name = Violations::default();
+        findings.name = FieldViolations::default();
     }
     let mut warnings = written.warnings;
     if let Some(namespace) = object
@@ -267,12 +267,12 @@ fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<Str
             "it writes a file, so it applies only to callers in namespace {namespace}: use `rules` to log all callers"
         ));
     }
-    let of_labels = table::mistakes(kind, Form::Label, object.labels());
+    let of_labels = table::mistakes(kind, LabelOrAnnotation::Label, object.labels());
     warnings.extend(of_labels.iter().filter(|one| one.is_warning()).map(|one| format!("metadata.{one}")));
     // Kuma keeps the display name in an annotation. An annotation that repeats a label loses nothing.
     let mut annotations = object.annotations().clone();
     annotations.retain(|key, value| key != labels::DISPLAY_NAME && object.labels().get(key) != Some(&*value));
-    for mistake in table::mistakes(kind, Form::Annotation, &annotations) {
+    for mistake in table::mistakes(kind, LabelOrAnnotation::Annotation, &annotations) {
         match mistake.is_warning() {
             true => warnings.push(format!("metadata.{mistake}")),
             false => findings.harmful.add(format!("metadata.{}", mistake.field), mistake.reason),
@@ -285,7 +285,7 @@ fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<Str
         findings.workload,
         findings.name,
     ];
-    (warnings, Violations(all.into_iter().flat_map(|found| found.0).collect()))
+    (warnings, FieldViolations(all.into_iter().flat_map(|found| found.0).collect()))
 }
 
 /// Judges the content of a user's write. A violation that `old` has too is a warning, so that an object of an earlier release can still be
@@ -321,7 +321,7 @@ fn judge(request: &Request, place: &Installation, is_federated: bool, meshes: &M
     // Protect only objects that were really synced from the global control plane. A copy that a user made of such an object belongs to the
     // user, whatever its labels say.
     let known = old.and_then(|old| objects::read(kind, old, place).ok().flatten());
-    if is_person && known.is_some_and(|known| Origin::of(&known.put.labels) == Some(Origin::Global)) {
+    if is_person && known.is_some_and(|known| ResourceOrigin::of(&known.put.labels) == Some(ResourceOrigin::Global)) {
         return refused("it comes from the global control plane, which would restore it: change it there");
     }
     let Some(new) = new else {

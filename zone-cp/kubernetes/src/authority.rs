@@ -10,8 +10,8 @@ use kube::{
     api::{ObjectMeta, PostParams},
 };
 use tracing::warn;
-use ursa_plane::Host;
-use ursa_runtime::{Backoff, error::Chain, fs, lease::Deadline, tasks::OnExit, tls::ServerTls};
+use ursa_plane::ControlPlaneProcess;
+use ursa_runtime::{Backoff, error::ErrorChain, fs, lease::Deadline, tasks::OnExit, tls::ServerTls};
 
 pub(super) const NAME: &str = "ursa-zone-authority";
 const FILES: [&str; 2] = ["ca.crt", "ca.key"];
@@ -39,7 +39,7 @@ pub(super) fn is_in(dir: &Path) -> bool {
 }
 
 /// Stores the CA from `dir` again, if its Secret was deleted while this Pod stood by.
-pub(super) fn keep(client: &Client, namespace: &str, dir: &Path, host: &Host) -> Result<()> {
+pub(super) fn keep(client: &Client, namespace: &str, dir: &Path, host: &ControlPlaneProcess) -> Result<()> {
     let (secrets, secret) = (Api::namespaced(client.clone(), namespace), read(dir)?);
     host.tasks.spawn("kubernetes-authority", OnExit::Ignore, |cancel| async move {
         cancel.run_until_cancelled(get_or_create(&secrets, &secret)).await;
@@ -58,7 +58,7 @@ async fn get_or_create(secrets: &Api<Secret>, offer: &Secret) -> Secret {
         match stored {
             Ok(secret) => return secret,
             Err(Error::Api(status)) if status.is_already_exists() => {}
-            Err(error) => warn!(error = %Chain(&error), "Secret {NAME} cannot be read or written: trying again"),
+            Err(error) => warn!(error = %ErrorChain(&error), "Secret {NAME} cannot be read or written: trying again"),
         }
         Deadline::after(backoff.next_delay()).passed().await;
     }

@@ -23,7 +23,7 @@ use kube::{
 };
 use serde_json::json;
 use tracing::{info, warn};
-use ursa_runtime::{Backoff, error::Chain, lease::Deadline};
+use ursa_runtime::{Backoff, error::ErrorChain, lease::Deadline};
 
 use crate::{
     Config, MANAGER, authority, mirror,
@@ -60,7 +60,7 @@ async fn retry<T, F: Future<Output = Result<T, Error>>>(what: &str, step: impl F
     loop {
         match step().await {
             Ok(result) => return result,
-            Err(error) => warn!(error = %Chain(&error), "cannot {what}: trying again"),
+            Err(error) => warn!(error = %ErrorChain(&error), "cannot {what}: trying again"),
         }
         Deadline::after(backoff.next_delay()).passed().await;
     }

@@ -13,7 +13,7 @@ use kube::{
 use serde::Deserialize;
 use serde_json::json;
 use ursa_model::kind::signed_ca::IssuerRef;
-use ursa_runtime::{error::Chain, lease::within};
+use ursa_runtime::{error::ErrorChain, lease::within};
 
 use crate::gateway_api;
 
@@ -123,7 +123,7 @@ fn explain(error: &Error) -> String {
             status.message
         ),
         Error::Api(status) => format!("the cluster refuses the CertificateRequest: {}", status.message),
-        other => format!("the cluster's API fails: {}", Chain(other)),
+        other => format!("the cluster's API fails: {}", ErrorChain(other)),
     }
 }
 

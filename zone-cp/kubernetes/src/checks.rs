@@ -14,7 +14,7 @@ use kube::{Api, Client, ResourceExt, core::PartialObjectMeta};
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 use ursa_diagnosis::{
-    Code, Finding, Subject, Verdict,
+    CheckFinding, CheckStatus, FindingCode, FindingSubject,
     hazards::{LOCKED, UNLOCKED},
     listed,
 };
@@ -23,10 +23,10 @@ use ursa_model::{
     kind::mesh_tls::MeshTls,
     labels::{K8S_NAMESPACE, ZONE},
 };
-use ursa_pki::Bundle;
-use ursa_plane::Host;
-use ursa_runtime::{error::Chain, heartbeat, lease::within, tasks::OnExit};
-use ursa_zone_world::ranges::VirtualIps;
+use ursa_pki::TrustBundle;
+use ursa_plane::ControlPlaneProcess;
+use ursa_runtime::{error::ErrorChain, heartbeat, lease::within, tasks::OnExit};
+use ursa_zone_world::ranges::VirtualIpRanges;
 
 use super::{
     Config,
@@ -52,7 +52,7 @@ pub(super) struct Checks(Arc<Mutex<Facts>>);
 struct Facts {
     /// The namespace of this control plane. Its Pods get no sidecar.
     own_namespace: String,
-    virtual_ips: VirtualIps,
+    virtual_ips: VirtualIpRanges,
     /// The addresses that lie in `virtual_ips`, with their owners, by namespace.
     overlaps: BTreeMap<String, Vec<String>>,
     /// The ports that stay TCP without being declared, by namespace and MeshService.
@@ -90,7 +90,7 @@ fn is_other_ca(trusted: &str, own: &str) -> bool {
     if trusted == own {
         return false;
     }
-    let (Ok(trusted), Ok(own)) = (Bundle::parse(trusted), Bundle::parse(own)) else {
+    let (Ok(trusted), Ok(own)) = (TrustBundle::parse(trusted), TrustBundle::parse(own)) else {
         return false;
     };
     !trusted.certificates().iter().any(|ca| own.certificates().contains(ca))
@@ -159,7 +159,7 @@ impl Checks {
     }
 
     /// Returns the findings about the ports that stay TCP without being declared.
-    pub(super) fn of_protocols(&self) -> Vec<Finding> {
+    pub(super) fn of_protocols(&self) -> Vec<CheckFinding> {
         let facts = self.0.lock();
         let all = facts.undeclared.iter();
         protocols::findings(all.flat_map(|(namespace, services)| services.values().flatten().map(move |port| (namespace.as_str(), port))))
@@ -180,7 +180,7 @@ impl Checks {
         let (began, own) = (Instant::now(), self.0.lock().own_namespace.clone());
         let error = match within(PROBE, namespaces.get_metadata_opt(&own)).await {
             Ok(Ok(_)) => None,
-            Ok(Err(error)) => Some(Chain(&error).to_string()),
+            Ok(Err(error)) => Some(ErrorChain(&error).to_string()),
             Err(_) => Some("requests time out".to_owned()),
         };
         let mut facts = self.0.lock();
@@ -188,7 +188,7 @@ impl Checks {
         facts.silent = error.map(|why| (since, why));
     }
 
-    fn findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<CheckFinding> {
         let facts = self.0.lock();
         [
             facts.api_server(),
@@ -203,10 +203,10 @@ impl Checks {
 }
 
 impl Facts {
-    fn api_server(&self) -> Option<Finding> {
+    fn api_server(&self) -> Option<CheckFinding> {
         let (since, why) = self.silent.as_ref().filter(|(since, _)| since.elapsed() >= SILENT)?;
-        Some(Finding::new(
-            Verdict::Failed,
+        Some(CheckFinding::new(
+            CheckStatus::Failed,
             format!(
                 "The Kubernetes API server has not served the control plane for {} s: {why}",
                 since.elapsed().as_secs()
@@ -220,25 +220,25 @@ impl Facts {
         all.flat_map(|(namespace, pods)| pods.iter().map(move |(pod, problem)| (namespace.as_str(), pod.as_str(), *problem)))
     }
 
-    fn without_sidecar(&self) -> Option<Finding> {
+    fn without_sidecar(&self) -> Option<CheckFinding> {
         let (Some(namespaces), Some(_)) = (&self.namespaces, &self.pods) else {
             let message = "Pods without a sidecar are not known: the cluster's Pods and namespaces have not been read yet";
-            return Some(Finding::new(Verdict::Unknown, message, ""));
+            return Some(CheckFinding::new(CheckStatus::Unknown, message, ""));
         };
         let needs_sidecar = |(namespace, _, problem): &(&str, &str, Problem)| {
             let is_labelled = *namespace != "kube-system" && namespaces.contains(*namespace);
             *namespace != self.own_namespace && matches!(problem, Problem::NoSidecar(asks) if *asks || is_labelled)
         };
         let pods = names(self.problems().filter(needs_sidecar))?;
-        Some(Finding::new(
-            Verdict::Warning,
+        Some(CheckFinding::new(
+            CheckStatus::Warning,
             format!("Pods of the mesh run without a sidecar, so their calls have no encryption and no permissions: {pods}"),
             format!("Restart them. If a Pod shall stay outside of the mesh, give it the label `{INJECTION}: disabled`"),
         ))
     }
 
     /// Returns the failure of a namespace that `ursactl lock` has locked, if it has lost its label and Pods run without sidecars.
-    fn lost_lock(&self, mark: &Resource, zone: &str) -> Option<Finding> {
+    fn lost_lock(&self, mark: &Resource, zone: &str) -> Option<CheckFinding> {
         let is_mark = mark.label(UNLOCKED) == Some(LOCKED);
         let labels = is_mark.then(|| mark.spec::<MeshTls>().ok()?.target_ref?.labels).flatten()?;
         let namespace = labels
@@ -249,8 +249,8 @@ impl Facts {
         }
         let lacks_sidecar = |(own, _, problem): &(&str, &str, Problem)| own == namespace && matches!(problem, Problem::NoSidecar(_));
         let pods = names(self.problems().filter(lacks_sidecar))?;
-        let finding = Finding::new(
-            Verdict::Failed,
+        let finding = CheckFinding::new(
+            CheckStatus::Failed,
             format!("The locked namespace {namespace} has lost its label `{INJECTION}`, so everybody can call {pods}"),
             format!(
                 "Run `ursactl add {zone}/{namespace} --locked`, and add the label to your manifest. If the namespace has left the mesh on purpose, run \
@@ -259,16 +259,16 @@ impl Facts {
                 mark.mesh()
             ),
         );
-        Some(finding.about(Subject {
+        Some(finding.about(FindingSubject {
             namespace: namespace.clone(),
-            ..Subject::mesh(mark.mesh())
+            ..FindingSubject::mesh(mark.mesh())
         }))
     }
 
-    fn old_cas(&self) -> Option<Finding> {
+    fn old_cas(&self) -> Option<CheckFinding> {
         let pods = names(self.problems().filter(|(.., problem)| *problem == Problem::OldCa))?;
-        Some(Finding::new(
-            Verdict::Failed,
+        Some(CheckFinding::new(
+            CheckStatus::Failed,
             format!("Sidecars trust an earlier CA of the zone control plane, so they cannot connect to it: {pods}"),
             "Restart their Pods. The control plane has a new CA if its namespace was deleted and installed again",
         ))
@@ -276,7 +276,7 @@ impl Facts {
 }
 
 /// Returns the finding about real `addresses` that lie in the ranges of virtual IPs, or `None` if there are none.
-pub fn overlap(addresses: Vec<String>) -> Option<Finding> {
+pub fn overlap(addresses: Vec<String>) -> Option<CheckFinding> {
     addresses.first()?;
     let message = format!(
         "Sidecars cannot reach real addresses in the ranges of virtual IPs: {}",
@@ -284,7 +284,7 @@ pub fn overlap(addresses: Vec<String>) -> Option<Finding> {
     );
     let advice = "Give the zone's setting `virtual_ips` ranges that your network does not use; in the chart, it is `controlPlane.config.virtual_ips`. \
         Then restart the Pods of the mesh. On machines, run `dataplane transparent-proxy install` with `--virtual-ips`";
-    Some(Finding::new(Verdict::Failed, message, advice).code(Code::VirtualIps))
+    Some(CheckFinding::new(CheckStatus::Failed, message, advice).code(FindingCode::VirtualIps))
 }
 
 /// Lists Pods as `namespace/name`. Returns `None` if there are none.
@@ -294,7 +294,7 @@ fn names<'a>(pods: impl Iterator<Item = (&'a str, &'a str, Problem)>) -> Option<
 
 /// Adds the checks to the host, and starts the tasks that collect their facts. The caller must pass the Pods to
 /// [`Checks::note_pods`].
-pub(super) fn start(client: &Client, access: &Access, config: &Config, zone: String, host: &Host) -> Checks {
+pub(super) fn start(client: &Client, access: &Access, config: &Config, zone: String, host: &ControlPlaneProcess) -> Checks {
     let checks = Checks(Arc::new(Mutex::new(Facts {
         own_namespace: config.namespace.clone(),
         virtual_ips: config.virtual_ips,

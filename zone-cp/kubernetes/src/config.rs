@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
-use ursa_plane::config::Listen;
-use ursa_zone_world::ranges::VirtualIps;
+use ursa_plane::config::ListenConfig;
+use ursa_zone_world::ranges::VirtualIpRanges;
 
 use crate::{inject::resources::requirements, objects::Group};
 
@@ -46,10 +46,10 @@ pub struct Config {
     /// Whether the zone shares its cluster with Kuma, and takes over one namespace at a time. Default false.
     pub beside_kuma: bool,
     /// Where the admission webhooks listen.
-    pub webhooks: Listen,
+    pub webhooks: ListenConfig,
     /// A copy of the zone's setting `virtual_ips`.
     #[serde(skip)]
-    pub virtual_ips: VirtualIps,
+    pub virtual_ips: VirtualIpRanges,
 }
 
 /// The REST API of the global control plane. The files are read for each connection, so they can be replaced.
@@ -89,8 +89,8 @@ impl Default for Config {
             beside_kuma: false,
             gateway_namespaces: Vec::new(),
             global_api: GlobalApi::default(),
-            webhooks: Listen::everywhere(5443),
-            virtual_ips: VirtualIps::default(),
+            webhooks: ListenConfig::everywhere(5443),
+            virtual_ips: VirtualIpRanges::default(),
         }
     }
 }

@@ -5,7 +5,7 @@
 //! nearest name for a misspelled field.
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, kind::Encoding, ownership::can_be_owned, schema::CHOICES};
+use ursa_model::{Kind, kind::SpecEncoding, ownership::can_be_owned, schema::CHOICES};
 
 use super::{
     objects::{has_mesh_field, is_cluster_wide, is_custom, kinds, plural},
@@ -66,7 +66,7 @@ fn definition(kind: Kind) -> Value {
     let (about, plural) = (kind.descriptor(), plural(kind));
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let mut spec = kind.schema();
-    adapt(&mut spec, matches!(about.encoding, Encoding::Proto(_)));
+    adapt(&mut spec, matches!(about.encoding, SpecEncoding::Proto(_)));
     let mut properties = json!({"spec": spec});
     if about.has_status || can_be_owned(kind) {
         properties["status"] = any.clone();

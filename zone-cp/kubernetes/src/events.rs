@@ -11,13 +11,13 @@ use kube::{
 };
 use serde_json::json;
 use tracing::debug;
-use ursa_backend::{Backend, Events};
+use ursa_backend::{ApiBackend, EventSource};
 use ursa_model::{Kind, ResourceKey};
-use ursa_plane::Host;
-use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
+use ursa_plane::ControlPlaneProcess;
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::OnExit};
 use ursa_state::{
-    View,
-    events::{Event, Filter, Reason, Severity, Subject},
+    StoreView,
+    events::{EventFilter, EventReason, EventSeverity, EventSubject, StoredEvent},
 };
 
 use super::{
@@ -54,7 +54,7 @@ impl InvolvedObject {
     }
 }
 
-fn about(subject: &Subject, view: &View, place: &Installation) -> Option<InvolvedObject> {
+fn about(subject: &EventSubject, view: &StoreView, place: &Installation) -> Option<InvolvedObject> {
     let kind: Kind = subject.kind.parse().ok()?;
     // A subject name of the form `namespace/name` means that the event is about a Kubernetes object that could not be parsed as a resource.
     if let Some((namespace, name)) = subject.name.split_once('/') {
@@ -91,35 +91,35 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<Involve
 
 /// Returns the control plane's Service as the involved object, if the event is about the zone's webhooks, a whole kind, or an object with
 /// global scope. Those objects cannot be used themselves, because they may have been deleted.
-fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<InvolvedObject> {
+fn about_zone(event: &StoredEvent, place: &Installation, service: &str) -> Option<InvolvedObject> {
     let reasons = [
-        Reason::WebhooksRestored,
-        Reason::WebhooksMissing,
-        Reason::WebhooksUnreachable,
-        Reason::GlobalObjectsFailed,
-        Reason::GlobalResourcesKept,
-        Reason::ObjectsUnreadable,
+        EventReason::WebhooksRestored,
+        EventReason::WebhooksMissing,
+        EventReason::WebhooksUnreachable,
+        EventReason::GlobalObjectsFailed,
+        EventReason::GlobalResourcesKept,
+        EventReason::ObjectsUnreadable,
     ]
-    .map(Reason::name);
+    .map(EventReason::name);
     let about = || InvolvedObject::new(ApiResource::erase::<Service>(&()), &place.namespace, service);
     reasons.contains(&event.reason.as_str()).then(about)
 }
 
 /// Returns the Service of an event that says how its calls differ. That Service may have no MeshService.
-fn about_service(event: &Event) -> Option<InvolvedObject> {
+fn about_service(event: &StoredEvent) -> Option<InvolvedObject> {
     let (name, namespace) = event
         .subject
         .name
         .rsplit_once('.')
-        .filter(|_| event.reason == Reason::ServiceDiffers.name())?;
+        .filter(|_| event.reason == EventReason::ServiceDiffers.name())?;
     Some(InvolvedObject::new(ApiResource::erase::<Service>(&()), namespace, name))
 }
 
 /// Starts the task that posts events. `service` is the name of the control plane's Service.
-pub(super) fn start(client: &Client, place: Installation, service: String, host: &Host) {
+pub(super) fn start(client: &Client, place: Installation, service: String, host: &ControlPlaneProcess) {
     let Some(events) = host.plane.events() else { return };
     let (client, plane) = (client.clone(), host.plane.clone());
-    let object = move |event: &Event| {
+    let object = move |event: &StoredEvent| {
         let of_subject = || about(&event.subject, &plane.store.view(), &place);
         about_zone(event, &place, &service)
             .or_else(|| about_service(event))
@@ -131,14 +131,14 @@ pub(super) fn start(client: &Client, place: Installation, service: String, host:
 }
 
 fn post_events(
-    events: Arc<dyn Events>,
-    about: impl Fn(&Event) -> Option<InvolvedObject> + Send + 'static,
+    events: Arc<dyn EventSource>,
+    about: impl Fn(&StoredEvent) -> Option<InvolvedObject> + Send + 'static,
     client: Client,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let filter = Filter {
-        severity: Some(Severity::Warning),
-        ..Filter::default()
+    let filter = EventFilter {
+        severity: Some(EventSeverity::Warning),
+        ..EventFilter::default()
     };
     Box::pin(async move {
         let mut newest = events.newest();
@@ -161,7 +161,7 @@ fn post_events(
                     posted = post(&client, &about, &event) => posted,
                 };
                 if let Err(error) = posted {
-                    debug!(error = %Chain(&error), name = about.name, "a Kubernetes event could not be posted");
+                    debug!(error = %ErrorChain(&error), name = about.name, "a Kubernetes event could not be posted");
                 }
             }
             if through > told {
@@ -179,7 +179,7 @@ fn post_events(
 }
 
 /// Creates an event, or updates its count.
-async fn post(client: &Client, about: &InvolvedObject, event: &Event) -> Result<(), Error> {
+async fn post(client: &Client, about: &InvolvedObject, event: &StoredEvent) -> Result<(), Error> {
     let objects: Api<DynamicObject> = match &about.namespace {
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &about.resource),
         None => Api::all_with(client.clone(), &about.resource),
@@ -188,7 +188,7 @@ async fn post(client: &Client, about: &InvolvedObject, event: &Event) -> Result<
     let uid = match objects.get_opt(&about.name).await? {
         Some(object) => object.metadata.uid,
         // The API server rejected the object, so it has no uid. Post the event anyway, so that `kubectl events` shows the reason.
-        None if event.reason == Reason::ResourceNotStored.name() && !about.is_source => None,
+        None if event.reason == EventReason::ResourceNotStored.name() && !about.is_source => None,
         None => return Ok(()),
     };
     let namespace = about.namespace.as_deref().unwrap_or(DEFAULT);
@@ -219,7 +219,7 @@ async fn post(client: &Client, about: &InvolvedObject, event: &Event) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::State;
+    use ursa_state::StoreState;
 
     use super::*;
 
@@ -230,8 +230,8 @@ mod tests {
             zone: "east".into(),
             group: Default::default(),
         };
-        let state = State::default();
-        let of = |kind, name| about(&Subject::named(kind, "default", name), state.view(), &place);
+        let state = StoreState::default();
+        let of = |kind, name| about(&EventSubject::named(kind, "default", name), state.view(), &place);
         let pod = InvolvedObject {
             is_source: true,
             ..InvolvedObject::new(ApiResource::erase::<Pod>(&()), "shop", "web.1")

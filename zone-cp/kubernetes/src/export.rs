@@ -179,7 +179,7 @@ mod tests {
     fn export_travels_in_valid_labels_up_to_a_limit() {
         for count in [1, 80] {
             let export = export(&vec![("http", 8080); count]);
-            let (labels, mut found) = (export.to_labels().unwrap(), ursa_model::Violations::default());
+            let (labels, mut found) = (export.to_labels().unwrap(), ursa_model::FieldViolations::default());
             ursa_model::labels::validate(&labels, &mut found);
             assert_eq!((found.to_string(), Export::from_labels(&labels)), (String::new(), Some(export)));
         }

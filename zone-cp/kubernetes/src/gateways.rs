@@ -28,9 +28,9 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::Kind;
-use ursa_plane::{Host, Plane};
-use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
-use ursa_state::{Change, View, events::Recorder};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::OnExit};
+use ursa_state::{ResourceChange, StoreView, events::EventRecorder};
 
 use self::{
     inventory::{Inventory, InventoryUpdate, Type},
@@ -53,7 +53,14 @@ const OWNER: &str = "ursa.io/gateway";
 const ALL_NAMESPACES: &str = "*";
 
 /// Starts the controller task that runs the Gateways in `namespaces`. Does nothing if the list is empty.
-pub(super) fn start(client: &Client, access: &Access, namespaces: &[String], place: Installation, sidecar: Sidecar, host: &Host) {
+pub(super) fn start(
+    client: &Client,
+    access: &Access,
+    namespaces: &[String],
+    place: Installation,
+    sidecar: Sidecar,
+    host: &ControlPlaneProcess,
+) {
     if namespaces.is_empty() {
         return;
     }
@@ -77,8 +84,8 @@ pub(super) fn start(client: &Client, access: &Access, namespaces: &[String], pla
 
 struct Reconciler {
     client: Client,
-    plane: Plane,
-    events: Recorder,
+    plane: ControlPlane,
+    events: EventRecorder,
     zone: Zone,
     /// The objects that were last written for each Gateway, by its uid.
     applied: BTreeMap<String, Vec<(Type, Value)>>,
@@ -89,11 +96,11 @@ struct Reconciler {
 enum WriteError {
     #[error("{object} cannot be written: another object has this name; give the Gateway another name")]
     Taken { object: String },
-    #[error("{object} cannot be written: {}", Chain(&**.cause))]
+    #[error("{object} cannot be written: {}", ErrorChain(&**.cause))]
     Api { object: String, cause: Box<kube::Error> },
 }
 
-fn concerns(change: &Change) -> bool {
+fn concerns(change: &ResourceChange) -> bool {
     let is_made = change
         .before
         .iter()
@@ -148,7 +155,7 @@ impl Reconciler {
     }
 
     /// Writes all resources, workloads and statuses. Returns `false` if the caller must retry.
-    async fn reconcile(&mut self, inventory: &Inventory, view: &View) -> bool {
+    async fn reconcile(&mut self, inventory: &Inventory, view: &StoreView) -> bool {
         let mut translated = translate::all(inventory, view, &self.zone);
         let mut is_done = generated::store(&self.plane, &self.events, &translated.ops).await;
         let mut applied = BTreeMap::new();
@@ -171,7 +178,7 @@ impl Reconciler {
         for (kind, object) in &translated.abandoned {
             let api = self.api(*kind, object);
             if let Err(error) = api.delete(&object.name_any(), &DeleteParams::default()).await {
-                warn!(name = object.name_any(), error = %Chain(&error), "an unused object of a Gateway could not be deleted");
+                warn!(name = object.name_any(), error = %ErrorChain(&error), "an unused object of a Gateway could not be deleted");
                 is_done = false;
             }
         }

@@ -9,13 +9,13 @@ use serde::Serialize;
 use tracing::warn;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
-    labels::{self, K8S_CONTROLLER, Site, computed, is_label_value},
-    validate::Violations,
+    labels::{self, K8S_CONTROLLER, WritingControlPlane, computed, is_label_value},
+    validate::FieldViolations,
 };
-use ursa_plane::Plane;
+use ursa_plane::ControlPlane;
 use ursa_state::{
-    Changeset, Expect, Op, OpResult, Put, RequestId, View,
-    events::{Reason, Recorder, Report},
+    Changeset, OpResult, PutOp, RequestId, StoreView, WriteOp, WritePrecondition,
+    events::{EventReason, EventRecorder, NewEvent},
     pieces,
 };
 
@@ -27,13 +27,13 @@ const MAX_ENTRY: usize = 2 * 1024 * 1024;
 const MAX_LABEL: usize = 63;
 
 /// A generated resource, or its key and the reason why it is invalid.
-pub(super) type Translation = Result<Put, (ResourceKey, Invalid)>;
+pub(super) type Translation = Result<PutOp, (ResourceKey, Invalid)>;
 
 /// Why a Kubernetes object cannot become a resource.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Invalid {
     #[error(transparent)]
-    Spec(#[from] Violations),
+    Spec(#[from] FieldViolations),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error("its tags do not fit into a certificate in Kuma's form ({0}): give it fewer labels or ports")]
@@ -46,12 +46,12 @@ pub(super) enum Invalid {
 pub(super) fn put(key: ResourceKey, labels: Labels, spec: &impl Serialize) -> Translation {
     let canonical = || -> Result<_, Invalid> { Ok((key.kind().descriptor().canonical)(serde_json::to_value(spec)?)?) };
     match canonical() {
-        Ok(spec) => Ok(Put {
+        Ok(spec) => Ok(PutOp {
             labels,
             spec,
             status: None,
             owner: ResourceKey::mesh_itself(key.mesh()).ok(),
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
             key,
         }),
         Err(why) => Err((key, why)),
@@ -91,7 +91,7 @@ pub(super) fn labels_of(
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
     );
     let listeners = (kind == Kind::Dataplane).then_some((false, false));
-    computed(Site::Zone(&place.zone), kind, mesh, name, given, listeners)
+    computed(WritingControlPlane::Zone(&place.zone), kind, mesh, name, given, listeners)
 }
 
 /// Returns a name for reports that stays when the Pod is replaced. Single Pods and Jobs often have random names, so their own
@@ -151,21 +151,25 @@ pub(super) fn is_ours(resource: &Resource, place: &Installation) -> bool {
 }
 
 /// Returns the ops that turn the existing generated resources into the desired ones.
-pub(super) fn changes<'a>(view: &View, made: impl Iterator<Item = &'a Arc<Resource>>, wanted: impl Iterator<Item = &'a Put>) -> Vec<Op> {
-    let wanted: BTreeMap<&ResourceKey, &Put> = wanted.map(|put| (&put.key, put)).collect();
+pub(super) fn changes<'a>(
+    view: &StoreView,
+    made: impl Iterator<Item = &'a Arc<Resource>>,
+    wanted: impl Iterator<Item = &'a PutOp>,
+) -> Vec<WriteOp> {
+    let wanted: BTreeMap<&ResourceKey, &PutOp> = wanted.map(|put| (&put.key, put)).collect();
     let gone = made
         .filter(|stored| !wanted.contains_key(&stored.key))
-        .map(|stored| Op::delete(stored.key.clone()));
-    let differs = |put: &&&Put| {
+        .map(|stored| WriteOp::delete(stored.key.clone()));
+    let differs = |put: &&&PutOp| {
         view.get(&put.key)
             .is_none_or(|stored| stored.labels != put.labels || stored.spec != put.spec)
     };
-    gone.chain(wanted.values().filter(differs).map(|put| Op::Put((*put).clone())))
+    gone.chain(wanted.values().filter(differs).map(|put| WriteOp::Put((*put).clone())))
         .collect()
 }
 
 /// Stores the ops. Returns `false` if the caller must retry.
-pub(super) async fn store(plane: &Plane, events: &Recorder, ops: &[Op]) -> bool {
+pub(super) async fn store(plane: &ControlPlane, events: &EventRecorder, ops: &[WriteOp]) -> bool {
     let mut is_done = true;
     for part in pieces(ops.iter().cloned(), MAX_ENTRY) {
         let keys: Vec<ResourceKey> = part.iter().map(|op| op.key().clone()).collect();
@@ -176,7 +180,7 @@ pub(super) async fn store(plane: &Plane, events: &Recorder, ops: &[Op]) -> bool 
                     if let OpResult::Refused(why) = result {
                         warn!(%key, %why, "it is not in the mesh yet");
                         let message = format!("it is not in the mesh yet: {why}");
-                        events.record(Report::new(Reason::ResourceNotStored, key.into(), message));
+                        events.record(NewEvent::new(EventReason::ResourceNotStored, key.into(), message));
                     }
                 }
             }

@@ -23,16 +23,16 @@ use kube::{
 };
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_api::owned::Owned;
+use ursa_api::owned::OwnedResources;
 use ursa_model::{Kind, ResourceKey, hash::hashed, ownership::SCOPE};
-use ursa_plane::Host;
+use ursa_plane::ControlPlaneProcess;
 use ursa_runtime::{
     Backoff, CancellationToken,
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, within},
     tasks::OnExit,
 };
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
 use self::{
     api::{Failure, GlobalConnection},
@@ -64,7 +64,7 @@ struct Publisher {
     user_objects: watch::Receiver<UserObjects>,
     /// The deadline until which this Pod's leader election Lease allows it to write. `None` if there is no election, and so no limit.
     lease: Option<watch::Receiver<Deadline>>,
-    events: Recorder,
+    events: EventRecorder,
 }
 
 /// Starts the task that sends global objects to the global control plane.
@@ -74,7 +74,7 @@ pub(super) fn start(
     place: Installation,
     user_objects: watch::Receiver<UserObjects>,
     lease: Option<watch::Receiver<Deadline>>,
-    host: &Host,
+    host: &ControlPlaneProcess,
 ) {
     let publisher = Publisher {
         client: client.clone(),
@@ -89,7 +89,7 @@ pub(super) fn start(
 }
 
 fn unreadable(error: kube::Error) -> Failure {
-    Failure::Unavailable(format!("The cluster cannot be read: {}", Chain(&error)))
+    Failure::Unavailable(format!("The cluster cannot be read: {}", ErrorChain(&error)))
 }
 
 impl Publisher {
@@ -155,9 +155,9 @@ impl Publisher {
             Failure::Outdated => return None,
         };
         warn!(why, "cannot send global objects to the global control plane: trying again");
-        self.events.record(Report::new(
-            Reason::GlobalObjectsFailed,
-            Subject::zone(&self.place.zone),
+        self.events.record(NewEvent::new(
+            EventReason::GlobalObjectsFailed,
+            EventSubject::zone(&self.place.zone),
             why.clone(),
         ));
         let progress = match needs_person {
@@ -254,8 +254,11 @@ impl Publisher {
                 Err(why) => {
                     all.invalid.extend(desired::key(*kind, object));
                     let message = format!("{kind} {}: {why}", object.metadata.name.as_deref().unwrap_or_default());
-                    self.events
-                        .record(Report::new(Reason::GlobalObjectsFailed, Subject::zone(&self.place.zone), message));
+                    self.events.record(NewEvent::new(
+                        EventReason::GlobalObjectsFailed,
+                        EventSubject::zone(&self.place.zone),
+                        message,
+                    ));
                     Err(why)
                 }
             }
@@ -270,7 +273,7 @@ impl Publisher {
         result: Result<(), Failure>,
         action: &Action,
         objects: &Objects,
-        global: &Owned,
+        global: &OwnedResources,
         plan: &mut Plan,
     ) -> Result<(), Failure> {
         match result {
@@ -296,8 +299,11 @@ impl Publisher {
                     .values_mut()
                     .filter(|(progress, _)| matches!(progress, Progress::Reconciling(plan::PENDING, _)));
                 waiting.for_each(|(progress, _)| *progress = Progress::Stalled("Refused", why.clone()));
-                self.events
-                    .record(Report::new(Reason::GlobalObjectsFailed, Subject::zone(&self.place.zone), why));
+                self.events.record(NewEvent::new(
+                    EventReason::GlobalObjectsFailed,
+                    EventSubject::zone(&self.place.zone),
+                    why,
+                ));
             }
             Err(other) => return Err(other),
         }
@@ -312,8 +318,11 @@ impl Publisher {
                  `ursactl delete --force`",
                 kept.len()
             );
-            self.events
-                .record(Report::new(Reason::GlobalResourcesKept, Subject::zone(&self.place.zone), message));
+            self.events.record(NewEvent::new(
+                EventReason::GlobalResourcesKept,
+                EventSubject::zone(&self.place.zone),
+                message,
+            ));
         }
     }
 
@@ -376,7 +385,7 @@ impl Publisher {
 /// Fetches resources that exist at the global control plane but that this cluster does not own yet, and adds them to `global`. It does so
 /// for each new object with a rollout annotation. If such an object equals the existing resource, the cluster can take the resource over
 /// without a rollout.
-async fn add_unowned(connection: &mut GlobalConnection<'_>, objects: &Objects, global: &mut Owned) -> Result<(), Failure> {
+async fn add_unowned(connection: &mut GlobalConnection<'_>, objects: &Objects, global: &mut OwnedResources) -> Result<(), Failure> {
     let owned: BTreeSet<ResourceKey> = global.resources.iter().map(|stored| stored.key.clone()).collect();
     for object in objects
         .valid

@@ -28,13 +28,13 @@ use serde_json::json;
 use time::OffsetDateTime;
 use tracing::warn;
 use ursa_backend::{
-    Site,
-    proxy_signing::{self, NamedKey},
+    ControlPlaneMode,
+    proxy_signing::{self, NamedSigningKey},
 };
 use ursa_model::{Kind, ResourceKey, labels};
-use ursa_pki::token::{self, DataplaneClaims, Family};
-use ursa_plane::Plane;
-use ursa_runtime::error::Chain;
+use ursa_pki::token::{self, DataplaneClaims, TokenSecretFamily};
+use ursa_plane::ControlPlane;
+use ursa_runtime::error::ErrorChain;
 
 /// The audience that a ServiceAccount token must have.
 pub(super) const AUDIENCE: &str = "ursa-zone";
@@ -46,8 +46,8 @@ const POD: &str = "authentication.kubernetes.io/pod-name";
 #[derive(Clone)]
 struct Identity {
     reviews: Api<TokenReview>,
-    plane: Plane,
-    site: Site,
+    plane: ControlPlane,
+    site: ControlPlaneMode,
     /// The namespace of the installation.
     namespace: String,
 }
@@ -61,7 +61,7 @@ struct Request {
 }
 
 /// Builds the router for `POST /token`, which the data-plane server adds to its own.
-pub(super) fn router(client: &Client, namespace: &str, plane: Plane, site: Site) -> Router {
+pub(super) fn router(client: &Client, namespace: &str, plane: ControlPlane, site: ControlPlaneMode) -> Router {
     let identity = Identity {
         reviews: Api::all(client.clone()),
         plane,
@@ -101,7 +101,7 @@ impl Identity {
         let reviewed = self.reviews.create(&PostParams::default(), &review).await;
         let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, why);
         let status = reviewed
-            .map_err(|error| unavailable(format!("the TokenReview failed: {}", Chain(&error))))?
+            .map_err(|error| unavailable(format!("the TokenReview failed: {}", ErrorChain(&error))))?
             .status;
         // Check the audience in the result. An API server that does not support audiences accepts any token, and returns no audience.
         let is_for_us = |status: &TokenReviewStatus| status.audiences.iter().flatten().any(|audience| audience == AUDIENCE);
@@ -135,7 +135,7 @@ impl Identity {
             claims.workload = stored.label(labels::WORKLOAD).unwrap_or_default().to_owned();
         }
         let signer = proxy_signing::signer(&self.plane, &self.site, &view, &request.mesh).await;
-        let signer = signer.map_err(|why| unavailable(format!("the zone's signing key is not stored yet: {}", Chain(&why))))?;
+        let signer = signer.map_err(|why| unavailable(format!("the zone's signing key is not stored yet: {}", ErrorChain(&why))))?;
         // Signing takes a millisecond, which is too long for an async thread.
         let signed = tokio::task::spawn_blocking(move || sign(signer.as_ref(), &claims)).await;
         signed
@@ -156,10 +156,10 @@ fn caller(status: &TokenReviewStatus) -> Option<Caller> {
     })
 }
 
-fn sign(signer: Option<&NamedKey>, claims: &DataplaneClaims) -> Result<String, String> {
-    let family = Family::dataplane(&claims.mesh);
+fn sign(signer: Option<&NamedSigningKey>, claims: &DataplaneClaims) -> Result<String, String> {
+    let family = TokenSecretFamily::dataplane(&claims.mesh);
     let named = signer.map(|(name, content)| (name.as_str(), content.as_slice()));
-    let (id, key) = family.signing_key(named).map_err(|why| Chain(&why).to_string())?;
+    let (id, key) = family.signing_key(named).map_err(|why| ErrorChain(&why).to_string())?;
     let issued = token::issue(&key, &id, claims, LIFE, OffsetDateTime::now_utc());
-    issued.map(|issued| issued.token).map_err(|why| Chain(&why).to_string())
+    issued.map(|issued| issued.token).map_err(|why| ErrorChain(&why).to_string())
 }

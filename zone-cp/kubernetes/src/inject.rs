@@ -94,7 +94,7 @@ pub(super) struct Sidecar {
     pub(super) spire: bool,
     /// Whether the CNI plugin redirects Pods. If so, they get no [`INIT`] container.
     pub(super) cni: bool,
-    pub(super) virtual_ips: ursa_zone_world::ranges::VirtualIps,
+    pub(super) virtual_ips: ursa_zone_world::ranges::VirtualIpRanges,
     /// The resource requests and limits of the sidecar's container.
     pub(super) resources: ResourceRequirements,
     /// The resource requests and limits of the init container, if they differ from the sidecar's.

@@ -77,7 +77,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
 use kube::{Api, Client, Config as ClientConfig};
 use ursa_model::ZoneName;
-use ursa_plane::{Host, HostConfig};
+use ursa_plane::{ControlPlaneProcess, ProcessConfig};
 use ursa_runtime::{lease::within, tasks::ExitStatus, tls::ServerTls};
 
 use self::active::{Active, Candidate};
@@ -85,8 +85,8 @@ pub use self::{
     cert_manager::{CertManager, SignError},
     checks::overlap,
     config::Config,
-    restarts::Restarts,
-    scale::Scaler,
+    restarts::WorkloadRestarter,
+    scale::DeploymentScaler,
 };
 
 /// The field manager of this program's writes.
@@ -100,11 +100,11 @@ const SERVICE: &str = "ursa-zone-cp";
 const ASKED: Duration = Duration::from_secs(5);
 
 /// A handle to the Kubernetes cluster in which this program runs. It exists only while this Pod is the active control plane.
-pub struct Cluster {
+pub struct KubeCluster {
     client: Client,
     config: Config,
     active: Active,
-    restarts: Restarts,
+    restarts: WorkloadRestarter,
     server: admission::Server,
     replica: Replica,
 }
@@ -133,7 +133,7 @@ async fn has_service(client: &Client, config: &Config) -> bool {
 }
 
 impl Replica {
-    async fn new(client: &Client, config: &Config, host: &HostConfig) -> Result<Self> {
+    async fn new(client: &Client, config: &Config, host: &ProcessConfig) -> Result<Self> {
         let names = [config.host(&config.webhook_service()), config.host(&config.service)];
         let dir = host.data_dir.join("tls");
         if !authority::is_in(&dir) {
@@ -172,7 +172,7 @@ impl Replica {
     }
 }
 
-impl Cluster {
+impl KubeCluster {
     /// Connects with the Pod's ServiceAccount, puts the control plane's CA into the data folder, and starts to serve the webhooks. Then waits
     /// until this Pod is the active one. The inner error means that the process was asked to shut down while it waited.
     ///
@@ -180,7 +180,7 @@ impl Cluster {
     /// The program does not run in a Pod, the Pod has no account, the cluster is Kuma's, the stored CA is damaged, or a port is in use.
     pub fn join<'a>(
         config: &'a Config,
-        host: &'a HostConfig,
+        host: &'a ProcessConfig,
         is_federated: bool,
         diagnostics: SocketAddr,
     ) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
@@ -205,7 +205,7 @@ impl Cluster {
                 }
             };
             Ok(Ok(Self {
-                restarts: Restarts::new(&client, config),
+                restarts: WorkloadRestarter::new(&client, config),
                 client,
                 config: config.clone(),
                 active,
@@ -220,16 +220,16 @@ impl Cluster {
         CertManager::new(&self.client, &self.config.namespace)
     }
 
-    pub fn restarts(&self) -> Restarts {
+    pub fn restarts(&self) -> WorkloadRestarter {
         self.restarts.clone()
     }
 
-    pub fn scaler(&self) -> Scaler {
-        Scaler(self.client.clone())
+    pub fn scaler(&self) -> DeploymentScaler {
+        DeploymentScaler(self.client.clone())
     }
 
     /// Builds the HTTP routes that only sidecars in Kubernetes Pods call.
-    pub fn router(&self, host: &Host, site: ursa_backend::Site) -> axum::Router {
+    pub fn router(&self, host: &ControlPlaneProcess, site: ursa_backend::ControlPlaneMode) -> axum::Router {
         identity::router(&self.client, &self.config.namespace, host.plane.clone(), site)
     }
 
@@ -237,7 +237,13 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster denies a required read.
-    pub fn keep<'a>(&'a self, host: &'a Host, zone: &'a ZoneName, is_federated: bool, tls_dir: &'a Path) -> BoxFuture<'a, Result<()>> {
+    pub fn keep<'a>(
+        &'a self,
+        host: &'a ControlPlaneProcess,
+        zone: &'a ZoneName,
+        is_federated: bool,
+        tls_dir: &'a Path,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.active.keep(host);
             // A restarted container must not depend on the API server. Beside Kuma it must ask, because the objects may have moved on.
@@ -284,7 +290,7 @@ impl Cluster {
     }
 
     /// Makes the Service select this Pod, and starts to probe the webhooks. Call it once all servers listen.
-    pub fn serving(&self, host: &Host, zone: &ZoneName) {
+    pub fn serving(&self, host: &ControlPlaneProcess, zone: &ZoneName) {
         webhooks::probe::start(&self.client, &self.config, zone, host);
         self.active.show(host);
     }

@@ -24,16 +24,16 @@ use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_plane::{Host, Plane, SecondaryStore};
+use ursa_plane::{ControlPlane, ControlPlaneProcess, SecondaryStore};
 use ursa_runtime::{
     Backoff, CancellationToken,
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, passed},
     tasks::OnExit,
 };
 use ursa_state::{
-    Changeset, GlobalRevision, Op, RequestId, Revision,
-    events::{Reason, Recorder, Report, Subject},
+    Changeset, GlobalRevision, RequestId, Revision, WriteOp,
+    events::{EventReason, EventRecorder, EventSubject, NewEvent},
     pieces,
 };
 
@@ -119,7 +119,7 @@ pub(super) async fn start(
     access: &Access,
     place: Installation,
     until: Option<watch::Receiver<Deadline>>,
-    host: &Host,
+    host: &ControlPlaneProcess,
 ) -> Result<watch::Receiver<UserObjects>> {
     let (to, mut told) = mpsc::channel::<WatchEvent>(WAITING);
     let kinds: Vec<Kind> = objects::kinds().collect();
@@ -215,8 +215,8 @@ struct Mirror {
     client: Client,
     state: Api<ConfigMap>,
     place: Installation,
-    plane: Plane,
-    events: Recorder,
+    plane: ControlPlane,
+    events: EventRecorder,
     reader: Reader,
     sides: Sides,
     /// The revision of the global control plane that was last recorded in the ConfigMap `ursa-zone-state`.
@@ -307,7 +307,7 @@ impl Mirror {
                             match self.sides.refused().get(&key) {
                                 Some(why) => {
                                     if known.as_ref() != Some(why) {
-                                        self.record_event(Subject::from(&key), why);
+                                        self.record_event(EventSubject::from(&key), why);
                                         retries.reset();
                                     }
                                     retry = retry.or_else(|| Some(Deadline::after(retries.next_delay())));
@@ -349,9 +349,9 @@ impl Mirror {
         })
     }
 
-    fn record_event(&self, subject: Subject, why: &str) {
-        self.events.record(Report::new(
-            Reason::ResourceNotStored,
+    fn record_event(&self, subject: EventSubject, why: &str) {
+        self.events.record(NewEvent::new(
+            EventReason::ResourceNotStored,
             subject,
             format!("the Kubernetes API does not take it: {why}"),
         ));
@@ -391,7 +391,7 @@ impl Mirror {
         let (client, namespace) = (self.client.clone(), self.place.namespace.clone());
         async move {
             let result = requests::save(client, &namespace, &write).await;
-            Done::Saved(write, result.map_err(|error| Chain(&error).to_string()))
+            Done::Saved(write, result.map_err(|error| ErrorChain(&error).to_string()))
         }
         .boxed()
     }
@@ -405,20 +405,20 @@ impl Mirror {
             );
             if let Some((kind, path)) = &write.object {
                 let message = format!("it applies, but the zone cannot save it as its last valid version: {why}");
-                let report = Report::new(Reason::ResourceNotStored, Subject::named(*kind, "", path), message);
+                let report = NewEvent::new(EventReason::ResourceNotStored, EventSubject::named(*kind, "", path), message);
                 self.events.record(report);
             }
         }
         self.reader.last_valid.written(write, result.is_ok());
     }
 
-    async fn store_or_tell(&self, ops: Vec<Op>) {
+    async fn store_or_tell(&self, ops: Vec<WriteOp>) {
         if let Err(error) = self.store(ops, None).await {
             warn!(error = %format!("{error:#}"), "resources from the cluster could not be stored");
         }
     }
 
-    async fn store(&self, ops: Vec<Op>, global: Option<GlobalRevision>) -> Result<()> {
+    async fn store(&self, ops: Vec<WriteOp>, global: Option<GlobalRevision>) -> Result<()> {
         let mut parts = pieces(ops, MAX_ENTRY);
         if parts.is_empty() && global.is_some() {
             parts.push(Vec::new());
@@ -427,7 +427,7 @@ impl Mirror {
         for (i, part) in parts.into_iter().enumerate() {
             let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
             set.global = global.filter(|_| i == last);
-            // Bypass `Plane::propose`, which would wait until the cluster has the change.
+            // Bypass `ControlPlane::propose`, which would wait until the cluster has the change.
             self.plane.store.propose(set).await?;
         }
         Ok(())
@@ -460,7 +460,7 @@ impl Mirror {
             match api.patch(STATE, &params, &Patch::Apply(map)).await {
                 Ok(_) => Done::Noted(at),
                 Err(error) => {
-                    warn!(error = %Chain(&error), "ConfigMap {STATE} cannot be written");
+                    warn!(error = %ErrorChain(&error), "ConfigMap {STATE} cannot be written");
                     Done::Noted(None)
                 }
             }
@@ -473,7 +473,7 @@ impl Mirror {
         let api = api(&self.client, self.place.group, key.kind(), &object.address);
         async move {
             let found = api.get_opt(&object.address.name).await;
-            let found = found.inspect_err(|error| warn!(%key, error = %Chain(error), "an object cannot be read: trying again"));
+            let found = found.inspect_err(|error| warn!(%key, error = %ErrorChain(error), "an object cannot be read: trying again"));
             Done::Confirmed(key, object.version, found.ok().map(|found| found.is_some()))
         }
         .boxed()
@@ -488,7 +488,7 @@ impl Mirror {
                 Err(error) => {
                     let failed = failed(&error);
                     if matches!(failed, Written::Failed(_)) {
-                        warn!(%key, error = %Chain(&error), "an object cannot be written: trying again");
+                        warn!(%key, error = %ErrorChain(&error), "an object cannot be written: trying again");
                     }
                     failed
                 }

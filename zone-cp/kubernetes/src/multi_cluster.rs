@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 use tracing::warn;
-use ursa_backend::Backend;
+use ursa_backend::ApiBackend;
 use ursa_model::{
     Kind, Resource,
     hash::hashed,
@@ -28,16 +28,16 @@ use ursa_model::{
         mesh_service::{MeshService, MeshServiceStatus},
     },
     labels::EXPORTED,
-    service_labels::{Group, conflict_order},
+    service_labels::{MultiZoneServiceKey, conflict_order},
 };
-use ursa_plane::{Host, Plane};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
 use ursa_runtime::{
     Backoff, CancellationToken,
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, passed},
     tasks::OnExit,
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 
 use super::{
     MANAGER,
@@ -159,10 +159,10 @@ impl Membership {
 
 /// Finds the services that any zone exports. Several meshes may export a service of the same name. In that case, it uses the mesh in which
 /// this cluster exports the service. If this cluster does not export it, it uses the mesh of the oldest export.
-fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a>> {
-    let mut groups: BTreeMap<Group<'a>, Vec<(&'a Resource, Export)>> = BTreeMap::new();
+fn imports<'a>(view: &'a StoreView, place: &Installation) -> BTreeMap<Name, Import<'a>> {
+    let mut groups: BTreeMap<MultiZoneServiceKey<'a>, Vec<(&'a Resource, Export)>> = BTreeMap::new();
     for service in view.list(Kind::MeshService).filter(|service| service.label(EXPORTED).is_some()) {
-        if let Some((group, export)) = Group::of_service(service).zip(Export::from_labels(&service.labels)) {
+        if let Some((group, export)) = MultiZoneServiceKey::of_service(service).zip(Export::from_labels(&service.labels)) {
             groups.entry(group).or_default().push((service, export));
         }
     }
@@ -170,9 +170,9 @@ fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a
         .list(Kind::MeshMultiZoneService)
         .filter(|joined| joined.label(EXPORTED).is_some());
     let joined: BTreeMap<_, _> = generated
-        .filter_map(|joined| Some(((joined.mesh(), Group::of_generated(joined)?), &**joined)))
+        .filter_map(|joined| Some(((joined.mesh(), MultiZoneServiceKey::of_generated(joined)?), &**joined)))
         .collect();
-    let import = |(group, mut all): (Group<'a>, Vec<(&'a Resource, Export)>)| {
+    let import = |(group, mut all): (MultiZoneServiceKey<'a>, Vec<(&'a Resource, Export)>)| {
         all.sort_by_cached_key(|(service, _)| conflict_order(service));
         let own = all.iter().find(|(service, _)| is_ours(service, place)).cloned();
         let mesh = own.as_ref().or(all.first())?.0.mesh();
@@ -193,7 +193,7 @@ fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a
 }
 
 /// Starts to follow the exports of all zones.
-pub(super) fn start(client: &Client, access: &Access, place: Installation, is_federated: bool, host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, place: Installation, is_federated: bool, host: &ControlPlaneProcess) {
     let (to, updates) = mpsc::channel(256);
     let kinds = [
         (EXPORT, export::api_resource(EXPORT)),
@@ -226,7 +226,7 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, is_fe
 
 struct Importer {
     client: Client,
-    plane: Plane,
+    plane: ControlPlane,
     place: Installation,
     is_federated: bool,
     /// The objects of each kind that the cluster has a CRD for.
@@ -236,7 +236,7 @@ struct Importer {
 /// Returns whether a write needs no retry.
 fn is_done<T>(result: Result<T, Error>, (namespace, name): &Name) -> bool {
     let Err(error) = result else { return true };
-    warn!(namespace, name, error = %Chain(&error), "a ServiceImport could not be written: trying again");
+    warn!(namespace, name, error = %ErrorChain(&error), "a ServiceImport could not be written: trying again");
     false
 }
 
@@ -252,7 +252,7 @@ impl Importer {
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(10));
             loop {
                 let view = views.borrow_and_update().clone();
-                let is_export = |change: &ursa_state::Change| {
+                let is_export = |change: &ursa_state::ResourceChange| {
                     change
                         .before
                         .iter()
@@ -303,7 +303,7 @@ impl Importer {
     }
 
     /// Makes the imports and the exports' statuses match the mesh. Returns `false` if the caller must retry.
-    async fn reconcile(&self, view: &View) -> bool {
+    async fn reconcile(&self, view: &StoreView) -> bool {
         let (Some(exports), Some(existing), Some(namespaces)) =
             (self.objects.get(EXPORT), self.objects.get(IMPORT), self.objects.get(NAMESPACE))
         else {
@@ -436,24 +436,24 @@ impl Importer {
 #[cfg(test)]
 mod tests {
     use ursa_model::{Labels, ResourceKey, labels, service_labels::*};
-    use ursa_state::{Expect, Op, Put, State};
+    use ursa_state::{PutOp, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
-    fn put(kind: Kind, name: &str, mut labels: Labels, more: &[(&str, &str)], spec: Value) -> Op {
+    fn put(kind: Kind, name: &str, mut labels: Labels, more: &[(&str, &str)], spec: Value) -> WriteOp {
         let shared = [(MULTI_ZONE_NAMESPACE, "shop"), (EXPORTED, "true")];
         labels.extend(
             more.iter()
                 .chain(&shared)
                 .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
         );
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key: ResourceKey::new(kind, "default", name).unwrap(),
             labels,
             spec,
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })
     }
 
@@ -478,7 +478,7 @@ mod tests {
             exported("c", 2028, 81, "tcp"),
             put(Kind::MeshMultiZoneService, "web", Labels::new(), &generated, spec),
         ];
-        let view = State::default().view().preview(ops).unwrap().0;
+        let view = StoreState::default().view().preview(ops).unwrap().0;
         let imports = imports(&view, &crate::objects::tests::place());
         let (object, now) = (DynamicObject::new("web", &export::api_resource(EXPORT)), now());
         let conditions = Conditions {

@@ -13,18 +13,18 @@ use kube::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use ursa_backend::validation::{self, Candidate, Findings};
+use ursa_backend::validation::{self, CandidateResource, ValidationFindings};
 use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Violations,
+    FieldViolations, Kind, Labels, Resource, ResourceKey,
     hash::hashed,
-    kind::{self, Encoding, Scope, Tier, mesh_jwt::MeshJwt},
-    labels::{self, KUBERNETES, Site, computed, is_label_value},
+    kind::{self, KindScope, SpecEncoding, StorageTier, mesh_jwt::MeshJwt},
+    labels::{self, KUBERNETES, WritingControlPlane, computed, is_label_value},
     name::is_dns1123_subdomain,
     ownership::{self, SCOPE, can_be_owned},
     role,
 };
-use ursa_state::{Expect, Put};
+use ursa_state::{PutOp, WritePrecondition};
 use ursa_zone_world::phase;
 
 /// Annotation of objects that this control plane writes.
@@ -96,13 +96,13 @@ pub(super) struct Address {
 /// A resource that was read from a Kubernetes object.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ClusterResource {
-    pub(super) put: Put,
+    pub(super) put: PutOp,
     pub(super) address: Address,
     /// The object's `resourceVersion`. It grows with each change: Kubernetes 1.35 promises that, and earlier versions behave the same
     /// (<https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions>).
     pub(super) version: u64,
-    /// The [`Findings::defects`] of an object that a user wrote. With defects, the resource must not replace a valid version.
-    pub(super) defects: Violations,
+    /// The [`ValidationFindings::defects`] of an object that a user wrote. With defects, the resource must not replace a valid version.
+    pub(super) defects: FieldViolations,
 }
 
 /// The content of the annotation [`STORED`]: the parts of a resource that fit no field of its Kubernetes object.
@@ -125,7 +125,7 @@ pub(super) fn kinds() -> impl Iterator<Item = Kind> {
     kind::ALL
         .iter()
         .copied()
-        .filter(|kind| kind.descriptor().tier_zone == Tier::Durable && !matches!(kind, Kind::Enrolment | Kind::Rollout))
+        .filter(|kind| kind.descriptor().tier_zone == StorageTier::Durable && !matches!(kind, Kind::Enrolment | Kind::Rollout))
 }
 
 /// Returns the `type` of the Kubernetes Secret that stores this kind, or `None` if the kind is not a secret.
@@ -170,7 +170,7 @@ pub(super) fn is_made(labels: &Labels) -> bool {
 pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
     let (kind, name) = (resource.kind(), resource.name());
     let written_in = resource.label(labels::K8S_NAMESPACE).filter(|_| {
-        resource.zone() == Some(&place.zone) && resource.origin() == Some(ursa_model::Origin::Zone) && !phase::is_by_proxy(resource)
+        resource.zone() == Some(&place.zone) && resource.origin() == Some(ursa_model::ResourceOrigin::Zone) && !phase::is_by_proxy(resource)
     });
     if let Some(namespace) = written_in
         && let Some(name) = name.strip_suffix(namespace).and_then(|rest| rest.strip_suffix('.'))
@@ -247,7 +247,7 @@ pub(super) fn data(resource: &Resource) -> Value {
 
 /// Whether objects of the kind have a `mesh` field in addition to the label.
 pub(super) fn has_mesh_field(kind: Kind) -> bool {
-    kind.descriptor().scope == Scope::Mesh && matches!(kind.descriptor().encoding, Encoding::Proto(_)) && is_custom(kind)
+    kind.descriptor().scope == KindScope::Mesh && matches!(kind.descriptor().encoding, SpecEncoding::Proto(_)) && is_custom(kind)
 }
 
 /// Reads the annotation [`STORED`] of an object that this control plane wrote. Returns `None` for an object outside of the control plane's
@@ -305,7 +305,7 @@ pub(super) fn is_copy(kind: Kind, object: &DynamicObject, place: &Installation) 
 }
 
 /// Checks the label [`SCOPE`]. An object with an invalid scope has no effect in any zone.
-pub(super) fn check_scope(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<(), Violations> {
+pub(super) fn check_scope(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<(), FieldViolations> {
     let field = format!("metadata.labels[\"{SCOPE}\"]");
     match object.labels().get(SCOPE).map(String::as_str) {
         None | Some("zone") => Ok(()),
@@ -324,8 +324,8 @@ pub(super) fn mesh(kind: Kind, object: &DynamicObject) -> &str {
     let field = object.data.get("mesh").and_then(Value::as_str).filter(|mesh| !mesh.is_empty());
     let label = object.labels().get(labels::MESH).map(String::as_str);
     match kind.descriptor().scope {
-        Scope::Global => "",
-        Scope::Mesh => field.or(label).unwrap_or(DEFAULT_MESH),
+        KindScope::Global => "",
+        KindScope::Mesh => field.or(label).unwrap_or(DEFAULT_MESH),
     }
 }
 
@@ -334,7 +334,7 @@ pub(super) fn mesh(kind: Kind, object: &DynamicObject) -> &str {
 ///
 /// # Errors
 /// The object's name is not a valid resource name.
-pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, Violations> {
+pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, FieldViolations> {
     match is_global(object) && check_scope(kind, object, place).is_ok() {
         true => Ok(None),
         false => key_in_zone(kind, object, place),
@@ -342,7 +342,7 @@ pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Installation) -> R
 }
 
 /// Returns the [`key`] that an object would have without the label [`SCOPE`].
-pub(super) fn key_in_zone(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, Violations> {
+pub(super) fn key_in_zone(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, FieldViolations> {
     let stored = stored(kind, object, place);
     let is_of_others = match secret_type(kind) {
         Some(wanted) => object.data.get("type").and_then(Value::as_str) != Some(wanted),
@@ -368,8 +368,8 @@ pub(super) fn missing_mesh(mesh: &str) -> String {
 }
 
 /// Builds the violation of one field.
-pub(super) fn wrong(field: &str, why: &str) -> Violations {
-    let mut found = Violations::default();
+pub(super) fn wrong(field: &str, why: &str) -> FieldViolations {
+    let mut found = FieldViolations::default();
     found.add(field, why);
     found
 }
@@ -391,15 +391,15 @@ fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
 }
 
 /// Runs the validation that all writes share on a user's object, whose parsed spec is `spec`. Fields are named by their paths in the object.
-pub(super) fn validate(kind: Kind, object: &DynamicObject, spec: &Value) -> Findings {
-    let mut findings = validation::validate(&Candidate {
+pub(super) fn validate(kind: Kind, object: &DynamicObject, spec: &Value) -> ValidationFindings {
+    let mut findings = validation::validate(&CandidateResource {
         kind,
         mesh: mesh(kind, object),
         name: &object.name_any(),
         labels: object.labels(),
         spec,
     });
-    let Findings {
+    let ValidationFindings {
         defects,
         harmful,
         workload,
@@ -417,7 +417,7 @@ pub(super) fn validate(kind: Kind, object: &DynamicObject, spec: &Value) -> Find
 ///
 /// # Errors
 /// Lists the object's invalid fields.
-pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ClusterResource>, Violations> {
+pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ClusterResource>, FieldViolations> {
     let Some(key) = key(kind, object, place)? else { return Ok(None) };
     let metadata = &object.metadata;
     let name = metadata.name.clone().unwrap_or_default();
@@ -427,7 +427,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
         _ => object.data.get("spec").cloned().unwrap_or_else(|| json!({})),
     };
     let plain = metadata.labels.clone().unwrap_or_default();
-    let mut defects = Violations::default();
+    let mut defects = FieldViolations::default();
     let (labels, spec, owner, is_users) = match stored(kind, object, place) {
         Some(stored) => {
             let spec = (kind.descriptor().canonical)(spec).map_err(in_spec)?;
@@ -468,13 +468,13 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
                 let role = of_users.map_or(Ok(role::SYSTEM), |namespace| role::in_namespace(&written.spec, namespace));
                 given.insert(labels::POLICY_ROLE.into(), role.map_err(|why| wrong("spec", why))?.into());
             }
-            let all = computed(Site::Zone(&place.zone), kind, key.mesh(), &name, given, None);
+            let all = computed(WritingControlPlane::Zone(&place.zone), kind, key.mesh(), &name, given, None);
             // Set no owner: the object may exist before its mesh, and the store rejects a resource whose owner is missing.
             let is_users = namespace.is_some() && !is_made(&all);
             (all, written.spec, None, is_users)
         }
     };
-    let put = Put {
+    let put = PutOp {
         key,
         labels,
         spec,
@@ -484,7 +484,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
             .filter(|status| kind.descriptor().has_status && !is_progress(status))
             .cloned(),
         owner,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     };
     let address = Address {
         namespace: metadata.namespace.clone(),
@@ -506,7 +506,7 @@ pub(super) fn is_progress(status: &Value) -> bool {
 }
 
 /// Makes the paths of violations relative to the object, by prefixing `spec`.
-pub(super) fn in_spec(mut found: Violations) -> Violations {
+pub(super) fn in_spec(mut found: FieldViolations) -> FieldViolations {
     for violation in &mut found.0 {
         violation.field = match violation.field.as_str() {
             "" => "spec".to_owned(),

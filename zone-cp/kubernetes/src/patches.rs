@@ -11,7 +11,7 @@ use ursa_model::{
     kind::mesh_proxy_patch::{JsonOperation, JsonPatch},
     name::is_dns1123_subdomain,
 };
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
 /// Pod annotation with a comma-separated list of patch names.
 pub(super) const NAMED: &str = "kuma.io/container-patches";
@@ -35,7 +35,7 @@ pub(super) struct Patches {
 /// Why the ContainerPatches of a Pod cannot be applied. The text is for the user who creates the Pod.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("cannot read ContainerPatch {name}; try again: {}", Chain(&**.cause))]
+    #[error("cannot read ContainerPatch {name}; try again: {}", ErrorChain(&**.cause))]
     Unreadable { name: String, cause: Box<kube::Error> },
     #[error("there is no ContainerPatch {name} in namespace {namespace}")]
     Missing { name: String, namespace: String },

@@ -18,7 +18,7 @@ use ursa_model::{
     labels,
     relay::INGRESS_IDS,
 };
-use ursa_state::{Op, Put, View, events::Reason};
+use ursa_state::{PutOp, StoreView, WriteOp, events::EventReason};
 
 use self::{
     objects::{Cluster, of_namespace},
@@ -59,9 +59,9 @@ const ADDRESS: &str = "ursa.io/advertised-address";
 /// The result of reconciling one namespace.
 #[derive(Debug, Default)]
 struct NamespaceChanges {
-    ops: Vec<Op>,
+    ops: Vec<WriteOp>,
     /// The Pods and Services that could not be added to the mesh or are misconfigured, each with the reason.
-    wrong: BTreeMap<ResourceKey, (Reason, String)>,
+    wrong: BTreeMap<ResourceKey, (EventReason, String)>,
     /// How calls to each Service differ from calls without the mesh.
     differences: BTreeMap<ResourceKey, String>,
     /// The ports of each MeshService that stay TCP without being declared.
@@ -86,7 +86,7 @@ impl NamespaceChanges {
 impl Cluster {
     /// Returns the store operations that bring the generated resources in line with the Pods and Services in a complete scope. There are no
     /// operations if nothing differs.
-    fn changes(&self, namespace: &str, scope: &Scope, stored: &Stored, view: &View, place: &Installation) -> NamespaceChanges {
+    fn changes(&self, namespace: &str, scope: &Scope, stored: &Stored, view: &StoreView, place: &Installation) -> NamespaceChanges {
         let mut changes = NamespaceChanges::default();
         let stored = stored.in_scope(namespace, scope, view);
         let of_services = stored.iter().filter(|resource| resource.kind() == Kind::MeshService);
@@ -179,7 +179,7 @@ impl Cluster {
             if let Some(put) = first.filter(|_| !problems.is_empty()) {
                 changes
                     .wrong
-                    .insert(put.key.clone(), (Reason::ResourceRefused, problems.join("; ")));
+                    .insert(put.key.clone(), (EventReason::ResourceRefused, problems.join("; ")));
             }
             let outside = first.is_none().then(|| Difference::outside_of_mesh(&service)).flatten();
             let differences = Vec::from_iter(differences.into_iter().chain(outside));
@@ -207,19 +207,19 @@ impl Cluster {
             };
             changes
                 .wrong
-                .insert(key.clone(), (Reason::ResourceNotStored, format!("{effect}: {why}")));
+                .insert(key.clone(), (EventReason::ResourceNotStored, format!("{effect}: {why}")));
             is_wanted.extend(stays.then_some(key));
         }
         let has_objects =
             || of_namespace(&self.pods, namespace).next().is_some() || of_namespace(&self.services, namespace).next().is_some();
         changes.has_resources = !is_wanted.is_empty() || (!scope.is_whole && has_objects());
         let gone = stored.iter().filter(|resource| !is_wanted.contains(&resource.key));
-        changes.ops = gone.map(|resource| Op::delete(resource.key.clone())).collect();
-        let differs = |put: &Put| {
+        changes.ops = gone.map(|resource| WriteOp::delete(resource.key.clone())).collect();
+        let differs = |put: &PutOp| {
             let stored = view.get(&put.key);
             stored.is_none_or(|r| r.labels != put.labels || r.spec != put.spec || (put.status.is_some() && r.status_value() != put.status))
         };
-        changes.ops.extend(wanted.into_iter().filter(differs).map(Op::Put));
+        changes.ops.extend(wanted.into_iter().filter(differs).map(WriteOp::Put));
         if namespace == place.namespace {
             let proxies = view.list(Kind::Dataplane);
             changes
@@ -230,23 +230,23 @@ impl Cluster {
     }
 
     /// Returns the worst problem of a Pod that has a Dataplane.
-    fn problem(&self, pod: &Pod) -> Option<(Reason, String)> {
+    fn problem(&self, pod: &Pod) -> Option<(EventReason, String)> {
         if inject::is_of_kuma(pod) {
             return None;
         }
         if let Some(other) = inject::control_plane(pod).filter(|asked| self.addresses.iter().all(|own| own != asked)) {
             let why = format!("its sidecar asks {other}, which is not the control plane of this zone: restart the Pod");
-            return Some((Reason::ProxyRefused, why));
+            return Some((EventReason::ProxyRefused, why));
         }
         // The admission webhook validated this annotation when the Pod was created. Check it again, because a user can change it later.
         if let Some(Err(why)) = pod.annotations().get(reachable::ANNOTATION).map(|text| reachable::parse(text)) {
             let why = format!("its list of services is ignored, and its last valid list stays: {why}");
-            return Some((Reason::ConfigIncomplete, why));
+            return Some((EventReason::ConfigIncomplete, why));
         }
         // Repeat the admission warnings as an event. If a Deployment created the Pod, the warnings went to its controller and the user
         // never saw them.
         let ignored = inject::ignored(pod.annotations().iter().map(|(key, value)| (key.as_str(), value.as_str())));
-        (!ignored.is_empty()).then(|| (Reason::ConfigIncomplete, ignored.join("; ")))
+        (!ignored.is_empty()).then(|| (EventReason::ConfigIncomplete, ignored.join("; ")))
     }
 
     /// Gives a Service the labels of its ServiceExport, if it has one.
@@ -301,7 +301,7 @@ impl Cluster {
 
 /// Keeps the labels that the zone derives from Dataplanes: copies them from the stored resource into `put`. A Service cannot set these
 /// labels.
-fn keep_derived_labels(put: &mut Put, view: &View) {
+fn keep_derived_labels(put: &mut PutOp, view: &StoreView) {
     let is_derived = |key: &str| ursa_model::instances::is_label(key) || DERIVED_LABELS.contains(&key) || key.starts_with(INGRESS_IDS);
     put.labels.retain(|key, _| !is_derived(key));
     let stored = view.get(&put.key).into_iter().flat_map(|stored| &stored.labels);
@@ -321,7 +321,7 @@ fn is_ingress(service: &Service) -> bool {
 
 #[cfg(test)]
 impl Cluster {
-    fn wanted(&self, namespace: &str, view: &View, place: &Installation) -> NamespaceChanges {
+    fn wanted(&self, namespace: &str, view: &StoreView, place: &Installation) -> NamespaceChanges {
         self.changes(namespace, &Scope::whole(), &Stored::of(view, place), view, place)
     }
 }

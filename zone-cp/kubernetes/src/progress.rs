@@ -13,9 +13,9 @@ use kube::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::warn;
-use ursa_api::in_effect::InEffect;
+use ursa_api::in_effect::PropagationStatus;
 use ursa_model::{Kind, labels::EFFECT};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
 use super::{
     gateway_api::status,
@@ -87,7 +87,7 @@ impl Submission {
 
 impl Progress {
     /// Returns the sentence for an object that its proxies run, or the status of an object that some proxy does not run.
-    pub(super) fn of_proxies(answer: &InEffect) -> Result<String, Self> {
+    pub(super) fn of_proxies(answer: &PropagationStatus) -> Result<String, Self> {
         let message = [vec![answer.summary()], answer.problems(), answer.doubts()].concat().join("; ");
         match (answer.is_late(), answer.is_pending()) {
             (false, _) => Ok(message),
@@ -179,7 +179,7 @@ impl Progress {
             Ok(_) => true,
             Err(Error::Api(status)) if status.is_conflict() || status.is_not_found() => false,
             Err(error) => {
-                warn!(%kind, name = object.name_any(), error = %Chain(&error), "a status could not be written: trying again");
+                warn!(%kind, name = object.name_any(), error = %ErrorChain(&error), "a status could not be written: trying again");
                 false
             }
         }

@@ -18,7 +18,7 @@ use ursa_model::{
     },
     port_protocol::{PortDeclaration, TCP},
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 
 use super::{
     inject::{is_gateway, is_of_kuma, mesh_of},
@@ -37,12 +37,12 @@ pub(super) struct UndeclaredPort {
     pub(super) awaits_mesh: bool,
 }
 
-fn labels_of_mesh<'a>(view: &'a View, mesh: &str) -> Option<&'a Labels> {
+fn labels_of_mesh<'a>(view: &'a StoreView, mesh: &str) -> Option<&'a Labels> {
     Some(&view.get(&ResourceKey::mesh_itself(mesh).ok()?)?.labels)
 }
 
 /// Whether the names of ports decide for a Pod. Kuma's sidecar does not read them.
-pub(super) fn reads_names(view: &View, pod: &Pod) -> bool {
+pub(super) fn reads_names(view: &StoreView, pod: &Pod) -> bool {
     labels_of_mesh(view, mesh_of(pod)).is_some_and(reads_port_names) && !is_of_kuma(pod)
 }
 
@@ -111,7 +111,7 @@ fn set_protocol(service: &mut Cow<'_, Service>, number: i32, protocol: &str) {
 pub(super) fn apply_names(
     service: &mut Cow<'_, Service>,
     pods: &[(&Pod, PodProtocols<'_>)],
-    view: &View,
+    view: &StoreView,
     mesh: &str,
 ) -> Vec<UndeclaredPort> {
     let labels = labels_of_mesh(view, mesh);

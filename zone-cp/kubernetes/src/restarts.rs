@@ -14,8 +14,8 @@ use kube::{
 };
 use parking_lot::Mutex;
 use tracing::info;
-use ursa_questions::upgrade::{Order, State, is_machine};
-use ursa_runtime::{CancellationToken, error::Chain, lease::within};
+use ursa_questions::upgrade::{UpgradeOrder, UpgradeState, is_machine};
+use ursa_runtime::{CancellationToken, error::ErrorChain, lease::within};
 
 use crate::Config;
 
@@ -43,7 +43,7 @@ const READS_AT_ONCE: usize = 16;
 
 /// Knows the sidecars of a cluster's workloads, and restarts workloads. Clones share what they know.
 #[derive(Clone)]
-pub struct Restarts {
+pub struct WorkloadRestarter {
     client: Client,
     /// The image that new sidecars get.
     image: Arc<str>,
@@ -105,11 +105,11 @@ fn explain(error: Error) -> String {
             "the zone may not restart workloads: set restartWorkloads.enabled in its chart".to_owned()
         }
         Error::Api(status) => format!("the cluster's API refuses: {}", status.message),
-        other => format!("the cluster's API fails: {}", Chain(&other)),
+        other => format!("the cluster's API fails: {}", ErrorChain(&other)),
     }
 }
 
-impl Restarts {
+impl WorkloadRestarter {
     pub(crate) fn new(client: &Client, config: &Config) -> Self {
         Self {
             client: client.clone(),
@@ -155,9 +155,14 @@ impl Restarts {
     ///
     /// # Errors
     /// The Pods of the cluster are not known yet, or its API fails.
-    pub async fn answer(&self, mesh: &str, order: Order, wanted: Option<&[String]>) -> Result<BTreeMap<String, State>, String> {
+    pub async fn answer(
+        &self,
+        mesh: &str,
+        order: UpgradeOrder,
+        wanted: Option<&[String]>,
+    ) -> Result<BTreeMap<String, UpgradeState>, String> {
         let mut workloads = self.of_mesh(mesh)?;
-        let (Some(wanted), Order::Upgrade(rollout)) = (wanted, order) else {
+        let (Some(wanted), UpgradeOrder::Upgrade(rollout)) = (wanted, order) else {
             workloads.retain(|unit, workload| !workload.outdated.is_empty() && wanted.is_none_or(|wanted| wanted.contains(unit)));
             return Ok(self.look(&workloads, wanted.is_none()).boxed().await);
         };
@@ -169,7 +174,7 @@ impl Restarts {
     }
 
     /// Says which workloads can be upgraded. Only a `thorough` answer considers their strategies and budgets.
-    async fn look(&self, outdated: &BTreeMap<String, Workload>, thorough: bool) -> BTreeMap<String, State> {
+    async fn look(&self, outdated: &BTreeMap<String, Workload>, thorough: bool) -> BTreeMap<String, UpgradeState> {
         // The chart grants the right to list budgets together with the right to restart.
         let budgets = Api::<PodDisruptionBudget>::all(self.client.clone())
             .list(&ListParams::default())
@@ -180,9 +185,9 @@ impl Restarts {
             let state = match workload.controllers().and(budgets.as_ref().map_err(String::clone)) {
                 Ok(budgets) => {
                     reads.extend(thorough.then(|| self.obstacle(unit, workload, &budgets.items).boxed()));
-                    State::Outdated(self.image.to_string())
+                    UpgradeState::Outdated(self.image.to_string())
                 }
-                Err(why) => State::Blocked(why),
+                Err(why) => UpgradeState::Blocked(why),
             };
             states.insert(unit.clone(), state);
         }
@@ -197,13 +202,13 @@ impl Restarts {
     }
 
     /// Returns the unit and its state, if waiting would not let the workload upgrade.
-    async fn obstacle(&self, unit: &str, workload: &Workload, budgets: &[PodDisruptionBudget]) -> Option<(String, State)> {
+    async fn obstacle(&self, unit: &str, workload: &Workload, budgets: &[PodDisruptionBudget]) -> Option<(String, UpgradeState)> {
         let controllers = self.read(workload).await.ok()?;
         let why = controllers.iter().find_map(|controller| {
             next_step(workload, controller, budgets, &[]).err()?;
             controller.can_ever_restart(budgets).err()
         })?;
-        Some((unit.to_owned(), State::Blocked(why)))
+        Some((unit.to_owned(), UpgradeState::Blocked(why)))
     }
 
     async fn read(&self, workload: &Workload) -> Result<Vec<Controller>, Error> {
@@ -215,15 +220,20 @@ impl Restarts {
     }
 
     /// Takes the next step for each workload.
-    async fn upgrade(&self, mesh: &str, workloads: &BTreeMap<String, Workload>, rollout: u64) -> Result<BTreeMap<String, State>, String> {
+    async fn upgrade(
+        &self,
+        mesh: &str,
+        workloads: &BTreeMap<String, Workload>,
+        rollout: u64,
+    ) -> Result<BTreeMap<String, UpgradeState>, String> {
         let (mut states, mut controllers) = (BTreeMap::new(), Vec::new());
         for (unit, workload) in workloads {
             let state = match self.read(workload).await {
                 Ok(read) => {
                     controllers.extend(read.into_iter().map(|controller| (unit, workload, controller)));
-                    workload.controllers().map_or_else(State::Blocked, |_| workload.progress())
+                    workload.controllers().map_or_else(UpgradeState::Blocked, |_| workload.progress())
                 }
-                Err(Error::Api(status)) if matches!(status.code, 403 | 404) => State::Blocked(explain(Error::Api(status))),
+                Err(Error::Api(status)) if matches!(status.code, 403 | 404) => UpgradeState::Blocked(explain(Error::Api(status))),
                 // The workload may be restarting, so no other one may begin in its place.
                 Err(error) => return Err(explain(error)),
             };
@@ -232,7 +242,7 @@ impl Restarts {
         let mut running = Vec::from_iter(controllers.iter().map(|(.., controller)| controller));
         running.retain(|controller| controller.is_restarted_for(rollout));
         for (unit, workload, controller) in &controllers {
-            if states.values().any(|state| matches!(state, State::Failed(_))) {
+            if states.values().any(|state| matches!(state, UpgradeState::Failed(_))) {
                 break;
             }
             let budgets = Api::<PodDisruptionBudget>::namespaced(self.client.clone(), &controller.owner.namespace);
@@ -240,24 +250,24 @@ impl Restarts {
             let state = match next_step(workload, controller, &budgets, &running) {
                 Ok(None) => continue,
                 Ok(Some(step)) => match self.trial(mesh, workload, controller, rollout) {
-                    State::Done => match self.take(&step, controller, rollout).boxed().await {
+                    UpgradeState::Done => match self.take(&step, controller, rollout).boxed().await {
                         Ok(()) => {
                             running.extend(matches!(step, Step::Restart).then_some(controller));
                             continue;
                         }
-                        Err(why) => State::Blocked(why),
+                        Err(why) => UpgradeState::Blocked(why),
                     },
                     of_trial => of_trial,
                 },
-                Err(why) => State::Blocked(why),
+                Err(why) => UpgradeState::Blocked(why),
             };
             states.insert((*unit).clone(), state);
         }
         Ok(states)
     }
 
-    /// Returns the state of a controller's trial, or [`State::Done`] if it needs none.
-    fn trial(&self, mesh: &str, workload: &Workload, controller: &Controller, rollout: u64) -> State {
+    /// Returns the state of a controller's trial, or [`UpgradeState::Done`] if it needs none.
+    fn trial(&self, mesh: &str, workload: &Workload, controller: &Controller, rollout: u64) -> UpgradeState {
         let pod = || {
             trial::pod(
                 &controller.owner,
@@ -268,7 +278,7 @@ impl Restarts {
             )
         };
         let trials = self.trials.as_ref().filter(|_| !controller.is_restarted_for(rollout));
-        trials.map_or(State::Done, |trials| trials.state(&controller.owner, rollout, pod))
+        trials.map_or(UpgradeState::Done, |trials| trials.state(&controller.owner, rollout, pod))
     }
 
     async fn take(&self, step: &Step<'_>, controller: &Controller, rollout: u64) -> Result<(), String> {

@@ -25,12 +25,12 @@ use ursa_model::{
     hash::hashed,
     kind::{
         common::{TargetKind, TargetRef},
-        mesh_http_route::{MeshHTTPRoute, Rule, To},
+        mesh_http_route::{HttpRouteRule, HttpRouteTo, MeshHTTPRoute},
     },
-    labels::{self, KUBERNETES, Site, computed},
+    labels::{self, KUBERNETES, WritingControlPlane, computed},
     role,
 };
-use ursa_state::{Expect, Put};
+use ursa_state::{PutOp, WritePrecondition};
 
 use self::rules::{GRPC_ROUTE, ParentKind, Reader, Rules, UNSUPPORTED};
 pub(super) use self::{
@@ -60,7 +60,7 @@ const MAX_NAME: usize = 253;
 pub(super) struct TranslatedRoute {
     /// HTTPRoute or GRPCRoute.
     pub(super) kind: &'static str,
-    pub(super) policies: Vec<Put>,
+    pub(super) policies: Vec<PutOp>,
     parents: Vec<Parent>,
 }
 
@@ -122,7 +122,7 @@ fn attach(
     kind: &str,
     named: &Reference,
     services: &Services<'_>,
-    rules: &[Rule],
+    rules: &[HttpRouteRule],
     found: &mut BTreeMap<String, (ResourceKey, MeshHTTPRoute)>,
 ) -> Result<(), ConditionFailure> {
     let own = route.namespace().unwrap_or_default();
@@ -155,7 +155,7 @@ fn attach(
             ..TargetRef::default()
         };
         let hostnames = Vec::new();
-        To {
+        HttpRouteTo {
             target_ref,
             hostnames,
             rules,
@@ -187,7 +187,7 @@ fn attach(
 }
 
 /// Builds a zone resource that is generated from a Gateway API object. `marks` are the labels that name that object.
-pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: &Installation) -> Put {
+pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: &Installation) -> PutOp {
     let fixed = [
         (labels::MESH, key.mesh()),
         (labels::ENV, KUBERNETES),
@@ -198,12 +198,19 @@ pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: 
     // A resource that is in no mesh has no mesh label.
     let given = fixed.iter().filter(|(_, value)| !value.is_empty()).chain(&role).chain(marks);
     let given = given.map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect();
-    Put {
-        labels: computed(Site::Zone(&place.zone), key.kind(), key.mesh(), key.name(), given, None),
+    PutOp {
+        labels: computed(
+            WritingControlPlane::Zone(&place.zone),
+            key.kind(),
+            key.mesh(),
+            key.name(),
+            given,
+            None,
+        ),
         spec,
         status: None,
         owner: ResourceKey::mesh_itself(key.mesh()).ok(),
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
         key,
     }
 }

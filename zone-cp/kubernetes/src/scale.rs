@@ -9,7 +9,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use ursa_runtime::{error::Chain, lease::within};
+use ursa_runtime::{error::ErrorChain, lease::within};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts. An attempt fails if somebody else changes the Deployment at the same time.
@@ -17,9 +17,9 @@ const TRIES: usize = 5;
 
 /// A client for the replicas of Deployments.
 #[derive(Clone)]
-pub struct Scaler(pub(super) Client);
+pub struct DeploymentScaler(pub(super) Client);
 
-impl Scaler {
+impl DeploymentScaler {
     /// Scales a Deployment to one replica if it has none, and returns whether it had none. The error says why that failed and how to fix it.
     pub fn start(&self, namespace: &str, name: &str) -> BoxFuture<'static, Result<bool, String>> {
         let (deployments, name) = (Api::namespaced(self.0.clone(), namespace), name.to_owned());
@@ -50,6 +50,6 @@ fn explain(error: Error) -> String {
     match error {
         Error::Api(status) if status.code == 404 => "it does not exist: correct the Service's label ursa.io/scale-from-zero".to_owned(),
         Error::Api(status) if status.code == 403 => "the zone may not scale it: set the chart's scaleFromZero.enabled".to_owned(),
-        other => format!("the cluster's API fails: {}", Chain(&other)),
+        other => format!("the cluster's API fails: {}", ErrorChain(&other)),
     }
 }

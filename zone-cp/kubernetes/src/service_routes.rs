@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::{Kind, Resource};
-use ursa_plane::{Host, Plane};
-use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
-use ursa_state::{Change, Op, View, events::Recorder};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::OnExit};
+use ursa_state::{ResourceChange, StoreView, WriteOp, events::EventRecorder};
 
 use super::{
     gateway_api::GATEWAY_API,
@@ -81,7 +81,7 @@ impl Gateway {
 
     /// Translates all routes. Returns the store operations that bring the generated MeshHTTPRoutes up to date, and the translation of each
     /// route.
-    fn wanted(&self, view: &View, place: &Installation) -> (Vec<Op>, Vec<(&DynamicObject, TranslatedRoute)>) {
+    fn wanted(&self, view: &StoreView, place: &Installation) -> (Vec<WriteOp>, Vec<(&DynamicObject, TranslatedRoute)>) {
         let grants: Grants = self.grants.iter().flat_map(BTreeMap::values).collect();
         // Build the index of services lazily. Most clusters have no routes, and services change often.
         let mut services = None;
@@ -103,7 +103,7 @@ impl Gateway {
 }
 
 /// Starts to watch the cluster's HTTPRoutes and GRPCRoutes, and to apply them to the mesh.
-pub(super) fn start(client: &Client, access: &Access, place: Installation, host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, place: Installation, host: &ControlPlaneProcess) {
     let (to, heard) = mpsc::channel(256);
     let follow = |task: &'static str, resource: ApiResource, tell: fn(Update<DynamicObject>) -> WatchEvent| {
         let watch = Watch::<DynamicObject> {
@@ -135,14 +135,14 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, host:
 
 struct Reconciler {
     client: Client,
-    plane: Plane,
-    events: Recorder,
+    plane: ControlPlane,
+    events: EventRecorder,
     place: Installation,
 }
 
 /// Whether a change in the store requires translating the Gateway API routes again. For a MeshService, only changes of its ports and labels
 /// count, because its other fields change whenever its proxies do.
-pub(super) fn concerns(change: &Change) -> bool {
+pub(super) fn concerns(change: &ResourceChange) -> bool {
     match change.key.kind() {
         Kind::MeshHTTPRoute | Kind::MeshMultiZoneService => true,
         Kind::MeshService if !change.is_of_instances() => {
@@ -229,7 +229,7 @@ pub(super) async fn write_status(client: &Client, resource: &ApiResource, object
         Ok(_) => true,
         Err(Error::Api(status)) if matches!(status.code, CONFLICT | GONE) => true,
         Err(error) => {
-            warn!(kind = resource.kind, name = object.name_any(), error = %Chain(&error), "a status could not be written: trying again");
+            warn!(kind = resource.kind, name = object.name_any(), error = %ErrorChain(&error), "a status could not be written: trying again");
             false
         }
     }

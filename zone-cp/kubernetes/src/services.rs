@@ -20,13 +20,15 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use ursa_model::{
     Kind, Labels, ResourceKey,
-    kind::dataplane::Inbound,
-    kind::mesh_service::{LabelSelector, MeshService, MeshServiceStatus, Port, Selector, TargetPort, Vip, WithoutSidecar},
+    kind::dataplane::DataplaneInbound,
+    kind::mesh_service::{
+        LabelSelector, MeshService, MeshServicePort, MeshServiceStatus, ServiceSelector, TargetPort, UnmeshedEndpoints, VirtualIp,
+    },
     labels::{self, WHOLE_HEADLESS},
     port_protocol::{self, ANNOTATION, ProtocolFields, TCP},
     service_labels::{self, CALLS_NOT_READY, MULTI_ZONE, MULTI_ZONE_NAMESPACE, SESSION_AFFINITY, TRAFFIC_DISTRIBUTION},
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 use ursa_zone_world::{directory::HEADLESS, services::SCALE_FROM_ZERO};
 
 use self::{differences::Difference, listed::Listed, plain::Strictness};
@@ -51,7 +53,7 @@ const IGNORE: &str = "kuma.io/ignore";
 pub(super) const NAME: &str = "k8s.kuma.io/service-name";
 
 /// The inbounds of one Pod, by port.
-pub(super) type Inbounds = BTreeMap<u16, Inbound>;
+pub(super) type Inbounds = BTreeMap<u16, DataplaneInbound>;
 
 /// Whether the Service has a selector, and may be in the mesh.
 pub(super) fn is_of_mesh(service: &Service) -> bool {
@@ -236,7 +238,7 @@ pub(super) struct Namespace<'a> {
     pub(super) headless: Vec<&'a Service>,
     /// The topology labels of each node.
     pub(super) nodes: &'a BTreeMap<String, Labels>,
-    pub(super) view: &'a View,
+    pub(super) view: &'a StoreView,
     pub(super) place: &'a Installation,
     pub(super) strictness: Strictness,
 }
@@ -294,7 +296,7 @@ impl Namespace<'_> {
             mesh,
             addresses: cluster_ips(service).filter(|_| !is_headless(service)).collect(),
             ports: ports(service).map(port).collect(),
-            selector: Selector {
+            selector: ServiceSelector {
                 dataplane_ref: None,
                 dataplane_labels: Some(LabelSelector { match_labels: selector }),
             },
@@ -332,8 +334,8 @@ fn common_target(port: &ServicePort, behind: &[&(&Pod, Inbounds)], differences: 
     wanted
 }
 
-fn mesh_port(service: &Service, port: &ServicePort, target: TargetPort) -> Port {
-    Port {
+fn mesh_port(service: &Service, port: &ServicePort, target: TargetPort) -> MeshServicePort {
+    MeshServicePort {
         name: port.name.clone().unwrap_or_else(|| port.port.to_string()),
         port: port.port.unsigned_abs(),
         target_port: Some(target),
@@ -348,15 +350,15 @@ struct ServiceParts<'a> {
     mesh: &'a str,
     /// The service's addresses in the cluster. Without an IPv4 address, it also gets a virtual IP.
     addresses: Vec<&'a str>,
-    ports: Vec<Port>,
-    selector: Selector,
+    ports: Vec<MeshServicePort>,
+    selector: ServiceSelector,
     labels: Labels,
     more: Vec<(&'static str, &'a str)>,
-    without_sidecar: WithoutSidecar,
+    without_sidecar: UnmeshedEndpoints,
 }
 
 impl ServiceParts<'_> {
-    fn put(mut self, view: &View, place: &Installation) -> Option<Translation> {
+    fn put(mut self, view: &StoreView, place: &Installation) -> Option<Translation> {
         // IPv4 comes first, because a zone of 0.5 reads only the first address.
         self.addresses.sort_by_key(|ip| ip.contains(':'));
         self.addresses.dedup();
@@ -370,7 +372,7 @@ impl ServiceParts<'_> {
             ..before.and_then(|r| r.spec().ok()).unwrap_or_default()
         };
         let status = MeshServiceStatus {
-            vips: Vec::from_iter(self.addresses.into_iter().map(|ip| Vip { ip: ip.to_owned() })),
+            vips: Vec::from_iter(self.addresses.into_iter().map(|ip| VirtualIp { ip: ip.to_owned() })),
             without_sidecar: self.without_sidecar,
             ..before.and_then(|r| r.status().ok()).unwrap_or_default()
         };

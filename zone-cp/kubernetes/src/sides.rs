@@ -9,8 +9,8 @@ use std::{
     sync::Arc,
 };
 
-use ursa_model::{Kind, Origin, Resource, ResourceKey};
-use ursa_state::{Op, Revision, View};
+use ursa_model::{Kind, Resource, ResourceKey, ResourceOrigin};
+use ursa_state::{Revision, StoreView, WriteOp};
 
 use super::objects::{Address, ClusterResource, content};
 
@@ -120,14 +120,14 @@ fn held(seen: &ClusterResource) -> ObjectState {
 }
 
 fn is_globals(resource: &Resource) -> bool {
-    resource.origin() == Some(Origin::Global)
+    resource.origin() == Some(ResourceOrigin::Global)
 }
 
 impl Sides {
     /// Compares the store with the Kubernetes cluster at startup, and returns the operations that update the store. Resources from the
     /// global control plane are restored from the cluster only if the store is empty. `unusable` lists the invalid objects: their resources
     /// in the store stay unchanged.
-    pub(super) fn begin(&mut self, objects: Vec<ClusterResource>, unusable: &[ResourceKey], view: &View) -> Vec<Op> {
+    pub(super) fn begin(&mut self, objects: Vec<ClusterResource>, unusable: &[ResourceKey], view: &StoreView) -> Vec<WriteOp> {
         let is_new = view.is_empty();
         let mut ops = Vec::new();
         for seen in objects {
@@ -135,20 +135,20 @@ impl Sides {
             self.held.insert(seen.put.key.clone(), held(&seen));
             let follows = stored.is_some_and(|r| is_globals(r) || content_of(r) == content_of_seen(&seen));
             if !follows && (is_new || stored.is_some() || !is_from_global(&seen)) {
-                ops.push(Op::Put(seen.put));
+                ops.push(WriteOp::Put(seen.put));
             }
         }
         let unusable: BTreeSet<&ResourceKey> = unusable.iter().collect();
         let is_there = |key: &ResourceKey| self.held.contains_key(key) || unusable.contains(key);
         let gone = view.iter().filter(|r| !is_globals(r) && !is_there(&r.key));
-        ops.extend(gone.map(|r| Op::delete(r.key.clone())));
+        ops.extend(gone.map(|r| WriteOp::delete(r.key.clone())));
         // Create a mesh before its resources, and an owner before what it owns.
         ops.sort_by(|a, b| a.key().cmp(b.key()));
         ops
     }
 
     /// Returns the store ops for a change in the cluster.
-    pub(super) fn news(&mut self, news: News, view: &View) -> Vec<Op> {
+    pub(super) fn news(&mut self, news: News, view: &StoreView) -> Vec<WriteOp> {
         match news {
             News::All {
                 kind,
@@ -172,7 +172,7 @@ impl Sides {
         }
     }
 
-    fn one(&mut self, news: News, view: &View) -> Option<Op> {
+    fn one(&mut self, news: News, view: &StoreView) -> Option<WriteOp> {
         let (key, version) = match &news {
             News::There(seen) => (seen.put.key.clone(), seen.version),
             News::Gone { key, version } => (key.clone(), *version),
@@ -199,7 +199,7 @@ impl Sides {
                     return None;
                 }
                 self.catch_up(&key);
-                (!is_same).then_some(Op::Put(seen.put))
+                (!is_same).then_some(WriteOp::Put(seen.put))
             }
             _ => {
                 self.held.remove(&key);
@@ -208,7 +208,7 @@ impl Sides {
                     return None;
                 }
                 self.catch_up(&key);
-                stored.map(|r| Op::delete(r.key.clone()))
+                stored.map(|r| WriteOp::delete(r.key.clone()))
             }
         }
     }
@@ -221,7 +221,7 @@ impl Sides {
 
     /// Records whether an object still exists, and returns the ops for the store. `version` is the object's last known version. If `exists`
     /// is `None`, the check failed and is queued again.
-    pub(super) fn confirmed(&mut self, key: ResourceKey, version: u64, exists: Option<bool>, view: &View) -> Vec<Op> {
+    pub(super) fn confirmed(&mut self, key: ResourceKey, version: u64, exists: Option<bool>, view: &StoreView) -> Vec<WriteOp> {
         match exists {
             Some(false) => {
                 let version = version.saturating_add(1);
@@ -235,7 +235,7 @@ impl Sides {
     }
 
     /// Records the changes in the store since the last call.
-    pub(super) fn read_changes(&mut self, view: &View) {
+    pub(super) fn read_changes(&mut self, view: &StoreView) {
         let changes: Vec<(ResourceKey, Revision)> = match view.changes_since(self.looked) {
             Ok(changes) => changes
                 .flat_map(|c| c.changes.iter().map(|change| (change.key.clone(), c.revision)))
@@ -252,7 +252,7 @@ impl Sides {
         self.looked = view.revision();
     }
 
-    fn compare(&mut self, key: &ResourceKey, revision: Revision, view: &View) {
+    fn compare(&mut self, key: &ResourceKey, revision: Revision, view: &StoreView) {
         let wanted = view.get(key).map(|r| content_of(r));
         match wanted == self.held.get(key).map(|held| held.content) && !self.writing.contains_key(key) {
             true => self.catch_up(key),
@@ -285,7 +285,7 @@ impl Sides {
     }
 
     /// Returns the next write to send to the Kubernetes cluster. The oldest change comes first.
-    pub(super) fn next_write(&mut self, view: &View) -> Option<Write> {
+    pub(super) fn next_write(&mut self, view: &StoreView) -> Option<Write> {
         let behind = self.by_revision.iter().map(|(_, key)| key);
         let key = behind.chain(&self.retried).find(|key| !self.writing.contains_key(key))?.clone();
         self.retried.remove(&key);
@@ -303,7 +303,7 @@ impl Sides {
     }
 
     /// Records the result of a write. Returns the store ops for the changes that arrived during it.
-    pub(super) fn written(&mut self, key: &ResourceKey, written: Written, view: &View) -> Vec<Op> {
+    pub(super) fn written(&mut self, key: &ResourceKey, written: Written, view: &StoreView) -> Vec<WriteOp> {
         let Writing { content, mut late } = self.writing.remove(key).unwrap_or_default();
         let written = match written {
             Written::Failed(Some(why)) => {
@@ -365,14 +365,14 @@ impl Sides {
 
     /// Whether all resources from the global control plane have been written to the Kubernetes cluster. If not, the global control plane
     /// must send them again to a Pod that starts with an empty store.
-    pub(super) fn has_globals(&self, view: &View) -> bool {
+    pub(super) fn has_globals(&self, view: &StoreView) -> bool {
         let is_own = |key: &ResourceKey| view.get(key).is_some_and(|r| !is_globals(r));
         self.through() == view.revision() && self.refused.keys().all(is_own)
     }
 }
 
 fn is_from_global(seen: &ClusterResource) -> bool {
-    Origin::of(&seen.put.labels) == Some(Origin::Global)
+    ResourceOrigin::of(&seen.put.labels) == Some(ResourceOrigin::Global)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use kube::{
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tracing::{Dispatch, info, instrument::WithSubscriber, warn};
-use ursa_runtime::{Backoff, CancellationToken, error::Chain, lease::Deadline};
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, lease::Deadline};
 
 pub(super) use self::access::{Access, GRANTED_KINDS};
 
@@ -245,7 +245,7 @@ impl<'a> Retries<'a> {
             self.backoff.reset();
         }
         // Log only the error's source, because the watcher's error message repeats the text of the source.
-        let why = Chain(std::error::Error::source(error).unwrap_or(error)).to_string();
+        let why = ErrorChain(std::error::Error::source(error).unwrap_or(error)).to_string();
         if self.last.as_ref().is_none_or(|(last, _)| *last != why) {
             warn!(
                 objects = self.what,
@@ -286,7 +286,7 @@ pub(super) mod tests {
         core::GroupVersionKind,
     };
     use serde_json::{Value, json};
-    use ursa_state::events::Recorder;
+    use ursa_state::events::EventRecorder;
 
     use super::*;
 
@@ -332,7 +332,7 @@ pub(super) mod tests {
     /// Runs a watch of `kind` against a mock API server that sends the responses in `answers`, and checks that the first updates equal
     /// `expected`. The chart grants the kinds in `granted`. Returns the messages of the events.
     async fn check(kind: &str, granted: &str, answers: Vec<(u16, String)>, expected: &[&str]) -> Vec<String> {
-        let (events, mut reports) = Recorder::new();
+        let (events, mut reports) = EventRecorder::new();
         let watch = Watch::<DynamicObject> {
             what: kind.into(),
             api: Api::all_with(client(answers), &ApiResource::from_gvk(&GroupVersionKind::gvk("a.io", "v1", kind))),

@@ -32,15 +32,15 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 use ursa_model::ZoneName;
-use ursa_plane::Host;
+use ursa_plane::ControlPlaneProcess;
 use ursa_runtime::{
     Backoff, CancellationToken, ReadinessGuard,
-    error::Chain,
+    error::ErrorChain,
     heartbeat,
     lease::{Deadline, passed, within},
     tasks::OnExit,
 };
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
 use super::{
     MANAGER, admission,
@@ -67,7 +67,7 @@ pub(super) fn start(
     ca_pem: &str,
     zone: &ZoneName,
     lease: Option<watch::Receiver<Deadline>>,
-    host: &Host,
+    host: &ControlPlaneProcess,
 ) {
     let has_service = follow_service(client, config, host);
     let [to_active, to_all] = [&config.service, &config.webhook_service()].map(|service| admission::registrations(config, service, ca_pem));
@@ -86,7 +86,7 @@ pub(super) fn start(
 }
 
 /// Starts the watch for [`Registration::has_service`].
-fn follow_service(client: &Client, config: &Config, host: &Host) -> watch::Receiver<Option<bool>> {
+fn follow_service(client: &Client, config: &Config, host: &ControlPlaneProcess) -> watch::Receiver<Option<bool>> {
     let services = Watch::<Service> {
         what: "Service".into(),
         api: Api::namespaced(client.clone(), &config.namespace),
@@ -126,9 +126,9 @@ struct Reconciler {
     kind: &'static str,
     name: String,
     wanted: Registration,
-    zone: Subject,
+    zone: EventSubject,
     lease: Option<watch::Receiver<Deadline>>,
-    events: Recorder,
+    events: EventRecorder,
     /// Whether this process has written the webhook configuration at least once.
     is_registered: bool,
 }
@@ -180,7 +180,7 @@ impl Reconciler {
         wanted: Registration,
         zone: &str,
         lease: Option<watch::Receiver<Deadline>>,
-        events: Recorder,
+        events: EventRecorder,
     ) -> Self {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
         Self {
@@ -188,7 +188,7 @@ impl Reconciler {
             kind,
             name: Configuration::of(&wanted.to_all).metadata.name.unwrap_or_default(),
             wanted,
-            zone: Subject::zone(zone),
+            zone: EventSubject::zone(zone),
             lease,
             events,
             is_registered: false,
@@ -237,7 +237,7 @@ impl Reconciler {
                 Outcome::Intact | Outcome::Unknown => {}
                 Outcome::Restored => {
                     let what = "had lost its webhooks, or they did not lead to this control plane. They are registered again";
-                    self.report(Reason::WebhooksRestored, what);
+                    self.report(EventReason::WebhooksRestored, what);
                     if calm.has_passed() {
                         pause.reset();
                     }
@@ -246,7 +246,7 @@ impl Reconciler {
                 }
                 Outcome::Failed(why) => {
                     if grace.get_or_insert_with(|| Deadline::after(GRACE)).has_passed() {
-                        self.report(Reason::WebhooksMissing, &why);
+                        self.report(EventReason::WebhooksMissing, &why);
                     }
                 }
             }
@@ -277,7 +277,7 @@ impl Reconciler {
                 Ok(Ok(Some(_))) if self.lease.as_ref().is_some_and(|lease| lease.borrow().has_passed()) => return Outcome::Unknown,
                 Ok(Ok(Some(_))) => {}
                 Ok(Ok(None)) => return deleted(),
-                Ok(Err(error)) if is_refused(&error) => return Outcome::Failed(format!("cannot be read: {}", Chain(&error))),
+                Ok(Err(error)) if is_refused(&error) => return Outcome::Failed(format!("cannot be read: {}", ErrorChain(&error))),
                 _ => return Outcome::Unknown,
             }
         }
@@ -286,7 +286,9 @@ impl Reconciler {
             Ok(Ok(_)) if std::mem::replace(&mut self.is_registered, true) && !only_moves => Outcome::Restored,
             Ok(Ok(_)) => Outcome::Intact,
             _ if is_deleted => deleted(),
-            Ok(Err(error)) if self.is_registered || is_refused(&error) => Outcome::Failed(format!("cannot be written: {}", Chain(&error))),
+            Ok(Err(error)) if self.is_registered || is_refused(&error) => {
+                Outcome::Failed(format!("cannot be written: {}", ErrorChain(&error)))
+            }
             Err(_) if self.is_registered => Outcome::Failed("cannot be written: the API server does not respond".into()),
             _ => {
                 warn!(kind = self.kind, "the API server did not register the webhooks: trying again");
@@ -295,15 +297,15 @@ impl Reconciler {
         }
     }
 
-    fn report(&self, reason: Reason, what: &str) {
+    fn report(&self, reason: EventReason, what: &str) {
         let effect = match (self.kind.starts_with("Mutating"), reason) {
-            (true, Reason::WebhooksRestored) => "Restart the Pods that were created in between: they may have no sidecar",
+            (true, EventReason::WebhooksRestored) => "Restart the Pods that were created in between: they may have no sidecar",
             (true, _) => "Without its webhooks, new Pods of the mesh are refused, or get no sidecar",
-            (false, Reason::WebhooksRestored) => "Policies that were written in between were not validated on admission",
+            (false, EventReason::WebhooksRestored) => "Policies that were written in between were not validated on admission",
             (false, _) => "Without its webhooks, the API server accepts invalid policies",
         };
         let message = format!("{} {} {what}. {effect}", self.kind, self.name);
         warn!("{message}");
-        self.events.record(Report::new(reason, self.zone.clone(), message));
+        self.events.record(NewEvent::new(reason, self.zone.clone(), message));
     }
 }

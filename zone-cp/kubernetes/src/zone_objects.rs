@@ -5,14 +5,14 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::future::BoxFuture;
 use kube::{Client, api::DynamicObject};
 use tokio::sync::watch;
-use ursa_api::in_effect::InEffect;
-use ursa_backend::{Backend, Freshness};
+use ursa_api::in_effect::PropagationStatus;
+use ursa_backend::{ApiBackend, ReadFreshness};
 use ursa_model::{Kind, Resource, ResourceKey};
-use ursa_plane::{Host, Plane};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
 use ursa_questions::{
-    in_effect::{MAX_WAIT, ZoneProxies},
+    in_effect::{MAX_WAIT, ZonePropagation},
     question,
-    survey::Survey,
+    survey::ZoneReplies,
 };
 use ursa_rest::StoredWarnings;
 use ursa_runtime::{
@@ -20,7 +20,7 @@ use ursa_runtime::{
     lease::{Deadline, passed},
     tasks::OnExit,
 };
-use ursa_state::{Catalog, GlobalRevision};
+use ursa_state::{GlobalRevision, ResourceCatalog};
 
 use super::{
     objects::{self, Installation},
@@ -38,7 +38,12 @@ const MAX_RECOUNTS: usize = 100;
 
 /// Returns the stored resource of an object, or the status that says why the zone does not apply it. Returns `None` if another task writes
 /// its status.
-fn find<'a>(kind: Kind, object: &DynamicObject, catalog: &'a Catalog, place: &Installation) -> Option<Result<&'a Resource, Progress>> {
+fn find<'a>(
+    kind: Kind,
+    object: &DynamicObject,
+    catalog: &'a ResourceCatalog,
+    place: &Installation,
+) -> Option<Result<&'a Resource, Progress>> {
     let put = match objects::read(kind, object, place) {
         Ok(Some(read)) if !read.defects.is_empty() => {
             let message = format!("It does not replace a valid version: {}", read.defects);
@@ -67,7 +72,7 @@ fn find<'a>(kind: Kind, object: &DynamicObject, catalog: &'a Catalog, place: &In
 
 /// Returns the status of a policy that some of its `selected` proxies do not run. `zone` is `None` while the control plane starts. A proxy
 /// that is not connected does not end a refusal, so that a restart of the control plane does not make a refused policy ready.
-fn unready(zone: Option<ZoneProxies>, policy: &Resource, selected: &[&Resource], refusal: Option<String>) -> Option<Progress> {
+fn unready(zone: Option<ZonePropagation>, policy: &Resource, selected: &[&Resource], refusal: Option<String>) -> Option<Progress> {
     let refusal = refusal.map(|message| Progress::Stalled(PROXIES_REFUSE, message));
     let Some(mut zone) = zone.filter(|zone| zone.runs.zone_revision >= Some(policy.mod_revision)) else {
         return refusal.or(Some(Progress::Reconciling(
@@ -84,11 +89,11 @@ fn unready(zone: Option<ZoneProxies>, policy: &Resource, selected: &[&Resource],
         .filter(|name| names.contains(name.as_str()))
         .count();
     let affected = names.len().saturating_sub(offline).max(zone.lagging.len());
-    let answer = InEffect {
+    let answer = PropagationStatus {
         affected,
         running: affected - zone.lagging.len(),
         zones: vec![zone],
-        ..InEffect::default()
+        ..PropagationStatus::default()
     };
     match Progress::of_proxies(&answer) {
         Ok(_) => refusal.filter(|_| offline > 0),
@@ -98,19 +103,22 @@ fn unready(zone: Option<ZoneProxies>, policy: &Resource, selected: &[&Resource],
 }
 
 /// Asks which proxies do not run a change, and waits for them up to `wait`.
-async fn ask(plane: &Plane, change: GlobalRevision, wait: Duration) -> Option<ZoneProxies> {
-    let question = question::InEffect {
+async fn ask(plane: &ControlPlane, change: GlobalRevision, wait: Duration) -> Option<ZonePropagation> {
+    let question = question::InEffectQuery {
         change: Some(change),
         wait_ms: u64::try_from(wait.as_millis()).ok()?,
     };
-    Survey::<ZoneProxies>::ask(&*plane.respondent()?, question).await.zones.pop()
+    ZoneReplies::<ZonePropagation>::ask(&*plane.respondent()?, question)
+        .await
+        .zones
+        .pop()
 }
 
 /// One pass over the objects, at one revision.
 struct Pass<'a> {
-    plane: &'a Plane,
+    plane: &'a ControlPlane,
     place: &'a Installation,
-    catalog: Catalog,
+    catalog: ResourceCatalog,
     warnings: StoredWarnings,
     /// The end of all waits for proxies, so that a frozen proxy does not delay each object.
     patience: Deadline,
@@ -156,7 +164,7 @@ fn lacks_effect(object: &DynamicObject) -> bool {
 }
 
 /// Starts the task that writes the conditions.
-pub(super) fn start(client: &Client, place: Installation, user_objects: watch::Receiver<UserObjects>, host: &Host) {
+pub(super) fn start(client: &Client, place: Installation, user_objects: watch::Receiver<UserObjects>, host: &ControlPlaneProcess) {
     let (client, plane) = (client.clone(), host.plane.clone());
     host.tasks.spawn("kubernetes-conditions", OnExit::Ignore, |cancel| {
         run(client, plane, place, user_objects, cancel)
@@ -165,7 +173,7 @@ pub(super) fn start(client: &Client, place: Installation, user_objects: watch::R
 
 fn run(
     client: Client,
-    plane: Plane,
+    plane: ControlPlane,
     place: Installation,
     mut user_objects: watch::Receiver<UserObjects>,
     cancel: CancellationToken,
@@ -177,7 +185,7 @@ fn run(
         loop {
             let all = user_objects.borrow_and_update().clone();
             let is_recheck = recheck.take_if(|at| at.has_passed()).is_some();
-            let mut pass = plane.catalog(Freshness::Stale).await.ok().map(|catalog| Pass {
+            let mut pass = plane.catalog(ReadFreshness::Stale).await.ok().map(|catalog| Pass {
                 plane: &plane,
                 place: &place,
                 catalog,

@@ -13,14 +13,14 @@ use ursa_model::{
     labels,
     proxy_faults::{self, DISCONNECTED},
 };
-use ursa_state::{Op, View};
+use ursa_state::{StoreView, WriteOp};
 use ursa_zone_world::{
-    phase::{self, Phase},
+    phase::{self, ProxyPhase},
     proxy::ProxyId,
 };
 
 use crate::{
-    connections::Connected,
+    connections::ConnectedProxies,
     leases::{self, LEASE},
 };
 
@@ -35,19 +35,24 @@ pub(crate) struct Absences {
     /// When each proxy is to be labelled.
     due: BTreeMap<ProxyId, Instant>,
     /// The proxies that were connected at the last pass.
-    before: Connected,
+    before: ConnectedProxies,
 }
 
 impl Absences {
     /// Returns the ops that add and remove the label. `touched` has the proxies whose Dataplane or connection changed since the last pass.
-    pub(crate) fn ops<'a>(&mut self, view: &View, connected: &Connected, touched: impl IntoIterator<Item = &'a ProxyId>) -> Vec<Op> {
+    pub(crate) fn ops<'a>(
+        &mut self,
+        view: &StoreView,
+        connected: &ConnectedProxies,
+        touched: impl IntoIterator<Item = &'a ProxyId>,
+    ) -> Vec<WriteOp> {
         let (now, mut ops, mut has_lost) = (Instant::now(), Vec::new(), false);
         let stored = |proxy: &ProxyId| view.get(&ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok()?);
         for proxy in touched {
             let before = self.before.get(proxy);
             match (stored(proxy), connected.get(proxy)) {
                 (Some(dataplane), None) => {
-                    if before.is_some() && Phase::of(dataplane) == Phase::Serving {
+                    if before.is_some() && ProxyPhase::of(dataplane) == ProxyPhase::Serving {
                         has_lost = true;
                         self.recent.insert(proxy.clone(), now);
                         self.due.insert(proxy.clone(), now + GRACE);
@@ -90,7 +95,7 @@ fn has_common_cause(lost: usize, connected: usize) -> bool {
     connected == 0 || (lost > 1 && lost * 2 > connected) || leases::are_many(lost, connected)
 }
 
-fn without(dataplane: &Resource, is_outdated: impl Fn(&str) -> bool) -> Option<Op> {
+fn without(dataplane: &Resource, is_outdated: impl Fn(&str) -> bool) -> Option<WriteOp> {
     dataplane.labels.keys().find(|key| is_outdated(key))?;
     let mut labels = dataplane.labels.clone();
     labels.retain(|key, _| !is_outdated(key));
@@ -98,9 +103,9 @@ fn without(dataplane: &Resource, is_outdated: impl Fn(&str) -> bool) -> Option<O
 }
 
 /// Returns the op that labels a proxy, if it is an instance of a service on a machine. The readiness of a Pod comes from Kubernetes.
-fn disconnected(dataplane: &Resource) -> Option<Op> {
+fn disconnected(dataplane: &Resource) -> Option<WriteOp> {
     let is_called = dataplane.spec::<Dataplane>().is_ok_and(|spec| !spec.networking.inbound.is_empty());
-    if !is_called || Phase::of(dataplane) != Phase::Serving || dataplane.label(labels::ENV) == Some(labels::KUBERNETES) {
+    if !is_called || ProxyPhase::of(dataplane) != ProxyPhase::Serving || dataplane.label(labels::ENV) == Some(labels::KUBERNETES) {
         return None;
     }
     let mut labels = dataplane.labels.clone();

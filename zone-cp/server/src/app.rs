@@ -8,58 +8,60 @@ use serde_json::json;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_api::tokens::TokenInfo;
-use ursa_backend::Site;
+use ursa_backend::ControlPlaneMode;
 use ursa_diagnosis::check::tokens::describe;
 use ursa_model::ZoneName;
-use ursa_plane::{Host, HostConfig};
+use ursa_plane::{ControlPlaneProcess, ProcessConfig};
 use ursa_questions::survey;
-use ursa_rest::{GuiFiles, Info};
+use ursa_rest::{GuiFiles, ServerInfo};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
-    serve::{self, Limits},
+    serve::{self, ListenerLimits},
     tasks::{ExitStatus, OnExit},
     text,
-    tls::{Versions, read_pem},
+    tls::{TlsVersions, read_pem},
 };
-use ursa_state::Role;
-use ursa_sync::{ClientConfig, ClientParts, ClientStatus, KdsClient, Metrics, client::Token, quotas::Quotas};
-use ursa_zone_kubernetes::{Cluster, Scaler};
-use ursa_zone_world::world::World;
-use ursa_zone_xds::{Generator, hds::HealthDiscoveryServiceServer, holds::HoldServer, rate_limits::RateLimitServiceServer, server};
+use ursa_state::ControlPlaneRole;
+use ursa_sync::{ClientConfig, ClientParts, ClientStatus, KdsClient, SyncMetrics, client::ZoneTokenSource, quotas::QuotaGrantor};
+use ursa_zone_kubernetes::{DeploymentScaler, KubeCluster};
+use ursa_zone_world::world::ZoneSnapshot;
+use ursa_zone_xds::{
+    ProxyConfigGenerator, hds::HealthDiscoveryServiceServer, holds::HoldServer, rate_limits::RateLimitServiceServer, server,
+};
 
 use crate::{
     ca_metrics::CaExpiry,
     config::Config,
-    connections::Connections,
+    connections::ProxyRegistry,
     dp::{
-        ads::{AdsServer, Registrar},
-        bootstrap::{self, Bootstrap},
+        ads::{AdsServer, DataplaneRegistrar},
+        bootstrap::{self, BootstrapHandler},
         clocks::{self, Clocks},
-        drain::{self, Drain},
+        drain::{self, DrainHandler},
         hds::HdsServer,
-        insight::Insights,
-        load::LoadServer,
-        lookup::{self, Lookup},
-        names::{self, Names},
-        questions::{self, AdminRequestBroker, Questions},
-        traffic::{self as reports, Reports},
-        zone_acks::OtherZones,
+        insight::InsightRecorder,
+        load::LoadReportServer,
+        lookup::{self, NameLookupHandler},
+        names::{self, LongPollHandler},
+        questions::{self, AdminQueryHandler, AdminRequestBroker},
+        traffic::{self as reports, TrafficReportHandler},
+        zone_acks::ZoneAckSource,
     },
-    hold::Hold,
-    ingresses::{IngressMetrics, Prober, Reachability},
-    inspection::Inspection,
+    hold::RecoveryHold,
+    ingresses::{IngressMetrics, IngressProber, IngressReachability},
+    inspection::ProxyInspector,
     metrics::XdsMetrics,
     monitoring, own_keys,
     proxy_metrics::ProxyRevisions,
     quotas::RateLimiter,
-    reconcile::Reconciler,
+    reconcile::ZoneReconciler,
     recovery,
-    scale_from_zero::{Holds, Starter},
-    signing::{signers, vault::Vault},
+    scale_from_zero::{RequestHoldService, ServiceActivator},
+    signing::{signers, vault::VaultClient},
     standby,
-    to_store::{Propose, ToStore},
-    traffic::{CallersRecord, Exporter, Settings, Traffic},
+    to_store::{ChangesetProposer, ToStore},
+    traffic::{CallersRecord, OtlpExporter, TrafficCollector, TrafficSettings},
 };
 
 /// Keepalive interval of the connection to the global control plane. Kuma's global control plane closes a connection that sends PINGs more
@@ -76,9 +78,9 @@ const MAX_TOKEN_FILE: u64 = 64 * 1024;
 
 /// The components that `main` supplies. They are passed in so that changing them does not recompile this crate.
 #[derive(Clone)]
-pub struct Parts {
+pub struct ZoneComponents {
     /// Makes the configurations of proxies.
-    pub generator: Arc<dyn Generator>,
+    pub generator: Arc<dyn ProxyConfigGenerator>,
     /// The files that the API serves to browsers.
     pub gui: GuiFiles,
 }
@@ -87,7 +89,7 @@ pub struct Parts {
 ///
 /// # Errors
 /// Fails if the program cannot start. The error says how to fix the cause.
-pub fn run(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
+pub fn run(config: Config, parts: ZoneComponents) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
         loop {
@@ -100,15 +102,15 @@ pub fn run(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus
 }
 
 /// Runs until asked to stop, or until another node of the zone becomes active.
-fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
+fn run_once(config: Config, parts: ZoneComponents) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         let zone: ZoneName = config.zone.parse().context("zone")?;
-        let site = Site::Zone {
+        let site = ControlPlaneMode::Zone {
             name: zone.clone(),
             federated: config.is_federated(),
         };
-        let host_config = HostConfig {
-            role: Role::Zone,
+        let host_config = ProcessConfig {
+            role: ControlPlaneRole::Zone,
             zone: Some(zone.to_string()),
             data_dir: config.data_dir.clone(),
             node_id: config.node.id,
@@ -122,13 +124,13 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
             addresses: vec![config.api.address, config.dp_server.address],
         };
         let cluster = match config.kubernetes.enabled {
-            true => match Cluster::join(&config.kubernetes, &host_config, config.is_federated(), config.diagnostics.address).await? {
+            true => match KubeCluster::join(&config.kubernetes, &host_config, config.is_federated(), config.diagnostics.address).await? {
                 Ok(cluster) => Some(cluster),
                 Err(ended) => return Ok(ended),
             },
             false => None,
         };
-        let (mut host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
+        let (mut host, serving) = ControlPlaneProcess::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
         host.production.in_kubernetes = cluster.is_some();
         let starting = Box::pin(serve(&host, &config, zone, site, cluster.as_ref(), parts, serving));
         let status = host.run_from(starting, config.shutdown_grace).await?;
@@ -141,12 +143,12 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
 
 /// Waits until this node becomes the zone's active node, and then starts all components that need the store.
 async fn serve(
-    host: &Host,
+    host: &ControlPlaneProcess,
     config: &Config,
     zone: ZoneName,
-    site: Site,
-    cluster: Option<&Cluster>,
-    Parts { generator, gui }: Parts,
+    site: ControlPlaneMode,
+    cluster: Option<&KubeCluster>,
+    ZoneComponents { generator, gui }: ZoneComponents,
     serving: ReadinessGuard,
 ) -> Result<()> {
     let serving = standby::turn(host, &[config.api.address, config.dp_server.address], serving).await?;
@@ -163,16 +165,16 @@ async fn serve(
         host.complete_meshes(site.clone());
     }
 
-    let store: Arc<dyn Propose> = Arc::new(ToStore::new(host.plane.clone(), host.events.clone(), &mut host.registry.lock()));
-    let (worlds, world_views) = watch::channel(Arc::new(World {
+    let store: Arc<dyn ChangesetProposer> = Arc::new(ToStore::new(host.plane.clone(), host.events.clone(), &mut host.registry.lock()));
+    let (worlds, world_views) = watch::channel(Arc::new(ZoneSnapshot {
         virtual_ips: config.virtual_ips,
-        ..World::empty(zone.clone())
+        ..ZoneSnapshot::empty(zone.clone())
     }));
-    host.check_records::<ursa_zone_world::called::Called>();
+    host.check_records::<ursa_zone_world::called::CalledDestinations>();
     crate::overlaps::add_check(host, world_views.clone());
-    let connections = Connections::default();
-    let reachability = Reachability::default();
-    let prober = Prober {
+    let connections = ProxyRegistry::default();
+    let reachability = IngressReachability::default();
+    let prober = IngressProber {
         worlds: world_views.clone(),
         connections: connections.clone(),
         reachability: reachability.clone(),
@@ -191,8 +193,8 @@ async fn serve(
         crate::dp::binding::findings(&world)
     });
     let hold = recovery::start(host, config, world_views.clone(), global.as_ref().zip(status));
-    let zone_acks = global.as_ref().map(|client| Arc::new(client.zone_acks()) as Arc<dyn OtherZones>);
-    let reconciler = Reconciler {
+    let zone_acks = global.as_ref().map(|client| Arc::new(client.zone_acks()) as Arc<dyn ZoneAckSource>);
+    let reconciler = ZoneReconciler {
         zone: zone.clone(),
         views: host.plane.store.subscribe(),
         connections: connections.clone(),
@@ -202,7 +204,7 @@ async fn serve(
         observed: host.plane.observed.clone(),
         events: host.events.clone(),
         issuer_keys: Some(config.data_dir.join("issuer-keys.json")),
-        sign: signers(Vault::new(&config.vault)?, cluster.map(Cluster::cert_manager)),
+        sign: signers(VaultClient::new(&config.vault)?, cluster.map(KubeCluster::cert_manager)),
         other_zones: zone_acks.clone(),
     };
     host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
@@ -210,7 +212,7 @@ async fn serve(
     let desk = AdminRequestBroker::default();
     let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone(), store.clone())?;
     let inspection = Arc::new(
-        Inspection::new(
+        ProxyInspector::new(
             world_views.clone(),
             host.plane.store.subscribe(),
             connections.clone(),
@@ -218,7 +220,7 @@ async fn serve(
             traffic.clone(),
             generator.clone(),
         )
-        .with_restarts(cluster.map(Cluster::restarts)),
+        .with_restarts(cluster.map(KubeCluster::restarts)),
     );
     host.plane.answer_questions(inspection.clone());
 
@@ -239,10 +241,10 @@ async fn serve(
         client.answer_questions(host.answers_for_global(&zone, inspection));
         host.tell_global(&zone, client.events());
     }
-    let quotas = global.as_ref().map(|client| Arc::new(client.quotas()) as Arc<dyn Quotas>);
-    let registrar = Registrar {
+    let quotas = global.as_ref().map(|client| Arc::new(client.quotas()) as Arc<dyn QuotaGrantor>);
+    let registrar = DataplaneRegistrar {
         in_pods: cluster.is_some(),
-        ..Registrar::new(zone.clone(), host.plane.store.subscribe(), store)
+        ..DataplaneRegistrar::new(zone.clone(), host.plane.store.subscribe(), store)
     };
     watch_tokens(host, config, &registrar);
     let proxies = Proxies {
@@ -255,7 +257,7 @@ async fn serve(
         traffic,
         zone_acks,
         quotas,
-        scaler: cluster.map(Cluster::scaler),
+        scaler: cluster.map(KubeCluster::scaler),
         more: cluster.map(|cluster| cluster.router(host, site.clone())).unwrap_or_default(),
     };
     serve_proxies(host, &zone, config.dp_server.address, proxies).await?;
@@ -283,14 +285,14 @@ async fn serve(
 }
 
 /// Ends the streams of revoked proxies, and reports the tokens of the zone and its proxies.
-fn watch_tokens(host: &Host, config: &Config, registrar: &Registrar) {
+fn watch_tokens(host: &ControlPlaneProcess, config: &Config, registrar: &DataplaneRegistrar) {
     let (uses, views) = (registrar.tokens.uses.clone(), host.plane.store.subscribe());
     host.tasks.spawn("revocations", OnExit::Ignore, |cancel| uses.follow(views, cancel));
     let (uses, file) = (registrar.tokens.uses.clone(), config.global.token_file.clone());
     host.show_tokens(move || {
         let own = file.as_ref().and_then(|file| describe(&text::read(file, MAX_TOKEN_FILE).ok()?));
         let own = own.map(|token| TokenInfo {
-            used_by: survey::Proxies::of([token.holder.as_str()]),
+            used_by: survey::ProxySample::of([token.holder.as_str()]),
             ..token
         });
         own.into_iter().chain(uses.list()).collect()
@@ -299,13 +301,13 @@ fn watch_tokens(host: &Host, config: &Config, registrar: &Registrar) {
 
 /// Starts the tasks for traffic alarms, traffic history, remembered callers and traffic metrics.
 fn count_traffic(
-    host: &Host,
+    host: &ControlPlaneProcess,
     zone: &ZoneName,
-    settings: &Settings,
-    worlds: watch::Receiver<Arc<World>>,
-    store: Arc<dyn Propose>,
-) -> Result<Traffic> {
-    let mut traffic = Traffic::new(zone.clone(), settings, host.plane.store.local().cloned());
+    settings: &TrafficSettings,
+    worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    store: Arc<dyn ChangesetProposer>,
+) -> Result<TrafficCollector> {
+    let mut traffic = TrafficCollector::new(zone.clone(), settings, host.plane.store.local().cloned());
     if settings.enabled {
         host.check_records::<CallersRecord>();
         let callers = traffic.remember_callers(host.plane.store.subscribe());
@@ -317,7 +319,7 @@ fn count_traffic(
     if settings.prometheus {
         traffic.register(&mut host.registry.lock());
     }
-    if let Some(exporter) = Exporter::new(&traffic, &settings.otlp)? {
+    if let Some(exporter) = OtlpExporter::new(&traffic, &settings.otlp)? {
         host.tasks.spawn("traffic-otlp", OnExit::Shutdown, |cancel| exporter.run(cancel));
     }
     let (watching, saving, events) = (traffic.clone(), traffic.clone(), host.events.clone());
@@ -330,25 +332,25 @@ fn count_traffic(
 
 /// The dependencies of the data-plane server.
 struct Proxies {
-    registrar: Registrar,
-    hold: Hold,
-    connections: Connections,
-    worlds: watch::Receiver<Arc<World>>,
-    generator: Arc<dyn Generator>,
+    registrar: DataplaneRegistrar,
+    hold: RecoveryHold,
+    connections: ProxyRegistry,
+    worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    generator: Arc<dyn ProxyConfigGenerator>,
     /// Passes admin requests to the proxies' Envoys.
     desk: AdminRequestBroker,
     /// Receives the proxies' traffic reports.
-    traffic: Traffic,
-    zone_acks: Option<Arc<dyn OtherZones>>,
+    traffic: TrafficCollector,
+    zone_acks: Option<Arc<dyn ZoneAckSource>>,
     /// Counts requests for the rate limits that all zones share.
-    quotas: Option<Arc<dyn Quotas>>,
-    scaler: Option<Scaler>,
+    quotas: Option<Arc<dyn QuotaGrantor>>,
+    scaler: Option<DeploymentScaler>,
     /// Additional HTTP routes to serve.
     more: axum::Router,
 }
 
 /// Starts the data-plane server.
-async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxies: Proxies) -> Result<()> {
+async fn serve_proxies(host: &ControlPlaneProcess, zone: &ZoneName, address: SocketAddr, proxies: Proxies) -> Result<()> {
     let Proxies {
         registrar,
         hold,
@@ -362,7 +364,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         scaler,
         more,
     } = proxies;
-    let insights = Insights::new(
+    let insights = InsightRecorder::new(
         zone.clone(),
         &host.instance_id,
         host.plane.observed.clone(),
@@ -375,42 +377,42 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         connections: connections.clone(),
         tasks: host.tasks.clone(),
     };
-    let drain = Drain {
+    let drain = DrainHandler {
         registrar: registrar.clone(),
         connections: connections.clone(),
         zone_acks,
     };
     let faults = crate::dp::faults::router(registrar.clone(), connections.clone());
-    let callable = Names {
+    let callable = LongPollHandler {
         registrar: registrar.clone(),
         connections: connections.clone(),
     };
-    let lookups = Lookup {
+    let lookups = NameLookupHandler {
         registrar: registrar.clone(),
         connections: connections.clone(),
         worlds: worlds.clone(),
         events: host.events.clone(),
     };
-    let questions = Questions {
+    let questions = AdminQueryHandler {
         registrar: registrar.clone(),
         connections: connections.clone(),
         desk,
     };
-    let counted = Reports {
+    let counted = TrafficReportHandler {
         registrar: registrar.clone(),
         connections: connections.clone(),
         worlds: worlds.clone(),
         traffic: traffic.clone(),
     };
-    let loads = LoadServer::service(counted.clone(), host.tasks.clone());
+    let loads = LoadReportServer::service(counted.clone(), host.tasks.clone());
     let counts_calls = traffic.is_enabled();
     let limiter = RateLimiter::new(registrar.clone(), quotas).for_ingresses(connections.clone());
     limiter.register(&mut host.registry.lock());
     let taking = limiter.clone();
     host.tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
-    let holds = scaler.map(|scaler| Holds {
+    let holds = scaler.map(|scaler| RequestHoldService {
         registrar: registrar.clone(),
-        starter: Starter {
+        starter: ServiceActivator {
             worlds: worlds.clone(),
             connections: connections.clone(),
             events: host.events.clone(),
@@ -440,7 +442,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     let sans: Vec<String> = names.into_iter().chain(addresses.iter().map(ToString::to_string)).collect();
     let nodes = host.plane.store.clone();
     let hds = HealthDiscoveryServiceServer::new(hds).max_decoding_message_size(MAX_HDS_MESSAGE);
-    let mut services = tonic::service::Routes::new(server::Server::new(ads))
+    let mut services = tonic::service::Routes::new(server::AdsGrpcService::new(ads))
         .add_service(hds)
         .add_service(loads)
         .add_service(RateLimitServiceServer::new(limiter));
@@ -457,7 +459,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .merge(lookup::router(lookups))
         .merge(questions::router(questions))
         .merge(reports::router(counted))
-        .merge(bootstrap::router(Bootstrap {
+        .merge(bootstrap::router(BootstrapHandler {
             registrar,
             worlds,
             generator,
@@ -471,12 +473,12 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         }))
         .layer(axum::middleware::from_fn_with_state(clocks, clocks::compare));
     // Allow TLS 1.2, because Envoys with a stock bootstrap offer only that version.
-    host.serve_https("dp-server", address, router, &["h2", "http/1.1"], Versions::Tls12AndTls13)
+    host.serve_https("dp-server", address, router, &["h2", "http/1.1"], TlsVersions::Tls12AndTls13)
         .await
 }
 
 /// Serves the service discovery for Prometheus.
-async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<Arc<World>>) -> Result<()> {
+async fn serve_monitoring(host: &ControlPlaneProcess, config: &Config, worlds: watch::Receiver<Arc<ZoneSnapshot>>) -> Result<()> {
     let usual = match config.dp_server.address {
         address if address.port() == 0 => address,
         address => (address.ip(), MONITORING).into(),
@@ -492,7 +494,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
             let (router, serving) = (monitoring::router(worlds), host.tasks.clone());
             info!(server = "monitoring", address = %listener.local_addr().unwrap_or(address), "listening");
             host.tasks.spawn("monitoring", OnExit::Shutdown, move |cancel| {
-                serve::http(listener, router, Limits::default(), serving, cancel)
+                serve::http(listener, router, ListenerLimits::default(), serving, cancel)
             });
         }
         // If the default monitoring port cannot be bound, log a warning instead of failing. The operator did not configure this port, and
@@ -506,21 +508,25 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
 }
 
 /// Builds the client of the global control plane.
-fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<(KdsClient, watch::Receiver<ClientStatus>)> {
+fn client(host: &ControlPlaneProcess, zone: &ZoneName, config: &Config) -> Result<(KdsClient, watch::Receiver<ClientStatus>)> {
     let ca_pem = match &config.global.ca_file {
         Some(file) => Some(read_pem(file).context("global.ca_file")?),
         None => None,
     };
-    let metrics = Metrics::default();
+    let metrics = SyncMetrics::default();
     metrics.register(&mut host.registry.lock());
     let (client, status) = KdsClient::new(
         ClientConfig {
             zone: zone.clone(),
             instance_id: host.instance_id.clone(),
-            version: Info::DEFAULT_VERSION.to_owned(),
+            version: ServerInfo::DEFAULT_VERSION.to_owned(),
             addresses: config.global_nodes(),
             ca_pem,
-            token: config.global.token_file.clone().map_or(Token::None, Token::File),
+            token: config
+                .global
+                .token_file
+                .clone()
+                .map_or(ZoneTokenSource::None, ZoneTokenSource::File),
             // Kuma's global control plane reads the store type from this field to learn how the zone names its resources. kumactl also
             // displays the field.
             display_config: json!({"store": {"type": "raft"}, "environment": "universal", "mode": "zone"}).to_string(),

@@ -8,11 +8,11 @@ use prometheus_client::{
     registry::Unit,
 };
 use tokio::sync::watch;
-use ursa_zone_world::{authority::Authority, world::World};
+use ursa_zone_world::{authority::CaState, world::ZoneSnapshot};
 
-/// The collector for the CA expiry metric. At each scrape it reads the CAs from the newest `World` snapshot.
+/// The collector for the CA expiry metric. At each scrape it reads the CAs from the newest `ZoneSnapshot`.
 #[derive(Debug)]
-pub struct CaExpiry(pub watch::Receiver<Arc<World>>);
+pub struct CaExpiry(pub watch::Receiver<Arc<ZoneSnapshot>>);
 
 impl Collector for CaExpiry {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -21,7 +21,7 @@ impl Collector for CaExpiry {
         let mut family = encoder.encode_descriptor("identity_ca_expiration_timestamp", help, Some(&Unit::Seconds), MetricType::Gauge)?;
         for (name, mesh) in &world.meshes {
             for identity in mesh.identities.iter() {
-                if let Authority::Ready(ca) | Authority::Untrusted(ca) = mesh.authority(identity) {
+                if let CaState::Ready(ca) | CaState::Untrusted(ca) = mesh.authority(identity) {
                     let labels = [("mesh", &**name), ("identity", identity.resource.display_name())];
                     ConstGauge::new(ca.not_after().unix_timestamp()).encode(family.encode_family(&labels)?)?;
                 }

@@ -12,12 +12,12 @@ use ursa_runtime::version;
 #[command(name = "zone-cp", version = version::TEXT, arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
-    pub command: Command,
+    pub command: ZoneCpCommand,
 }
 
 /// What to do.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum ZoneCpCommand {
     /// Run the control plane until SIGTERM or Ctrl-C.
     Run {
         /// Configuration file (YAML). Every setting can also be given as URSA_<SECTION>__<KEY>.
@@ -27,22 +27,22 @@ pub enum Command {
         #[arg(long)]
         check: bool,
         #[command(flatten)]
-        overrides: Overrides,
+        overrides: ZoneConfigOverrides,
     },
     /// Print the CRDs for Kubernetes (YAML). The zone's Helm chart includes them.
     Crds,
     /// Write an encrypted backup of a running zone control plane.
-    Backup(backup::Args),
+    Backup(backup::BackupArgs),
     /// Restore a backup into the empty data folder of the zone's first node.
-    Restore(restore::Args),
+    Restore(restore::RestoreArgs),
     /// Issue an administrator's token without the API.
     #[command(subcommand)]
-    Token(token::Command),
+    Token(token::AdminTokenCommand),
 }
 
 /// Settings that can also be given as flags.
 #[derive(clap::Args, Serialize)]
-pub struct Overrides {
+pub struct ZoneConfigOverrides {
     /// Name of the zone.
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]

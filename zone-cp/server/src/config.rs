@@ -8,15 +8,18 @@ use std::{
 use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, ZoneName};
 use ursa_plane::commands::{NodeConfig, NodeSettings};
-use ursa_plane::config::{Cluster, Encryption, Events, History, Links, Listen, Login, Node, Store, Tls};
+use ursa_plane::config::{
+    AuthConfig, ClusterSettings, EncryptionConfig, EventsConfig, HistoryConfig, LinksConfig, ListenConfig, NodeIdConfig, ServerTlsConfig,
+    StoreLimits,
+};
 use ursa_runtime::{
     address::{self, host_port},
     config, telemetry,
 };
 use ursa_zone_kubernetes as kubernetes;
-use ursa_zone_world::ranges::VirtualIps;
+use ursa_zone_world::ranges::VirtualIpRanges;
 
-use crate::{cli::Overrides, derive::origin, signing::vault, traffic};
+use crate::{cli::ZoneConfigOverrides, derive::origin, signing::vault, traffic};
 
 mod check;
 
@@ -27,34 +30,34 @@ pub struct Config {
     pub zone: String,
     /// Directory in which this node stores its data. Default `/var/lib/ursa/zone-cp`.
     pub data_dir: PathBuf,
-    pub node: Node,
+    pub node: NodeIdConfig,
     /// The other nodes of this zone, which share its store. One node is active, and the others are
     /// on standby. If unset, the zone has a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<Cluster>,
-    pub global: Global,
+    pub cluster: Option<ClusterSettings>,
+    pub global: GlobalConnectionConfig,
     pub kubernetes: kubernetes::Config,
     /// The ranges from which destinations get their virtual IPs. No real address of the zone's network may be in them.
-    pub virtual_ips: VirtualIps,
+    pub virtual_ips: VirtualIpRanges,
     /// How much history is kept. A zone's default is 10,000 revisions and 7 days.
-    pub history: History,
-    pub events: Events,
-    pub traffic: traffic::Settings,
+    pub history: HistoryConfig,
+    pub events: EventsConfig,
+    pub traffic: traffic::TrafficSettings,
     /// Vault settings, for MeshIdentities with the extension `vault`.
-    pub vault: vault::Settings,
-    pub store: Store,
-    pub api: Listen,
-    pub login: Login,
+    pub vault: vault::VaultSettings,
+    pub store: StoreLimits,
+    pub api: ListenConfig,
+    pub login: AuthConfig,
     /// Links to logs, traces and dashboards, which the GUI shows beside a service.
-    pub links: Links,
+    pub links: LinksConfig,
     /// The server for proxies: bootstrap and xDS.
-    pub dp_server: Listen,
+    pub dp_server: ListenConfig,
     /// Service discovery for Prometheus, plain HTTP. Default: port 5676 at the address of `dp_server`; off in Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub monitoring: Option<Listen>,
-    pub diagnostics: Listen,
-    pub tls: Tls,
-    pub encryption: Encryption,
+    pub monitoring: Option<ListenConfig>,
+    pub diagnostics: ListenConfig,
+    pub tls: ServerTlsConfig,
+    pub encryption: EncryptionConfig,
     pub telemetry: telemetry::Config,
     /// The version that `GET /` reports. kumactl compares it with its own version. If empty, the
     /// default version is reported.
@@ -67,7 +70,7 @@ pub struct Config {
 /// The global control plane. Without addresses the zone works on its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Global {
+pub struct GlobalConnectionConfig {
     /// `host:port` of each global node. A URL (`grpcs://`, `https://`) is also accepted. The zone's
     /// name decides which node is tried first. If that node fails, the others are tried
     /// immediately.
@@ -83,7 +86,7 @@ pub struct Global {
     pub recovery_kit: bool,
 }
 
-impl Default for Global {
+impl Default for GlobalConnectionConfig {
     fn default() -> Self {
         Self {
             addresses: Vec::new(),
@@ -98,7 +101,7 @@ impl NodeConfig for Config {
     const PROGRAM: &str = "zone-cp";
 
     fn read(file: Option<&Path>, data_dir: Option<&Path>, is_checked: bool) -> anyhow::Result<NodeSettings> {
-        let overrides = Overrides {
+        let overrides = ZoneConfigOverrides {
             zone: None,
             data_dir: data_dir.map(Path::to_owned),
         };
@@ -116,27 +119,27 @@ impl Default for Config {
         Self {
             zone: String::new(),
             data_dir: "/var/lib/ursa/zone-cp".into(),
-            node: Node::default(),
+            node: NodeIdConfig::default(),
             cluster: None,
-            global: Global::default(),
+            global: GlobalConnectionConfig::default(),
             kubernetes: kubernetes::Config::default(),
-            virtual_ips: VirtualIps::default(),
-            history: History {
+            virtual_ips: VirtualIpRanges::default(),
+            history: HistoryConfig {
                 max_revisions: 10_000,
                 max_age: Duration::from_secs(7 * 24 * 3600),
             },
-            events: Events::default(),
-            traffic: traffic::Settings::default(),
-            vault: vault::Settings::default(),
-            store: Store::default(),
-            api: Listen::everywhere(5682),
-            login: Login::default(),
-            links: Links::default(),
-            dp_server: Listen::everywhere(5678),
+            events: EventsConfig::default(),
+            traffic: traffic::TrafficSettings::default(),
+            vault: vault::VaultSettings::default(),
+            store: StoreLimits::default(),
+            api: ListenConfig::everywhere(5682),
+            login: AuthConfig::default(),
+            links: LinksConfig::default(),
+            dp_server: ListenConfig::everywhere(5678),
             monitoring: None,
-            diagnostics: Listen::everywhere(5680),
-            tls: Tls::default(),
-            encryption: Encryption::default(),
+            diagnostics: ListenConfig::everywhere(5680),
+            tls: ServerTlsConfig::default(),
+            encryption: EncryptionConfig::default(),
             telemetry: telemetry::Config::default(),
             reported_version: String::new(),
             shutdown_grace: Duration::from_secs(10),
@@ -159,7 +162,7 @@ impl Config {
 
     /// Validates the configuration, and reports all problems at once.
     pub fn validate(mut self) -> Result<Self, config::Error> {
-        let mut problems = config::Problems::new();
+        let mut problems = config::ConfigProblems::new();
         match self.zone.parse::<ZoneName>() {
             _ if self.zone.is_empty() => problems.check(false, || "zone must be set: the name of this zone".into()),
             Err(err) => problems.check(false, || format!("zone {:?}: {err}", self.zone)),

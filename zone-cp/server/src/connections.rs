@@ -4,7 +4,7 @@
 //! name would keep replacing each other's stream. So after [`MAX_SWAPS`] replacements within [`SWAP_WINDOW`], the connected process keeps
 //! its stream and the other process is rejected.
 //!
-//! The registry also wakes the streams that a new `World` snapshot affects, tracks each proxy's hostnames, and lets callers wait until all
+//! The registry also wakes the streams that a new `ZoneSnapshot` affects, tracks each proxy's hostnames, and lets callers wait until all
 //! proxies have applied a revision.
 
 use std::{
@@ -22,17 +22,17 @@ use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use ursa_runtime::{lease::within, throttle::Throttle};
+use ursa_runtime::{lease::within, throttle::LogThrottle};
 use ursa_state::GlobalRevision;
 use ursa_zone_world::{
-    called::{Called, WorkloadId},
-    changes::Topic,
-    directory::Records,
-    proxy::{NewStream, ProxyId, ProxyProcess, Stream, Streams as WorldStreams},
-    reads::Reads,
-    world::{MeshWorld, World},
+    called::{CalledDestinations, WorkloadId},
+    changes::DependencyTopic,
+    directory::DnsRecords,
+    proxy::{NewStream, ProxyId, ProxyProcess, ProxyStream, ProxyStreams},
+    reads::ConfigDependencies,
+    world::{MeshSnapshot, ZoneSnapshot},
 };
-use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
+use ursa_zone_xds::snapshot::{ProxySnapshot, SidecarSettings};
 
 mod admin_access;
 pub mod admin_listener;
@@ -47,14 +47,14 @@ mod stale;
 
 use admin_listener::AdminListener;
 use contests::Contests;
-pub use contests::{Contested, MAX_SWAPS, SWAP_WINDOW};
+pub use contests::{MAX_SWAPS, ProxyNameConflict, SWAP_WINDOW};
 use interests::{Interests, Streams};
 use reached::Reached;
 pub(crate) use stale::Stale;
 
 /// One connected proxy. Clones refer to the same stream.
 #[derive(Clone, Debug)]
-pub struct Connection {
+pub struct ProxyConnection {
     /// An increasing number that tells the streams of one proxy apart.
     pub stream: u64,
     pub new: Arc<NewStream>,
@@ -72,7 +72,7 @@ struct StreamState {
     /// Whether the proxy has announced that it will shut down without being drained. A proxy is not drained if no other proxy can take over
     /// its traffic.
     stops: AtomicBool,
-    /// Notified when a new `World` snapshot affects the proxy.
+    /// Notified when a new `ZoneSnapshot` affects the proxy.
     news: Notify,
     /// The part of the configuration that must be rebuilt.
     stale: Mutex<Stale>,
@@ -82,11 +82,11 @@ struct StreamState {
     /// The zone revisions that Envoy has not acknowledged or rejected yet.
     reached: watch::Sender<Reached>,
     /// The host names that Envoy has listeners for, or `None` before it has accepted any.
-    names: watch::Sender<Option<Arc<Records>>>,
+    names: watch::Sender<Option<Arc<DnsRecords>>>,
     /// The MeshMetric settings for the sidecar process. `None`: Envoy has not accepted a configuration yet.
-    metrics: watch::Sender<Option<Arc<Settings>>>,
+    metrics: watch::Sender<Option<Arc<SidecarSettings>>>,
     /// The tunnel settings for a zone ingress, or `None` until Envoy has accepted a configuration.
-    tunnels: watch::Sender<Option<Arc<Settings>>>,
+    tunnels: watch::Sender<Option<Arc<SidecarSettings>>>,
     /// Whether the proxy serves and what it refuses, or `None` until Envoy has answered.
     acceptance: watch::Sender<Option<program::Acceptance>>,
     /// The proxy's newest configuration, or `None` before the first is built.
@@ -101,7 +101,7 @@ impl StreamState {
     fn concern(&self, revision: u64, stale: Stale) {
         self.reached.send_if_modified(|reached| {
             reached.concern(revision);
-            // Mark while `reached` is locked, because `Registration::runs` reads the mark under the same lock.
+            // Mark while `reached` is locked, because `StreamRegistration::runs` reads the mark under the same lock.
             self.mark(stale);
             false
         });
@@ -116,7 +116,7 @@ impl StreamState {
     }
 }
 
-impl Connection {
+impl ProxyConnection {
     /// Whether Envoy has accepted its listeners, so that it can receive traffic.
     pub fn is_serving(&self) -> bool {
         self.state.serving.load(Ordering::Acquire)
@@ -127,7 +127,7 @@ impl Connection {
         self.state.stops.store(true, Ordering::Release);
     }
 
-    /// Whether [`Connection::announce_stop`] was called.
+    /// Whether [`ProxyConnection::announce_stop`] was called.
     pub fn has_announced_stop(&self) -> bool {
         self.state.stops.load(Ordering::Acquire)
     }
@@ -144,26 +144,26 @@ impl Connection {
 }
 
 /// All connected proxies. Cloning is cheap.
-pub type Connected = Arc<RedBlackTreeMapSync<ProxyId, Connection>>;
+pub type ConnectedProxies = Arc<RedBlackTreeMapSync<ProxyId, ProxyConnection>>;
 
 /// The registry of connected proxies. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct Connections(Arc<Inner>);
+pub struct ProxyRegistry(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
     next: AtomicU64,
-    connected: watch::Sender<Connected>,
-    /// The streams of the connected proxies, in the format that `World` uses.
-    streams: Mutex<WorldStreams>,
-    /// The proxies whose stream began or ended since the last [`Connections::take_changes`].
+    connected: watch::Sender<ConnectedProxies>,
+    /// The streams of the connected proxies, in the format that `ZoneSnapshot` uses.
+    streams: Mutex<ProxyStreams>,
+    /// The proxies whose stream began or ended since the last [`ProxyRegistry::take_changes`].
     moved: Mutex<Vec<ProxyId>>,
     interests: Mutex<Interests>,
-    /// The zone revision and global revision of the last published `World` snapshot. All streams that the snapshot affects have been
+    /// The zone revision and global revision of the last published `ZoneSnapshot`. All streams that the snapshot affects have been
     /// notified.
     published: watch::Sender<(u64, Option<GlobalRevision>)>,
-    /// The meshes of the last published `World` snapshot.
-    meshes: Mutex<BTreeMap<Arc<str>, Arc<MeshWorld>>>,
+    /// The meshes of the last published `ZoneSnapshot`.
+    meshes: Mutex<BTreeMap<Arc<str>, Arc<MeshSnapshot>>>,
     /// The newest zone revision from which the reconciler has nothing left to derive.
     derived: watch::Sender<u64>,
     /// The xDS streams that were notified of a change under the current global revision. They are woken again when the next global revision
@@ -171,15 +171,15 @@ struct Inner {
     told: Mutex<Streams>,
     contests: Mutex<Contests>,
     /// The services that each workload has called, until the reconciler stores these records.
-    calls: Mutex<BTreeMap<WorkloadId, Called>>,
+    calls: Mutex<BTreeMap<WorkloadId, CalledDestinations>>,
     /// Notified when a proxy becomes ready for traffic, and when `calls` has new entries.
     hint: Notify,
-    refusals: Throttle,
+    refusals: LogThrottle,
 }
 
 /// The result of waiting for all proxies to apply a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ProxyApplyResult {
     /// Number of proxies that have applied the revision.
     pub done: usize,
     /// Proxies that rejected part of the revision, each with the reason. They have applied the other parts.
@@ -191,25 +191,28 @@ pub struct Applied {
 /// A guard that keeps a stream registered. Dropping it unregisters this stream, but never a newer
 /// stream of the same proxy.
 #[derive(Debug)]
-pub struct Registration {
-    connections: Connections,
+pub struct StreamRegistration {
+    connections: ProxyRegistry,
     proxy: ProxyId,
     stream: u64,
     state: Arc<StreamState>,
 }
 
-impl Connections {
-    pub fn subscribe(&self) -> watch::Receiver<Connected> {
+impl ProxyRegistry {
+    pub fn subscribe(&self) -> watch::Receiver<ConnectedProxies> {
         self.0.connected.subscribe()
     }
 
-    pub fn now(&self) -> Connected {
+    pub fn now(&self) -> ConnectedProxies {
         self.0.connected.borrow().clone()
     }
 
-    /// Returns three things: the connected proxies, their streams in the format that `World` uses, and the proxies whose stream began or
+    /// Returns three things: the connected proxies, their streams in the format that `ZoneSnapshot` uses, and the proxies whose stream began or
     /// ended since the last call. Only one task may call this.
-    pub(crate) fn take_changes(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, WorldStreams, BTreeSet<ProxyId>) {
+    pub(crate) fn take_changes(
+        &self,
+        connected: &mut watch::Receiver<ConnectedProxies>,
+    ) -> (ConnectedProxies, ProxyStreams, BTreeSet<ProxyId>) {
         // Hold the watch channel's lock while reading, so that the three results are consistent.
         let now = connected.borrow_and_update();
         let moved = mem::take(&mut *self.0.moved.lock());
@@ -218,7 +221,7 @@ impl Connections {
 
     /// Wakes the streams that a change in the new `world` affects, and the streams of the proxies in `others`. Call it only after the
     /// streams can read the new `world`.
-    pub(crate) fn publish(&self, world: &World, others: impl IntoIterator<Item = ProxyId>) {
+    pub(crate) fn publish(&self, world: &ZoneSnapshot, others: impl IntoIterator<Item = ProxyId>) {
         let revision = world.zone_revision;
         self.0.meshes.lock().clone_from(&world.meshes);
         let mut concerned = self.0.interests.lock().publish(world.number, &world.changes);
@@ -246,17 +249,17 @@ impl Connections {
         }
     }
 
-    /// Returns a mesh as of the last published `World` snapshot.
-    pub(crate) fn mesh(&self, name: &str) -> Option<Arc<MeshWorld>> {
+    /// Returns a mesh as of the last published `ZoneSnapshot`.
+    pub(crate) fn mesh(&self, name: &str) -> Option<Arc<MeshSnapshot>> {
         self.0.meshes.lock().get(name).cloned()
     }
 
     /// Whether the configuration of any connected proxy depends on this topic (a part of the mesh).
-    pub(crate) fn is_read(&self, mesh: &str, topic: &Topic) -> bool {
+    pub(crate) fn is_read(&self, mesh: &str, topic: &DependencyTopic) -> bool {
         self.0.interests.lock().is_read(mesh, topic)
     }
 
-    /// Returns the zone revision and global revision of the last published `World` snapshot. All streams that the snapshot affects have
+    /// Returns the zone revision and global revision of the last published `ZoneSnapshot`. All streams that the snapshot affects have
     /// been notified.
     pub(crate) fn published(&self) -> (u64, Option<GlobalRevision>) {
         *self.0.published.borrow()
@@ -270,7 +273,7 @@ impl Connections {
     }
 
     /// Returns the throttle that limits log lines about refused proxies to one per minute for each proxy and reason.
-    pub fn refusals(&self) -> &Throttle {
+    pub fn refusals(&self) -> &LogThrottle {
         &self.0.refusals
     }
 
@@ -283,8 +286,8 @@ impl Connections {
     /// Checks whether the process `peer` may connect under this proxy's name now. It does not register a stream.
     ///
     /// # Errors
-    /// Returns [`Contested`] if another process is connected under this proxy name and may not be replaced now.
-    pub fn check(&self, proxy: &ProxyId, peer: &ProxyProcess) -> Result<(), Box<Contested>> {
+    /// Returns [`ProxyNameConflict`] if another process is connected under this proxy name and may not be replaced now.
+    pub fn check(&self, proxy: &ProxyId, peer: &ProxyProcess) -> Result<(), Box<ProxyNameConflict>> {
         match self.now().get(proxy) {
             Some(incumbent) => self.0.contests.lock().check(proxy, &incumbent.new.peer, peer),
             None => Ok(()),
@@ -294,8 +297,8 @@ impl Connections {
     /// Registers a stream, and ends any older stream of the same proxy.
     ///
     /// # Errors
-    /// Returns [`Contested`] if another process is connected under this proxy name and may not be replaced now.
-    pub fn register(&self, proxy: ProxyId, new: NewStream) -> Result<Registration, Box<Contested>> {
+    /// Returns [`ProxyNameConflict`] if another process is connected under this proxy name and may not be replaced now.
+    pub fn register(&self, proxy: ProxyId, new: NewStream) -> Result<StreamRegistration, Box<ProxyNameConflict>> {
         if let Some(incumbent) = self.now().get(&proxy) {
             self.0.contests.lock().swap(&proxy, &incumbent.new.peer, &new.peer)?;
         }
@@ -305,7 +308,7 @@ impl Connections {
             stale: Stale::All.into(),
             ..StreamState::default()
         });
-        let connection = Connection {
+        let connection = ProxyConnection {
             stream,
             new: Arc::new(new),
             state: state.clone(),
@@ -314,7 +317,7 @@ impl Connections {
             if let Some(older) = connected.get(&proxy) {
                 older.state.replaced.cancel();
             }
-            let seen = Stream {
+            let seen = ProxyStream {
                 number: stream,
                 new: connection.new.clone(),
             };
@@ -322,7 +325,7 @@ impl Connections {
             Arc::make_mut(connected).insert_mut(proxy.clone(), connection);
             self.0.moved.lock().push(proxy.clone());
         });
-        Ok(Registration {
+        Ok(StreamRegistration {
             connections: self.clone(),
             proxy,
             stream,
@@ -332,7 +335,7 @@ impl Connections {
 
     /// Waits up to `limit` until every currently connected proxy has applied this zone revision,
     /// rejected part of it, or disconnected.
-    pub async fn applied(&self, revision: u64, limit: Duration) -> Applied {
+    pub async fn applied(&self, revision: u64, limit: Duration) -> ProxyApplyResult {
         let connected = self.now();
         let all = async {
             let mut published = self.0.published.subscribe();
@@ -347,10 +350,10 @@ impl Connections {
                 }
             }
         };
-        // Ignore a timeout. The returned `Applied` then lists the proxies that have not responded yet.
+        // Ignore a timeout. The returned `ProxyApplyResult` then lists the proxies that have not responded yet.
         let _late = within(limit, all).await;
         let is_published = self.published().0 >= revision;
-        let mut out = Applied::default();
+        let mut out = ProxyApplyResult::default();
         for (proxy, connection) in connected.iter().filter(|(_, connection)| !connection.state.ended.is_cancelled()) {
             let reached = connection.state.reached.borrow();
             if !is_published || !reached.is_at(revision) {
@@ -365,7 +368,7 @@ impl Connections {
     }
 }
 
-impl Registration {
+impl StreamRegistration {
     /// Whether the proxy announced that it stops gracefully without a drain.
     pub fn has_announced_stop(&self) -> bool {
         self.state.stops.load(Ordering::Acquire)
@@ -394,7 +397,7 @@ impl Registration {
 
     /// Records that Envoy is about to get listeners for the hostnames in `next`. Until Envoy has accepted them, the sidecar gets only the
     /// hostnames that are in both the old and the new set.
-    pub(crate) fn renames(&self, next: Option<&Records>) {
+    pub(crate) fn renames(&self, next: Option<&DnsRecords>) {
         self.state.names.send_if_modified(|names| {
             let (Some(now), Some(next)) = (names.as_ref(), next) else {
                 return false;
@@ -408,7 +411,7 @@ impl Registration {
         });
     }
 
-    /// Completes when a new `World` snapshot affects the proxy. Cancel-safe.
+    /// Completes when a new `ZoneSnapshot` affects the proxy. Cancel-safe.
     pub async fn news(&self) {
         self.state.news.notified().await;
     }
@@ -418,7 +421,7 @@ impl Registration {
         self.state.mark(Stale::Destinations);
     }
 
-    /// Marks part of the configuration for a rebuild, once a `World` snapshot after the one with these revisions has been published.
+    /// Marks part of the configuration for a rebuild, once a `ZoneSnapshot` after the one with these revisions has been published.
     pub(crate) async fn mark_after(&self, revisions: (u64, Option<GlobalRevision>), stale: Stale) {
         // This cannot fail, because `self` keeps the sender alive.
         let _published = self
@@ -448,9 +451,9 @@ impl Registration {
         self.state.current_until.lock().take()
     }
 
-    /// Records the topics (parts of the mesh) that the proxy's configuration was built from. `world` is the number of the `World` snapshot
+    /// Records the topics (parts of the mesh) that the proxy's configuration was built from. `world` is the number of the `ZoneSnapshot`
     /// that the build used. If one of these topics has changed since that snapshot, the stream is woken for another build.
-    pub(crate) fn built(&self, reads: Reads, world: u64) {
+    pub(crate) fn built(&self, reads: ConfigDependencies, world: u64) {
         let stale = self
             .connections
             .0
@@ -473,7 +476,7 @@ impl Registration {
     }
 }
 
-impl Drop for Registration {
+impl Drop for StreamRegistration {
     fn drop(&mut self) {
         self.state.ended.cancel();
         self.connections.0.connected.send_if_modified(|connected| {

@@ -18,12 +18,12 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use ursa_model::{
     ResourceKey,
-    kind::function::{Cloud, Function},
+    kind::function::{CloudFunction, CloudProvider},
 };
-use ursa_runtime::{Backoff, error::Chain, lease::Deadline, tls, web::Web};
+use ursa_runtime::{Backoff, error::ErrorChain, lease::Deadline, tls, web::HttpsFetcher};
 use ursa_zone_world::{
     external_sources::{IdTokens, SecretText},
-    world::{Credentials, ServiceAccount, World},
+    world::{CloudCredentials, ServiceAccount, ZoneSnapshot},
 };
 
 /// Lifetime of Google's ID tokens: one hour.
@@ -36,13 +36,13 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 const MAX_REASON: usize = 200;
 
 /// Posts a form to a URL, and returns the response body whatever its status.
-pub type Post = Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+pub type PostFormFn = Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
-/// Returns a [`Post`] that uses HTTPS and the CAs that this machine trusts.
-pub fn by_https() -> Post {
+/// Returns a [`PostFormFn`] that uses HTTPS and the CAs that this machine trusts.
+pub fn by_https() -> PostFormFn {
     Arc::new(|address, form| {
         Box::pin(async move {
-            let web = Web::new(tls::public_client_config(None).map_err(|error| Chain(&error).to_string())?);
+            let web = HttpsFetcher::new(tls::public_client_config(None).map_err(|error| ErrorChain(&error).to_string())?);
             let (_, answer) = web.post_form(&address, form).await.map_err(|error| error.to_string())?;
             Ok(String::from_utf8_lossy(&answer).into_owned())
         })
@@ -68,15 +68,15 @@ struct Service {
 type Answer = (ResourceKey, Request, Result<SecretText, String>);
 
 /// Keeps a valid ID token for each MeshExternalService that is a Google Cloud Run function.
-pub struct Renewer {
-    post: Post,
+pub struct IdTokenRenewer {
+    post: PostFormFn,
     services: BTreeMap<ResourceKey, Service>,
     tokens: Arc<IdTokens>,
     running: FuturesUnordered<BoxFuture<'static, Answer>>,
 }
 
-impl Renewer {
-    pub fn new(post: Post) -> Self {
+impl IdTokenRenewer {
+    pub fn new(post: PostFormFn) -> Self {
         Self {
             post,
             services: BTreeMap::new(),
@@ -96,15 +96,15 @@ impl Renewer {
             .filter_map(|(key, service)| Some(format!("{key} gets no new token: {}", service.failure.as_ref()?)))
     }
 
-    /// Updates the set of Cloud Run functions that need tokens from a `World` snapshot. A zone without an egress needs no tokens.
-    pub fn want(&mut self, world: &World) {
+    /// Updates the set of Cloud Run functions that need tokens from a `ZoneSnapshot`. A zone without an egress needs no tokens.
+    pub fn want(&mut self, world: &ZoneSnapshot) {
         let mut wanted = BTreeMap::new();
         for mesh in world.meshes.values().filter(|mesh| !mesh.egresses.proxies.is_empty()) {
             for (name, material) in mesh.materials.iter() {
-                if let Some(Credentials::Google(account)) = material.as_ref().ok().and_then(|material| material.credentials.as_ref())
+                if let Some(CloudCredentials::Google(account)) = material.as_ref().ok().and_then(|material| material.credentials.as_ref())
                     && let Some(service) = mesh.external_services.get(name)
-                    && let Some(Ok(Function {
-                        cloud: Cloud::Google { audience },
+                    && let Some(Ok(CloudFunction {
+                        cloud: CloudProvider::Google { audience },
                         ..
                     })) = service.spec.function()
                 {
@@ -183,7 +183,7 @@ impl Renewer {
     }
 }
 
-async fn exchange(post: &Post, request: &Request) -> Result<SecretText, String> {
+async fn exchange(post: &PostFormFn, request: &Request) -> Result<SecretText, String> {
     let form = form_urlencoded::Serializer::new(String::new())
         .append_pair("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer")
         .append_pair("assertion", &assertion(request)?)
@@ -230,7 +230,7 @@ mod tests {
     const URL: &str = "https://oauth2.test/token";
 
     /// A mock of Google that checks the assertion with the account's public key, and numbers its tokens.
-    fn google(key: &SigningKey, is_away: Arc<AtomicBool>) -> Post {
+    fn google(key: &SigningKey, is_away: Arc<AtomicBool>) -> PostFormFn {
         let (public, count) = (DecodingKey::from_rsa_pem(key.public_pem().as_bytes()).unwrap(), AtomicU32::new(0));
         Arc::new(move |_, form| {
             let form: BTreeMap<_, _> = form_urlencoded::parse(form.as_bytes()).into_owned().collect();
@@ -263,8 +263,8 @@ mod tests {
             let audience = "https://run.test".into();
             BTreeMap::from([(service.clone(), Request { account, audience })])
         };
-        let token = |renewer: &Renewer| renewer.tokens()[&service].clone().map(|token| token.expose().to_owned());
-        let mut renewer = Renewer::new(google(&key, is_away.clone()));
+        let token = |renewer: &IdTokenRenewer| renewer.tokens()[&service].clone().map(|token| token.expose().to_owned());
+        let mut renewer = IdTokenRenewer::new(google(&key, is_away.clone()));
         renewer.follow(wanted(&key));
         renewer.changed().await;
         assert_eq!(token(&renewer), Ok("https://run.test#0".into()));

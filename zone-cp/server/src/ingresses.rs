@@ -1,6 +1,6 @@
 //! Probes the ingresses of other zones, so that a failed zone does not break calls from this zone. The global control plane cannot tell
-//! whether a zone has failed, because a zone keeps working without the global control plane. The inputs are the `World` snapshots, and the
-//! zones in which connected proxies have endpoints. The outputs are [`UnreachableIngresses`] and [`Distances`] for the next snapshot, an
+//! whether a zone has failed, because a zone keeps working without the global control plane. The inputs are the `ZoneSnapshot`s, and the
+//! zones in which connected proxies have endpoints. The outputs are [`UnreachableIngresses`] and [`DistanceByZone`] for the next snapshot, an
 //! event and a metric. A probe opens a TCP connection to the address that proxies use, and sends nothing. If a zone is reachable only
 //! through a relay zone, the probe also goes through the tunnel from the relay to that zone. `zone-cp/envoy/src/endpoints/remote.rs` uses
 //! the result.
@@ -29,17 +29,17 @@ use ursa_model::{kind::mesh::OFFLINE_ZONES, relay};
 use ursa_runtime::{
     heartbeat,
     lease::{Deadline, within},
-    outbound::Connector,
+    outbound::TcpConnector,
     tls::client_hello,
 };
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 use ursa_zone_world::{
-    addresses::{Distance, Distances, IngressKey, UnreachableIngresses, authority},
-    changes::Topic,
-    world::{MeshWorld, World},
+    addresses::{DistanceByZone, IngressKey, UnreachableIngresses, ZoneDistance, authority},
+    changes::DependencyTopic,
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
-use crate::connections::Connections;
+use crate::connections::ProxyRegistry;
 
 mod distances;
 mod probes;
@@ -54,20 +54,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub struct ProbeResults {
     pub silent: Arc<UnreachableIngresses>,
-    pub distances: Arc<Distances>,
+    pub distances: Arc<DistanceByZone>,
 }
 
 /// Publishes the [`ProbeResults`]. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Reachability(watch::Sender<ProbeResults>);
+pub struct IngressReachability(watch::Sender<ProbeResults>);
 
-impl Reachability {
+impl IngressReachability {
     pub fn subscribe(&self) -> watch::Receiver<ProbeResults> {
         self.0.subscribe()
     }
 
     /// Publishes new probe results, and returns whether they changed. If `silent` or `distances` is unchanged, its existing `Arc` is kept.
-    fn publish(&self, silent: UnreachableIngresses, distances: Distances) -> bool {
+    fn publish(&self, silent: UnreachableIngresses, distances: DistanceByZone) -> bool {
         fn update<T: PartialEq>(known: &mut Arc<T>, now: T) -> bool {
             let differs = **known != now;
             if differs {
@@ -110,15 +110,15 @@ impl IngressMetrics {
 }
 
 /// The task that probes the ingresses of other zones, and publishes the unreachable ones.
-pub struct Prober {
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub connections: Connections,
-    pub reachability: Reachability,
-    pub events: Recorder,
+pub struct IngressProber {
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub connections: ProxyRegistry,
+    pub reachability: IngressReachability,
+    pub events: EventRecorder,
     pub metrics: IngressMetrics,
 }
 
-impl Prober {
+impl IngressProber {
     /// Runs until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -170,8 +170,8 @@ impl Prober {
                 for action in probes.handle(event, Instant::now(), rand::random()) {
                     match action {
                         Action::Probe(socket, ingress) => under_way.push(probe(socket, ingress)),
-                        Action::FellSilent(socket, ingress) => self.record_event(Reason::IngressSilent, &socket, &ingress),
-                        Action::AnswersAgain(socket, ingress) => self.record_event(Reason::IngressAnswers, &socket, &ingress),
+                        Action::FellSilent(socket, ingress) => self.record_event(EventReason::IngressSilent, &socket, &ingress),
+                        Action::AnswersAgain(socket, ingress) => self.record_event(EventReason::IngressAnswers, &socket, &ingress),
                     }
                 }
                 let changed = self.reachability.publish(probes.silent(), distances.far_zones());
@@ -201,14 +201,14 @@ impl Prober {
         Event::Wanted(wanted(&world, &self.connections))
     }
 
-    fn record_event(&self, reason: Reason, key: &IngressKey, ingress: &Ingress) {
+    fn record_event(&self, reason: EventReason, key: &IngressKey, ingress: &Ingress) {
         let (zone, socket) = (ingress.zone.as_ref(), &key.socket);
         let message = match reason {
-            Reason::IngressSilent if key.hidden_zone.is_some() => {
+            EventReason::IngressSilent if key.hidden_zone.is_some() => {
                 warn!(other = zone, %socket, "a hidden zone does not respond through its relay");
                 format!("it does not answer through its relay at {socket}; the log of its ingress says why no tunnel is open")
             }
-            Reason::IngressSilent => {
+            EventReason::IngressSilent => {
                 warn!(other = zone, %socket, "an ingress of another zone does not respond");
                 format!(
                     "its ingress {socket} does not answer the control plane of this zone; label {OFFLINE_ZONES} of a Mesh sets how its services are treated"
@@ -219,7 +219,7 @@ impl Prober {
                 format!("its ingress {socket} answers again")
             }
         };
-        self.events.record(Report::new(reason, Subject::zone(zone), message));
+        self.events.record(NewEvent::new(reason, EventSubject::zone(zone), message));
     }
 }
 
@@ -231,13 +231,13 @@ async fn due(at: Option<Instant>) {
 }
 
 /// Returns the ingresses to probe: those of the zones in which a connected proxy has endpoints.
-fn wanted(world: &World, connections: &Connections) -> Ingresses {
+fn wanted(world: &ZoneSnapshot, connections: &ProxyRegistry) -> Ingresses {
     let mut wanted = Ingresses::new();
     for (name, mesh) in &world.meshes {
         for (socket, ingress) in ingresses_of(mesh) {
             // A zone that is reachable only through a relay zone also probes its own ingress through that relay. This detects a missing
             // tunnel before any call fails.
-            if ingress.zone == mesh.zone || connections.is_read(name, &Topic::Ingresses(ingress.zone.clone())) {
+            if ingress.zone == mesh.zone || connections.is_read(name, &DependencyTopic::Ingresses(ingress.zone.clone())) {
                 wanted.entry(socket).or_insert(ingress);
             }
         }
@@ -247,14 +247,14 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
 
 /// Returns the meshes that have a MeshMultiZoneService. Only these services have timeouts that depend on the network distance to other
 /// zones.
-fn spanning(world: &World) -> impl Iterator<Item = &MeshWorld> {
-    let meshes = world.meshes.values().map(|mesh| -> &MeshWorld { mesh });
+fn spanning(world: &ZoneSnapshot) -> impl Iterator<Item = &MeshSnapshot> {
+    let meshes = world.meshes.values().map(|mesh| -> &MeshSnapshot { mesh });
     meshes.filter(|mesh| !mesh.multi_zone_services.is_empty())
 }
 
 /// Returns the zone ingresses of a mesh that may be probed. These are the ingresses of other zones, and also this zone's own if this zone
 /// is reachable only through a relay zone.
-fn ingresses_of(mesh: &MeshWorld) -> Vec<(IngressKey, Ingress)> {
+fn ingresses_of(mesh: &MeshSnapshot) -> Vec<(IngressKey, Ingress)> {
     let mut all = Vec::new();
     for address in mesh.addresses.iter() {
         let is_probed = |zone: &&str| **zone != *mesh.zone || mesh.relays.relay_of(zone).is_some();
@@ -290,7 +290,7 @@ fn probe(key: IngressKey, ingress: Ingress) -> Probe {
         let once = async || within(CONNECT_TIMEOUT, Box::pin(round_trip(&key, &ingress))).await.ok()?.ok();
         let mut took = once().await;
         // Measure a slow ingress twice, because a lost packet or a busy machine may have caused the delay.
-        if let Some(first) = took.filter(|first| Distance::of(*first) > Distance::Region) {
+        if let Some(first) = took.filter(|first| ZoneDistance::of(*first) > ZoneDistance::Region) {
             took = Some(first.min(once().await.unwrap_or(first)));
         }
         (key, ingress.zone, took)
@@ -307,7 +307,7 @@ async fn round_trip(key: &IngressKey, ingress: &Ingress) -> io::Result<Duration>
         if host.parse().is_ok_and(|ip| !can_be_probed(ip)) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        Connector::from_environment().connect_to(&authority(host, *port)).await?;
+        TcpConnector::from_environment().connect_to(&authority(host, *port)).await?;
         return Ok(began.elapsed());
     }
     let addresses = [Some(key.socket.ip), ingress.other.filter(|ip| can_be_probed(*ip))];

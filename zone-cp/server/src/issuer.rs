@@ -15,13 +15,13 @@ use rand::RngExt;
 use time::OffsetDateTime;
 use tracing::info;
 use ursa_model::kuma_tags;
-use ursa_pki::{CertificateAuthority, SpiffeId, trust::Fingerprint};
+use ursa_pki::{CertificateAuthority, SpiffeId, trust::CertFingerprint};
 use ursa_policy::identity::tags_of;
 use ursa_zone_world::{
-    authority::Authority,
+    authority::CaState,
     identity,
-    proxy::{IssuedSvid, ProxyId, Svids},
-    world::World,
+    proxy::{IssuedSvid, ProxyId, SvidsByProxy},
+    world::ZoneSnapshot,
 };
 
 /// Delay before a failed renewal is retried.
@@ -40,7 +40,7 @@ struct Basis {
     spiffe_id: SpiffeId,
     /// The other services and the tags, in a certificate of Kuma 2's form.
     further_uris: Vec<String>,
-    ca: Fingerprint,
+    ca: CertFingerprint,
     expiry: Duration,
 }
 
@@ -73,29 +73,29 @@ enum DesiredSvid {
 
 /// Issues and renews the certificates of the connected proxies.
 #[derive(Debug, Default)]
-pub struct Issuer {
+pub struct CertificateIssuer {
     /// When this process first saw each CA ready to issue.
-    known_since: BTreeMap<Fingerprint, OffsetDateTime>,
+    known_since: BTreeMap<CertFingerprint, OffsetDateTime>,
     issued: BTreeMap<ProxyId, Entry>,
     /// The proxies with a certificate, sorted by renewal time.
     due: BTreeSet<(OffsetDateTime, ProxyId)>,
-    svids: Arc<Svids>,
+    svids: Arc<SvidsByProxy>,
     /// Why proxies have no certificate, or no new one.
     problems: BTreeMap<ProxyId, String>,
     /// Certificates issued since start.
     pub total: u64,
 }
 
-impl Issuer {
+impl CertificateIssuer {
     /// Certificates issued so far, by proxy.
-    pub fn svids(&self) -> Arc<Svids> {
+    pub fn svids(&self) -> Arc<SvidsByProxy> {
         self.svids.clone()
     }
 
     /// Updates all proxies: issues missing certificates, renews due ones, and forgets proxies that left.
     pub fn update<'a>(
         &mut self,
-        world: &World,
+        world: &ZoneSnapshot,
         connected: impl Iterator<Item = &'a ProxyId>,
         now: OffsetDateTime,
         problems: &mut Vec<String>,
@@ -109,7 +109,7 @@ impl Issuer {
     /// for renewal. Returns the proxies whose certificate changed or was removed.
     pub fn update_due(
         &mut self,
-        world: &World,
+        world: &ZoneSnapshot,
         mut touched: BTreeSet<ProxyId>,
         is_connected: impl Fn(&ProxyId) -> bool,
         now: OffsetDateTime,
@@ -144,7 +144,7 @@ impl Issuer {
     }
 
     /// Issues, renews or removes the certificate of one connected proxy, as `world` requires.
-    fn follow(&mut self, world: &World, proxy: &ProxyId, now: OffsetDateTime) {
+    fn follow(&mut self, world: &ZoneSnapshot, proxy: &ProxyId, now: OffsetDateTime) {
         let mut problems = Vec::new();
         let wanted = wanted(world, proxy, &mut problems);
         self.problems.extend(problems.pop().map(|problem| (proxy.clone(), problem)));
@@ -201,10 +201,10 @@ impl Issuer {
     }
 
     /// Records the CAs that are ready to issue, and since when.
-    fn notice(&mut self, world: &World, now: OffsetDateTime) {
+    fn notice(&mut self, world: &ZoneSnapshot, now: OffsetDateTime) {
         let known = world.meshes.values().flat_map(|mesh| mesh.authorities.values());
         let ready = known.filter_map(|known| match &known.authority {
-            Authority::Ready(ca) => Some(ca.fingerprint()),
+            CaState::Ready(ca) => Some(ca.fingerprint()),
             _ => None,
         });
         self.known_since = ready.map(|ca| (ca, self.known_since.get(&ca).copied().unwrap_or(now))).collect();
@@ -219,7 +219,7 @@ impl Issuer {
     }
 }
 
-fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> DesiredSvid {
+fn wanted(world: &ZoneSnapshot, proxy: &ProxyId, problems: &mut Vec<String>) -> DesiredSvid {
     let Some(mesh) = world.mesh(&proxy.mesh) else {
         return DesiredSvid::Nothing;
     };
@@ -230,10 +230,10 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Desired
         return DesiredSvid::Nothing;
     };
     let ca = match mesh.authority(chosen) {
-        Authority::NotNeeded | Authority::Spire => return DesiredSvid::Nothing,
+        CaState::NotNeeded | CaState::Spire => return DesiredSvid::Nothing,
         // Keep the current certificate for now. When the CA becomes ready, that change triggers another pass.
-        Authority::Missing(_) | Authority::Untrusted(_) | Authority::Failed(_) => return DesiredSvid::Same,
-        Authority::Ready(ca) => ca,
+        CaState::Missing(_) | CaState::Untrusted(_) | CaState::Failed(_) => return DesiredSvid::Same,
+        CaState::Ready(ca) => ca,
     };
     if !world.is_bound(&chosen.spec, &dataplane.resource) {
         problems.push(format!(

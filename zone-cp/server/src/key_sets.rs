@@ -23,10 +23,10 @@ use tokio::time::Instant;
 use tracing::warn;
 use ursa_model::{
     Kind,
-    kind::mesh_jwt::{self, ClientAuth, Conf, DISCOVERY, LoginEndpoints},
+    kind::mesh_jwt::{self, ClientAuth, DISCOVERY, JwtConf, LoginEndpoints},
 };
-use ursa_runtime::{error::Chain, fs, lease::Deadline, tls, web::Web};
-use ursa_zone_world::{external_sources::KeySets, world::World};
+use ursa_runtime::{error::ErrorChain, fs, lease::Deadline, tls, web::HttpsFetcher};
+use ursa_zone_world::{external_sources::KeySets, world::ZoneSnapshot};
 
 /// Polling interval. It is short because some issuers (Keycloak) sign with a new key immediately,
 /// and those tokens get 401 until the key is fetched. Polling is needed because Envoy does not
@@ -41,7 +41,7 @@ const MAX_ADDRESSES: usize = 1_000;
 const MAX_FILE: u64 = 64 << 20;
 
 /// Fetches the document at a URL.
-pub type Fetch = Arc<dyn Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+pub type FetchUrlFn = Arc<dyn Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
 type Round = Vec<(String, Result<String, String>)>;
 
@@ -52,27 +52,27 @@ struct Failure {
 }
 
 /// Polls the key sets and discovery documents that MeshJWT policies name.
-pub struct Fetcher {
-    fetch: Fetch,
+pub struct JwksFetcher {
+    fetch: FetchUrlFn,
     file: Option<PathBuf>,
     wanted: BTreeSet<String>,
     sets: Arc<KeySets>,
     /// The last error for each URL that cannot be fetched.
     failures: BTreeMap<String, Failure>,
-    /// The value of [`Fetcher::problems`] after the last round of fetches.
+    /// The value of [`JwksFetcher::problems`] after the last round of fetches.
     told: Vec<String>,
     /// The URLs that were fetched at least once since they were added.
     tried: BTreeSet<String>,
     due: Deadline,
-    /// The round of fetches in progress. It continues even if [`Fetcher::changed`] is cancelled.
+    /// The round of fetches in progress. It continues even if [`JwksFetcher::changed`] is cancelled.
     running: Option<BoxFuture<'static, Round>>,
 }
 
-/// Returns a [`Fetch`] that uses HTTPS and the CAs that this machine trusts.
-pub fn by_https() -> Fetch {
+/// Returns a [`FetchUrlFn`] that uses HTTPS and the CAs that this machine trusts.
+pub fn by_https() -> FetchUrlFn {
     let web = tls::public_client_config(None)
-        .map(Web::new)
-        .map_err(|error| Chain(&error).to_string());
+        .map(HttpsFetcher::new)
+        .map_err(|error| ErrorChain(&error).to_string());
     Arc::new(move |address| {
         let web = web.clone();
         Box::pin(async move {
@@ -82,9 +82,9 @@ pub fn by_https() -> Fetch {
     })
 }
 
-impl Fetcher {
+impl JwksFetcher {
     /// Creates a fetcher that keeps the fetched keys in `file`.
-    pub fn new(fetch: Fetch, file: Option<PathBuf>) -> Self {
+    pub fn new(fetch: FetchUrlFn, file: Option<PathBuf>) -> Self {
         let kept = file.as_deref().and_then(|file| fs::read_bounded(file, MAX_FILE).ok());
         Self {
             fetch,
@@ -104,11 +104,11 @@ impl Fetcher {
         self.sets.clone()
     }
 
-    /// Updates the set of URLs to fetch from the policies in a `World` snapshot.
-    pub fn want(&mut self, world: &World) {
+    /// Updates the set of URLs to fetch from the policies in a `ZoneSnapshot`.
+    pub fn want(&mut self, world: &ZoneSnapshot) {
         let policies = world.meshes.values().flat_map(|mesh| mesh.policies.of(Kind::MeshJWT));
         let confs = policies.flat_map(|policy| &policy.rules).filter_map(|rule| {
-            let conf = serde_json::from_value::<Conf>(rule.conf.as_ref().clone());
+            let conf = serde_json::from_value::<JwtConf>(rule.conf.as_ref().clone());
             conf.ok()
         });
         let wanted = confs.flat_map(|conf| conf.uris().collect::<Vec<_>>());
@@ -126,7 +126,7 @@ impl Fetcher {
         lasting.map(|(_, failure)| format!("the keys of a MeshJWT cannot be fetched: {}", failure.why))
     }
 
-    /// Waits until [`Fetcher::sets`] or [`Fetcher::problems`] changes. Never completes if no policy
+    /// Waits until [`JwksFetcher::sets`] or [`JwksFetcher::problems`] changes. Never completes if no policy
     /// names a URL. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
@@ -260,12 +260,12 @@ mod tests {
     async fn rotated_key_is_fetched_within_seconds() {
         let asked = Arc::new(std::sync::atomic::AtomicU32::new(0));
         let count = asked.clone();
-        let fetch: Fetch = Arc::new(move |_| {
+        let fetch: FetchUrlFn = Arc::new(move |_| {
             let key = if count.fetch_add(1, Ordering::Relaxed) < 3 { "old" } else { "new" };
             let keys = json!({"keys": [{"kty": "RSA", "n": "uw", "e": "AQAB", "kid": key}]});
             Box::pin(future::ready(Ok(keys.to_string())))
         });
-        let mut fetcher = Fetcher::new(fetch, None);
+        let mut fetcher = JwksFetcher::new(fetch, None);
         fetcher.wanted = ["https://good/keys".to_owned()].into();
         fetcher.changed().await;
         assert!(within(Duration::from_secs(31), fetcher.changed()).await.is_ok());
@@ -276,7 +276,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cached_keys_survive_an_issuer_outage_and_a_restart() {
         static AWAY: AtomicBool = AtomicBool::new(false);
-        let fetch: Fetch = Arc::new(|address| {
+        let fetch: FetchUrlFn = Arc::new(|address| {
             let answer = match (AWAY.load(Ordering::Relaxed), address.as_str()) {
                 (false, "https://good/keys") => Ok(r#"{"keys": [{"kty": "RSA", "n": "uw", "e": "AQAB"}]}"#.to_owned()),
                 (false, _) => Ok("<html>".to_owned()),
@@ -286,7 +286,7 @@ mod tests {
         });
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("keys.json");
-        let mut fetcher = Fetcher::new(fetch.clone(), Some(file.clone()));
+        let mut fetcher = JwksFetcher::new(fetch.clone(), Some(file.clone()));
         assert!(within(REFRESH * 3, fetcher.changed()).await.is_err(), "nobody wants anything");
         fetcher.wanted = ["https://good/keys", "https://bad/keys"].map(str::to_owned).into();
         fetcher.changed().await;
@@ -294,10 +294,10 @@ mod tests {
         assert!(fetcher.problems().any(|problem| problem.contains("not a key set")));
         AWAY.store(true, Ordering::Relaxed);
         fetcher.changed().await;
-        let told = |fetcher: &Fetcher| (fetcher.sets().len(), fetcher.problems().count());
+        let told = |fetcher: &JwksFetcher| (fetcher.sets().len(), fetcher.problems().count());
         assert_eq!(told(&fetcher), (1, 1), "the one whose keys are known may be back soon");
         fetcher.changed().await;
         assert_eq!(told(&fetcher), (1, 2));
-        assert_eq!(*Fetcher::new(fetch, Some(file)).sets(), *fetcher.sets());
+        assert_eq!(*JwksFetcher::new(fetch, Some(file)).sets(), *fetcher.sets());
     }
 }

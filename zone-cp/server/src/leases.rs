@@ -17,15 +17,15 @@ use ursa_model::{
     service_labels::{POD_PHASE, TERMINATING},
 };
 use ursa_state::{
-    Op, View,
-    events::{EventDetails, Reason, Recorder, Report, Subject},
+    StoreView, WriteOp,
+    events::{EventDetails, EventReason, EventRecorder, EventSubject, NewEvent},
 };
 use ursa_zone_world::{
-    phase::{self, Phase},
+    phase::{self, ProxyPhase},
     proxy::{ProxyId, ProxyProcess},
 };
 
-use crate::connections::Connected;
+use crate::connections::ConnectedProxies;
 
 /// How long a Dataplane is kept after its proxy disconnects, or after this process starts.
 pub const LEASE: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ pub(crate) struct Leases {
     /// The disconnected proxies that shut down gracefully.
     in_order: BTreeSet<ProxyId>,
     /// The proxies that were connected at the last pass.
-    before: Connected,
+    before: ConnectedProxies,
     /// The last time at which many or all proxies were disconnected. No [`LEASE`] starts before this time, so every proxy gets a full lease
     /// after such an outage.
     anew: Instant,
@@ -56,7 +56,7 @@ pub(crate) struct Leases {
     /// Whether many proxies were disconnected at the last pass. When that ends, the proxies that
     /// are still disconnected get a full new lease.
     were_many: bool,
-    events: Recorder,
+    events: EventRecorder,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Away {
     /// Whether the proxy shut down gracefully, that is, whether the disconnected process had requested the drain itself. A stock `kuma-dp`
     /// has no instance ID, so for it any drain counts.
     fn left_in_order(&self, stored: &Resource) -> bool {
-        let drained = || Phase::of(stored) == Phase::Draining;
+        let drained = || ProxyPhase::of(stored) == ProxyPhase::Draining;
         match self.left.as_ref().map(|peer| peer.instance.as_deref()) {
             Some(Some(run)) => phase::is_drained_by(stored, run),
             Some(None) => drained(),
@@ -82,12 +82,12 @@ impl Away {
 }
 
 impl Leases {
-    pub(crate) fn new(events: Recorder) -> Self {
+    pub(crate) fn new(events: EventRecorder) -> Self {
         Self {
             events,
             away: BTreeMap::new(),
             in_order: BTreeSet::new(),
-            before: Connected::default(),
+            before: ConnectedProxies::default(),
             anew: Instant::now(),
             longest_anew: Instant::now(),
             were_many: false,
@@ -102,7 +102,12 @@ impl Leases {
     /// No lease expires while no proxy at all is connected. In that case either this control plane is cut off from the network, or no proxy
     /// needs its endpoints updated. All leases restart when the first proxy reconnects, and again when a mass disconnection ends (see
     /// `MANY`).
-    pub(crate) fn expired<'a>(&mut self, view: &View, connected: &Connected, touched: impl IntoIterator<Item = &'a ProxyId>) -> Vec<Op> {
+    pub(crate) fn expired<'a>(
+        &mut self,
+        view: &StoreView,
+        connected: &ConnectedProxies,
+        touched: impl IntoIterator<Item = &'a ProxyId>,
+    ) -> Vec<WriteOp> {
         let now = Instant::now();
         let mut ops = Vec::new();
         for proxy in touched {
@@ -156,11 +161,12 @@ impl Leases {
             };
             // Record the event `ProxyLost` only if the proxy was not draining. A draining proxy has shut down on purpose, possibly while
             // this control plane was down. The same holds for an ingress whose Pod Kubernetes has replaced.
-            let was_stopped = |stored: &Resource| Phase::of(stored) == Phase::Draining || stored.label(POD_PHASE) == Some(TERMINATING);
+            let was_stopped =
+                |stored: &Resource| ProxyPhase::of(stored) == ProxyPhase::Draining || stored.label(POD_PHASE) == Some(TERMINATING);
             if let Some(stored) = view.get(&key).filter(|stored| !in_order && !was_stopped(stored)) {
                 self.events.record(lost(stored));
             }
-            ops.push(Op::delete(key));
+            ops.push(WriteOp::delete(key));
         }
         self.before = connected.clone();
         self.were_many = many;
@@ -192,7 +198,7 @@ impl Leases {
 
 /// Builds the event for a lost proxy. It includes the workload and address, because the
 /// Dataplane is deleted. A global control plane before 0.5 parses the message.
-fn lost(dataplane: &Resource) -> Report {
+fn lost(dataplane: &Resource) -> NewEvent {
     let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
     let address = dataplane.spec["networking"]["address"]
         .as_str()
@@ -201,7 +207,7 @@ fn lost(dataplane: &Resource) -> Report {
     let is_ingress = dataplane.label(labels::LISTENER_ZONE_INGRESS).is_some();
     let what = if is_ingress { "zone ingress" } else { "proxy" };
     let message = format!("the {what}{workload}{address} disconnected without a drain and did not come back, so its Dataplane was removed");
-    Report::new(Reason::ProxyLost, Subject::from(&dataplane.key), message).with_details(EventDetails {
+    NewEvent::new(EventReason::ProxyLost, EventSubject::from(&dataplane.key), message).with_details(EventDetails {
         workload: dataplane.label(labels::WORKLOAD).unwrap_or_default().to_owned(),
         ingress: is_ingress,
         labels: dataplane.labels.clone(),

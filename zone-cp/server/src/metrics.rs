@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn zone_metrics_are_valid_openmetrics() {
         let registry = ursa_runtime::diagnostics::new_registry_of(Some("east"));
-        let (metrics, sync) = (XdsMetrics::default(), ursa_sync::Metrics::default());
+        let (metrics, sync) = (XdsMetrics::default(), ursa_sync::SyncMetrics::default());
         metrics.register(&mut registry.lock());
         sync.register(&mut registry.lock());
         let zone_name = "east".to_owned();

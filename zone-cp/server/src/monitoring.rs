@@ -22,15 +22,15 @@ use tokio::sync::watch;
 use ursa_model::{
     Kind,
     duration::GoDuration,
-    kind::mesh_metric::{Conf, Prometheus, TlsMode},
+    kind::mesh_metric::{MetricConf, PrometheusBackend, TlsMode},
     labels,
 };
-use ursa_policy::Mesh;
+use ursa_policy::MatchingContext;
 use ursa_runtime::{
     lease::{Deadline, within},
     serve::ShutdownSignal,
 };
-use ursa_zone_world::world::World;
+use ursa_zone_world::world::ZoneSnapshot;
 
 const PATH: &str = "/v3/discovery:monitoringassignments";
 const TYPE_URL: &str = "type.googleapis.com/kuma.observability.v1.MonitoringAssignment";
@@ -43,7 +43,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Builds the router of the discovery service.
-pub fn router(worlds: watch::Receiver<Arc<World>>) -> Router {
+pub fn router(worlds: watch::Receiver<Arc<ZoneSnapshot>>) -> Router {
     Router::new()
         .route(PATH, post(handle))
         .layer(DefaultBodyLimit::max(MAX_BODY))
@@ -72,7 +72,7 @@ struct Wait {
 }
 
 async fn handle(
-    State(worlds): State<watch::Receiver<Arc<World>>>,
+    State(worlds): State<watch::Receiver<Arc<ZoneSnapshot>>>,
     Query(wait): Query<Wait>,
     Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
     body: Bytes,
@@ -97,7 +97,7 @@ async fn handle(
 }
 
 /// Waits until the assignments differ from the client's version, and returns them.
-async fn other_than(mut worlds: watch::Receiver<Arc<World>>, request: &Request) -> Value {
+async fn other_than(mut worlds: watch::Receiver<Arc<ZoneSnapshot>>, request: &Request) -> Value {
     loop {
         let next = Deadline::after(PAUSE);
         let world = worlds.borrow_and_update().clone();
@@ -120,20 +120,22 @@ struct Found {
 }
 
 /// Returns the scrape targets for a Prometheus client. If no policy names this client, it gets the targets whose policy names no client.
-fn assignments(world: &World, client: &str) -> Vec<Value> {
+fn assignments(world: &ZoneSnapshot, client: &str) -> Vec<Value> {
     let mut found = Vec::new();
     let mut named = BTreeSet::new();
     for mesh in world.meshes.values() {
-        let rules = Mesh {
+        let rules = MatchingContext {
             name: &mesh.mesh,
             policies: &mesh.policies,
             destinations: &mesh.destinations,
             shared: &mesh.rules,
         };
         for dataplane in mesh.dataplanes.values() {
-            let conf = rules.of_proxy(Kind::MeshMetric, dataplane).and_then(|rule| rule.conf::<Conf>());
+            let conf = rules
+                .of_proxy(Kind::MeshMetric, dataplane)
+                .and_then(|rule| rule.conf::<MetricConf>());
             let backends = conf.and_then(|conf| conf.backends).unwrap_or_default();
-            for Prometheus {
+            for PrometheusBackend {
                 client_id,
                 port,
                 path,

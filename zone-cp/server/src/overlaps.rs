@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use ursa_model::service_labels::is_pod;
-use ursa_plane::Host;
-use ursa_zone_world::world::World;
+use ursa_plane::ControlPlaneProcess;
+use ursa_zone_world::world::ZoneSnapshot;
 
 /// Adds the check to those of the control plane.
-pub(crate) fn add_check(host: &Host, worlds: watch::Receiver<Arc<World>>) {
+pub(crate) fn add_check(host: &ControlPlaneProcess, worlds: watch::Receiver<Arc<ZoneSnapshot>>) {
     host.add_check("virtual-ips", move || {
         let (world, mut found) = (worlds.borrow().clone(), Vec::new());
         for mesh in world.meshes.values() {

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use ursa_backend::proxy_signing;
 use ursa_model::Kind;
-use ursa_plane::{Host, Plane};
-use ursa_runtime::{Backoff, error::Chain, lease::Deadline, tasks::OnExit};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
+use ursa_runtime::{Backoff, error::ErrorChain, lease::Deadline, tasks::OnExit};
 
 /// Starts the task. Call it before the zone connects, so that a rotation that the zone has missed ends its older keys too.
-pub(crate) fn start(host: &Host) {
+pub(crate) fn start(host: &ControlPlaneProcess) {
     let plane = host.plane.clone();
     host.tasks.spawn("own-keys", OnExit::Ignore, |cancel| async move {
         cancel.run_until_cancelled(follow(plane)).await;
     });
 }
 
-async fn follow(plane: Plane) {
+async fn follow(plane: ControlPlane) {
     let mut views = plane.store.subscribe_to(&[Kind::Mesh, Kind::Secret]);
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
     loop {
@@ -26,7 +26,7 @@ async fn follow(plane: Plane) {
         if let Some(set) = needed
             && let Err(error) = plane.propose(set).await
         {
-            tracing::warn!(error = %Chain(&error), "cannot update the zone's signing keys for proxy tokens: trying again");
+            tracing::warn!(error = %ErrorChain(&error), "cannot update the zone's signing keys for proxy tokens: trying again");
             Deadline::after(backoff.next_delay()).passed().await;
             continue;
         }

@@ -8,11 +8,11 @@ use prometheus_client::{
 };
 use ursa_model::kind::dataplane_insight::{BEHIND_AFTER, LagCause};
 
-use crate::{connections::Connections, inspection::in_effect::revisions};
+use crate::{connections::ProxyRegistry, inspection::in_effect::revisions};
 
 /// The collector for the proxies' revisions. At each scrape it reads them from the connection registry.
 #[derive(Debug)]
-pub struct ProxyRevisions(pub Connections);
+pub struct ProxyRevisions(pub ProxyRegistry);
 
 impl Collector for ProxyRevisions {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {

@@ -1,5 +1,5 @@
 //! Envoy's rate limit service for MeshGlobalRateLimit, served on the ADS port. A proxy calls it
-//! with the [`Terms`] for each limited request, and learns whether the request is allowed.
+//! with the [`RateLimitTerms`] for each limited request, and learns whether the request is allowed.
 //!
 //! The zone reserves its part of a shared quota from the global control plane in advance ([`stock`]), so a request rarely waits. While the
 //! global control plane is unreachable, the zone keeps using its last share of the quota. While the zone control plane is unreachable,
@@ -24,20 +24,20 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 use ursa_proto::peer::QuotaRequest;
-use ursa_runtime::{error::Chain, lease::within};
-use ursa_sync::quotas::{MAX_ASKS, Quotas};
+use ursa_runtime::{error::ErrorChain, lease::within};
+use ursa_sync::quotas::{MAX_ASKS, QuotaGrantor};
 use ursa_zone_world::proxy::ProxyId;
 use ursa_zone_xds::{
     ingress,
-    quotas::{KEY, Terms},
-    rate_limits::{self, Answer, Question, RateLimitService},
+    quotas::{KEY, RateLimitTerms},
+    rate_limits::{self, RateLimitRequest, RateLimitResponse, RateLimitService},
 };
 
-use crate::{connections::Connections, dp::ads::Registrar};
+use crate::{connections::ProxyRegistry, dp::ads::DataplaneRegistrar};
 
 pub mod stock;
 
-use stock::{Allowances, Verdict};
+use stock::{QuotaAllowances, QuotaDecision};
 
 /// Timeout of a quota request to the global control plane. Envoy waits twice as long for this service ([`RATE_LIMIT_TIMEOUT`]).
 const GLOBAL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -54,15 +54,15 @@ struct Label {
 #[derive(Clone)]
 pub struct RateLimiter {
     inner: Arc<Inner>,
-    connections: Connections,
+    connections: ProxyRegistry,
 }
 
 struct Inner {
-    registrar: Registrar,
+    registrar: DataplaneRegistrar,
     /// The client for quotas at the global control plane. It is `None` if the zone has no global.
-    global: Option<Arc<dyn Quotas>>,
+    global: Option<Arc<dyn QuotaGrantor>>,
     began: Instant,
-    stocks: Mutex<Allowances>,
+    stocks: Mutex<QuotaAllowances>,
     /// Notified when the zone must reserve more of some quota from the global control plane.
     needed: Notify,
     /// Notified when a quota request to the global control plane has completed or failed.
@@ -97,10 +97,10 @@ impl Drop for Waiting<'_> {
 }
 
 impl RateLimiter {
-    pub fn new(registrar: Registrar, global: Option<Arc<dyn Quotas>>) -> Self {
-        let stocks = Mutex::new(Allowances::new(global.is_some()));
+    pub fn new(registrar: DataplaneRegistrar, global: Option<Arc<dyn QuotaGrantor>>) -> Self {
+        let stocks = Mutex::new(QuotaAllowances::new(global.is_some()));
         Self {
-            connections: Connections::default(),
+            connections: ProxyRegistry::default(),
             inner: Arc::new(Inner {
                 registrar,
                 global,
@@ -117,7 +117,7 @@ impl RateLimiter {
 
     /// Makes the service also answer the [`ingress`] questions of these proxies.
     #[must_use]
-    pub fn for_ingresses(self, connections: Connections) -> Self {
+    pub fn for_ingresses(self, connections: ProxyRegistry) -> Self {
         Self { connections, ..self }
     }
 
@@ -194,7 +194,7 @@ impl Inner {
     }
 
     /// Whether a request may pass.
-    async fn decide(&self, mesh: &str, terms: &Terms) -> Result<Verdict, Status> {
+    async fn decide(&self, mesh: &str, terms: &RateLimitTerms) -> Result<QuotaDecision, Status> {
         let quota = terms.quota(mesh);
         let mut waiting: Option<Waiting<'_>> = None;
         loop {
@@ -211,7 +211,7 @@ impl Inner {
                 self.needed.notify_one();
             }
             match verdict {
-                Ok(Verdict::Wait) => {
+                Ok(QuotaDecision::Wait) => {
                     waiting = Some(Waiting {
                         limiter: self,
                         quota: Some(&quota),
@@ -238,13 +238,13 @@ impl Inner {
         self.registrar
             .tokens
             .is_of_mesh(&anyone, token, OffsetDateTime::now_utc())
-            .map_err(|denied| Status::unauthenticated(Chain(&denied).to_string()))
+            .map_err(|denied| Status::unauthenticated(ErrorChain(&denied).to_string()))
     }
 }
 
 #[tonic::async_trait]
 impl RateLimitService for RateLimiter {
-    async fn should_rate_limit(&self, request: Request<Question>) -> Result<Response<Answer>, Status> {
+    async fn should_rate_limit(&self, request: Request<RateLimitRequest>) -> Result<Response<RateLimitResponse>, Status> {
         let token = request.metadata().get("authorization").and_then(|token| token.to_str().ok());
         let question = request.get_ref();
         self.inner.check(&question.domain, token)?;
@@ -255,20 +255,21 @@ impl RateLimitService for RateLimiter {
                 .await;
             return Ok(Response::new(ingress::answer(cluster)));
         }
-        let limits: Option<Vec<Terms>> = rate_limits::told(question, KEY).and_then(|told| told.into_iter().map(Terms::parse).collect());
+        let limits: Option<Vec<RateLimitTerms>> =
+            rate_limits::told(question, KEY).and_then(|told| told.into_iter().map(RateLimitTerms::parse).collect());
         let limits = limits.ok_or_else(|| Status::invalid_argument("a request that names no quota"))?;
         let (mut is_refused, mut headers) = (false, Vec::new());
         let of_all = limits.len();
         for terms in limits {
             let verdict = self.inner.decide(&question.domain, &terms).await?;
             let result = match verdict {
-                Verdict::Refused { .. } if terms.shadow => "shadow",
-                Verdict::Refused { again_ms } => {
+                QuotaDecision::Refused { .. } if terms.shadow => "shadow",
+                QuotaDecision::Refused { again_ms } => {
                     is_refused = true;
                     headers.extend(of_refusal(&terms, again_ms));
                     "limited"
                 }
-                Verdict::Allowed | Verdict::Wait => "allowed",
+                QuotaDecision::Allowed | QuotaDecision::Wait => "allowed",
             };
             self.inner.count(terms.policy, result);
         }
@@ -277,7 +278,7 @@ impl RateLimitService for RateLimiter {
 }
 
 /// Returns the headers of a refusal: the policy's own, and `retry-after`.
-fn of_refusal(terms: &Terms, again_ms: u64) -> Vec<(String, String)> {
+fn of_refusal(terms: &RateLimitTerms, again_ms: u64) -> Vec<(String, String)> {
     const RETRY_AFTER: &str = "retry-after";
     let mut headers = terms.headers.clone();
     if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(RETRY_AFTER)) {

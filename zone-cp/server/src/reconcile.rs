@@ -1,4 +1,4 @@
-//! Turns each revision of the zone's store into the [`World`] snapshot from which proxies are configured, and stores the derived resources.
+//! Turns each revision of the zone's store into the [`ZoneSnapshot`] snapshot from which proxies are configured, and stores the derived resources.
 //! Other inputs are the connected proxies, the reachable zones and certificate renewals. Invariant: the snapshot is published before the
 //! derived resources are written, so derived resources never delay a change.
 
@@ -12,28 +12,28 @@ use tracing::{info, warn};
 use ursa_backend::fleet;
 use ursa_model::{Timestamp, ZoneName};
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
-use ursa_state::{Changeset, Observed, Op, OpResult, RequestId, View, events::Recorder, pieces};
+use ursa_state::{Changeset, ObservedTier, OpResult, RequestId, StoreView, WriteOp, events::EventRecorder, pieces};
 use ursa_zone_world::{
     called::day,
     proxy::ProxyId,
-    world::{Inputs, World},
+    world::{SnapshotInputs, ZoneSnapshot},
 };
 
 use crate::{
     absences::Absences,
-    aging::Aging,
-    connections::{Connected, Connections},
+    aging::CertExpiryWarnings,
+    connections::{ConnectedProxies, ProxyRegistry},
     derive::{called, external_sources, pending::Pending},
-    dp::zone_acks::OtherZones,
-    id_tokens::{self, Renewer},
-    ingresses::{ProbeResults, Reachability},
-    issuer::Issuer,
-    key_sets::{Fetcher, by_https},
+    dp::zone_acks::ZoneAckSource,
+    id_tokens::{self, IdTokenRenewer},
+    ingresses::{IngressReachability, ProbeResults},
+    issuer::CertificateIssuer,
+    key_sets::{JwksFetcher, by_https},
     leases::Leases,
     recovery,
-    resolve::Resolver,
-    signing::{Sign, Signing},
-    to_store::Propose,
+    resolve::DnsResolver,
+    signing::{CaSigningJobs, SignCaFn},
+    to_store::ChangesetProposer,
 };
 
 /// Largest changeset of derived resources, in bytes of its log entry. The store's own limit is higher.
@@ -44,29 +44,29 @@ const GRACE_CHECK: Duration = Duration::from_secs(60);
 /// Interval between two slices of that check, so that it leaves the processor to changes. With 10,000 proxies it takes 25 s.
 const SLICE_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The task that builds and publishes a [`World`] for each revision, and stores the derived resources.
-pub struct Reconciler {
+/// The task that builds and publishes a [`ZoneSnapshot`] for each revision, and stores the derived resources.
+pub struct ZoneReconciler {
     pub zone: ZoneName,
-    pub views: watch::Receiver<View>,
-    pub connections: Connections,
-    pub reachability: Reachability,
-    pub store: Arc<dyn Propose>,
-    pub worlds: watch::Sender<Arc<World>>,
+    pub views: watch::Receiver<StoreView>,
+    pub connections: ProxyRegistry,
+    pub reachability: IngressReachability,
+    pub store: Arc<dyn ChangesetProposer>,
+    pub worlds: watch::Sender<Arc<ZoneSnapshot>>,
     /// The in-memory state that holds the Workload resources.
-    pub observed: Observed,
-    pub events: Recorder,
+    pub observed: ObservedTier,
+    pub events: EventRecorder,
     /// The file in which the keys of JWT issuers are saved, so that they survive a restart.
     pub issuer_keys: Option<PathBuf>,
     /// Asks Vault or cert-manager for a CA.
-    pub sign: Sign,
+    pub sign: SignCaFn,
     /// Reports whether the other zones have a new root certificate. It is `None` if the zone has no
     /// global control plane.
-    pub other_zones: Option<Arc<dyn OtherZones>>,
+    pub other_zones: Option<Arc<dyn ZoneAckSource>>,
 }
 
 /// Returns the proxies that the changes in `world` affect: each proxy whose Dataplane changed, and every connected proxy of a mesh whose
 /// identities changed.
-fn concerned(world: &World, connected: &Connected) -> BTreeSet<ProxyId> {
+fn concerned(world: &ZoneSnapshot, connected: &ConnectedProxies) -> BTreeSet<ProxyId> {
     let mut concerned = BTreeSet::new();
     for (mesh, changes) in &world.changes {
         let proxy = |name: &Arc<str>| ProxyId {
@@ -81,23 +81,23 @@ fn concerned(world: &World, connected: &Connected) -> BTreeSet<ProxyId> {
     concerned
 }
 
-impl Reconciler {
+impl ZoneReconciler {
     pub fn run(mut self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut issuer = Issuer::default();
+            let mut issuer = CertificateIssuer::default();
             let mut leases = Leases::new(self.events.clone());
             let mut absences = Absences::default();
-            let mut aging = Aging::default();
+            let mut aging = CertExpiryWarnings::default();
             let mut pending = Pending::default();
             let mut connected = self.connections.subscribe();
             let mut probed = self.reachability.subscribe();
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
             let mut known_problems: Vec<String> = Vec::new();
-            let mut resolver = Resolver::default();
-            let mut given = external_sources::Reader::default();
-            let mut key_sets = Fetcher::new(by_https(), self.issuer_keys.clone());
-            let mut id_tokens = Renewer::new(id_tokens::by_https());
-            let mut signing = Signing::new(self.sign.clone()).waiting_for(self.other_zones.clone());
+            let mut resolver = DnsResolver::default();
+            let mut given = external_sources::ExternalSourceReader::default();
+            let mut key_sets = JwksFetcher::new(by_https(), self.issuer_keys.clone());
+            let mut id_tokens = IdTokenRenewer::new(id_tokens::by_https());
+            let mut signing = CaSigningJobs::new(self.sign.clone()).waiting_for(self.other_zones.clone());
             let mut places_checked = self.views.borrow().revision();
             let (mut all_due, mut slice_due) = (Deadline::after(GRACE_CHECK), Deadline::after(Duration::ZERO));
             loop {
@@ -108,7 +108,7 @@ impl Reconciler {
                 let found = given.of(&view).await;
                 let mut problems = Vec::new();
                 let ProbeResults { silent, distances } = probed.borrow_and_update().clone();
-                let inputs = Inputs {
+                let inputs = SnapshotInputs {
                     seen,
                     names: resolver.names(),
                     silent,
@@ -204,7 +204,7 @@ impl Reconciler {
     }
 
     /// Publishes the snapshot only if it has changed, so that the periodic check of leases and grace periods wakes no proxy's stream.
-    fn publish(&self, world: &Arc<World>) {
+    fn publish(&self, world: &Arc<ZoneSnapshot>) {
         self.worlds.send_if_modified(|published| {
             let changed = !published.same(world);
             if changed {
@@ -225,7 +225,7 @@ impl Reconciler {
     }
 
     /// Stores derived resources, in several changesets if they are large. Returns whether all of them are stored.
-    async fn store_derived(&self, ops: Vec<Op>) -> bool {
+    async fn store_derived(&self, ops: Vec<WriteOp>) -> bool {
         for part in pieces(ops, MAX_ENTRY) {
             let count = part.len();
             let set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);

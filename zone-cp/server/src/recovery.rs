@@ -1,7 +1,7 @@
 //! Brings a zone back that has lost its data, while its proxies keep serving calls.
 //!
 //! The zone keeps a recovery kit at the global control plane ([`kit`]). A new or restored store takes the kit before it syncs. Running
-//! proxies then keep their configuration ([`Hold`]) through these steps:
+//! proxies then keep their configuration ([`RecoveryHold`]) through these steps:
 //!
 //! 1. They reconnect. Until all have, the zone's services would lack endpoints, so the zone sends nothing to the global control plane.
 //! 2. They get the new root certificate beside the old ones, and so do the other zones.
@@ -21,27 +21,27 @@ use std::{
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_diagnosis::{CheckFinding, CheckStatus};
 use ursa_model::{Kind, Timestamp, ZoneName};
-use ursa_plane::{Host, Plane};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
 use ursa_proto::peer::RecoveryKit;
 use ursa_runtime::{
     Backoff,
     lease::{Deadline, within},
-    tasks::{OnExit, Tasks},
+    tasks::{OnExit, TaskGroup},
     tls::ServerCa,
 };
-use ursa_state::{Changeset, Op, OpResult, RequestId, View};
+use ursa_state::{Changeset, OpResult, RequestId, StoreView, WriteOp};
 use ursa_sync::{
     ClientStatus, KdsClient,
-    client::{KitToGlobal, Recovery, ZoneAcks},
+    client::{RecoveryKitHandler, RecoveryKitUploader, ZoneAcks},
 };
-use ursa_zone_world::{authority::Authority, world::World};
+use ursa_zone_world::{authority::CaState, world::ZoneSnapshot};
 
 use self::{kit::Kit, record::Record};
 use crate::{
     config::Config,
-    hold::{Hold, Phase},
+    hold::{Phase, RecoveryHold},
     standby,
 };
 
@@ -66,9 +66,9 @@ const ROOM_CHECK: Duration = Duration::from_secs(60);
 /// The recovery of one zone.
 struct Recovering {
     zone: ZoneName,
-    plane: Plane,
-    tasks: Tasks,
-    hold: Hold,
+    plane: ControlPlane,
+    tasks: TaskGroup,
+    hold: RecoveryHold,
     /// Whether the zone loads and saves its kit.
     has_kit: bool,
     /// The CA of this node's servers, if it was generated here.
@@ -88,12 +88,12 @@ struct Global {
 
 /// Starts the recovery if the store needs one, and keeps the kit up to date. Returns the hold for the proxies' streams.
 pub(crate) fn start(
-    host: &Host,
+    host: &ControlPlaneProcess,
     config: &Config,
-    worlds: watch::Receiver<Arc<World>>,
+    worlds: watch::Receiver<Arc<ZoneSnapshot>>,
     client: Option<(&KdsClient, watch::Receiver<ClientStatus>)>,
-) -> Hold {
-    let (hold, view, zone) = (Hold::default(), host.plane.store.view(), worlds.borrow().zone.clone());
+) -> RecoveryHold {
+    let (hold, view, zone) = (RecoveryHold::default(), host.plane.store.view(), worlds.borrow().zone.clone());
     // Kubernetes has all data of such a zone.
     if config.kubernetes.enabled {
         return hold;
@@ -136,8 +136,8 @@ pub(crate) fn start(
     hold
 }
 
-fn has_published_roots(world: &Arc<World>) -> bool {
-    let is_published = |authority: &Authority| !matches!(authority, Authority::Missing(_) | Authority::Untrusted(_));
+fn has_published_roots(world: &Arc<ZoneSnapshot>) -> bool {
+    let is_published = |authority: &CaState| !matches!(authority, CaState::Missing(_) | CaState::Untrusted(_));
     world
         .meshes
         .values()
@@ -145,23 +145,23 @@ fn has_published_roots(world: &Arc<World>) -> bool {
 }
 
 impl Recovering {
-    fn findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<CheckFinding> {
         let held = (self.hold.phase() != Phase::Released).then(|| {
             let message = "The zone is recovering from the loss of its data, and its proxies keep their configuration meanwhile";
-            Finding::new(
-                Verdict::Warning,
+            CheckFinding::new(
+                CheckStatus::Warning,
                 message,
                 "Wait: it takes about 15 seconds, and at most five minutes",
             )
         });
         let cut = self.is_kit_too_large.load(Ordering::Relaxed).then(|| {
             let message = "Some of the zone's own resources do not fit into its recovery kit, so only a backup can bring them back";
-            Finding::new(Verdict::Warning, message, "Schedule backups with `ursactl vm backup`")
+            CheckFinding::new(CheckStatus::Warning, message, "Schedule backups with `ursactl vm backup`")
         });
         held.into_iter().chain(cut).collect()
     }
 
-    async fn store(&self, ops: Vec<Op>) -> Result<(), String> {
+    async fn store(&self, ops: Vec<WriteOp>) -> Result<(), String> {
         let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), ops);
         set.actor = ursa_backend::CONTROL_PLANE.into();
         for result in self.plane.propose(set).await.map_err(|error| error.to_string())?.results {
@@ -173,7 +173,7 @@ impl Recovering {
     }
 
     /// Leads each hold through its phases.
-    async fn run(&self, mut worlds: watch::Receiver<Arc<World>>, mut global: Option<Global>) {
+    async fn run(&self, mut worlds: watch::Receiver<Arc<ZoneSnapshot>>, mut global: Option<Global>) {
         loop {
             self.hold.reaches(|phase| phase != Phase::Released).await;
             info!("the zone has lost data: its proxies keep their configuration until all have reconnected");
@@ -195,7 +195,7 @@ impl Recovering {
         }
     }
 
-    async fn settle(&self, worlds: &mut watch::Receiver<Arc<World>>, mut global: Option<&mut Global>) {
+    async fn settle(&self, worlds: &mut watch::Receiver<Arc<ZoneSnapshot>>, mut global: Option<&mut Global>) {
         let _ = self.has_taken.subscribe().wait_for(|has_taken| *has_taken).await.is_ok();
         if let Some(global) = &mut global {
             let _ = global.status.wait_for(|status| status.connected.is_some()).await.is_ok();
@@ -216,7 +216,7 @@ impl Recovering {
         self.hold.all_have_trust().await;
     }
 
-    fn kit(&self, view: &View) -> (RecoveryKit, kit::Extent) {
+    fn kit(&self, view: &StoreView) -> (RecoveryKit, kit::Extent) {
         if !self.has_kit {
             return (RecoveryKit::default(), kit::Extent::All);
         }
@@ -232,7 +232,7 @@ impl Recovering {
     }
 
     /// Saves the kit after each change of it, and at each new connection.
-    async fn save_kits(&self, mut kits: KitToGlobal) {
+    async fn save_kits(&self, mut kits: RecoveryKitUploader) {
         let _ = self.has_taken.subscribe().wait_for(|has_taken| *has_taken).await.is_ok();
         let (mut views, mut backoff) = (
             self.plane.store.subscribe(),
@@ -257,7 +257,7 @@ impl Recovering {
             };
             // A kit without its protections is retried as soon as they change.
             let followed = extent.min(kit::Extent::Protections);
-            let has_changed = |view: &View| kit::changed_since(view, std::mem::replace(&mut seen, view.revision()), followed);
+            let has_changed = |view: &StoreView| kit::changed_since(view, std::mem::replace(&mut seen, view.revision()), followed);
             tokio::select! {
                 () = kits.reconnected() => continue,
                 true = may_have_room, if extent != kit::Extent::All => continue,
@@ -281,7 +281,7 @@ impl Recovering {
     }
 }
 
-impl Recovery for Recovering {
+impl RecoveryKitHandler for Recovering {
     fn needs_kit(&self) -> bool {
         !*self.has_taken.borrow()
     }
@@ -303,13 +303,13 @@ impl Recovery for Recovering {
             if !kit.is_empty() || view.origin().is_some() {
                 let (mut ops, lost_roots) = kit.merge(&view, Timestamp(saved.changed_ms));
                 info!(resources = ops.len(), "restoring the zone's resources from its recovery kit");
-                let site = ursa_backend::Site::Zone {
+                let site = ursa_backend::ControlPlaneMode::Zone {
                     name: self.zone.clone(),
                     federated: true,
                 };
                 let catalog = self.plane.source().peek();
                 let replaced = Box::pin(ursa_backend::revocations::replace_ended(&site, &catalog, &mut ops)).await;
-                replaced.map_err(|why| ursa_runtime::error::Chain(&why).to_string())?;
+                replaced.map_err(|why| ursa_runtime::error::ErrorChain(&why).to_string())?;
                 ops.extend(Record::begin(lost_roots).put(&self.zone, &view, false));
                 self.hold.set(Phase::Silent);
                 let batches = kit::batches(ops);

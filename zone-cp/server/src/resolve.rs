@@ -22,8 +22,8 @@ use futures::{
 };
 use ursa_runtime::lease::{Deadline, within};
 use ursa_zone_world::{
-    addresses::{Addresses, Names},
-    world::World,
+    addresses::{ResolvedAddresses, ResolvedNames},
+    world::ZoneSnapshot,
 };
 
 /// How long a resolved address is cached, as in Kuma.
@@ -36,29 +36,29 @@ const AT_ONCE: usize = 16;
 const MAX_NAMES: usize = 10_000;
 
 /// Asks for the addresses of a name.
-pub type Lookup = fn(String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
+pub type DnsLookupFn = fn(String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 
 /// The result of the lookup of each name.
-type Round = Vec<(String, Result<Addresses, String>)>;
+type Round = Vec<(String, Result<ResolvedAddresses, String>)>;
 
-/// Resolves the DNS names in a `World` snapshot, and refreshes them periodically.
-pub struct Resolver {
-    lookup: Lookup,
+/// Resolves the DNS names in a `ZoneSnapshot`, and refreshes them periodically.
+pub struct DnsResolver {
+    lookup: DnsLookupFn,
     /// Every name that is looked up.
     wanted: BTreeSet<String>,
     /// The subset of `wanted` that names external servers, to which only a zone egress connects.
     outside: BTreeSet<String>,
-    names: Arc<Names>,
+    names: Arc<ResolvedNames>,
     /// The last error for each name that does not resolve.
     failures: BTreeMap<String, String>,
     /// The names that were looked up at least once since they were added.
     tried: BTreeSet<String>,
     due: Deadline,
-    /// The round of lookups in progress. It continues even if [`Resolver::changed`] is cancelled.
+    /// The round of lookups in progress. It continues even if [`DnsResolver::changed`] is cancelled.
     running: Option<BoxFuture<'static, Round>>,
 }
 
-impl Default for Resolver {
+impl Default for DnsResolver {
     fn default() -> Self {
         Self::new(system)
     }
@@ -72,8 +72,8 @@ fn system(name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
     })
 }
 
-impl Resolver {
-    pub fn new(lookup: Lookup) -> Self {
+impl DnsResolver {
+    pub fn new(lookup: DnsLookupFn) -> Self {
         Self {
             lookup,
             wanted: BTreeSet::new(),
@@ -87,12 +87,12 @@ impl Resolver {
     }
 
     /// Returns the current addresses.
-    pub fn names(&self) -> Arc<Names> {
+    pub fn names(&self) -> Arc<ResolvedNames> {
         self.names.clone()
     }
 
-    /// Updates the set of names to resolve from a `World` snapshot.
-    pub fn want(&mut self, world: &World) {
+    /// Updates the set of names to resolve from a `ZoneSnapshot`.
+    pub fn want(&mut self, world: &ZoneSnapshot) {
         let of_proxies = names_in(world);
         let outside: BTreeSet<String> = names_outside(world).difference(&of_proxies).cloned().collect();
         let wanted: BTreeSet<String> = of_proxies.into_iter().chain(outside.iter().cloned()).take(MAX_NAMES).collect();
@@ -112,14 +112,14 @@ impl Resolver {
             .map(|(name, why)| format!("the name {name} does not resolve: {why}"))
     }
 
-    /// Waits until [`Resolver::names`] or [`Resolver::problems`] changes. Never completes if there
+    /// Waits until [`DnsResolver::names`] or [`DnsResolver::problems`] changes. Never completes if there
     /// is no name to resolve. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             let running = match &mut self.running {
                 Some(running) => running,
                 None => {
-                    if self.wanted.is_empty() && *self.names == Names::default() {
+                    if self.wanted.is_empty() && *self.names == ResolvedNames::default() {
                         return future::pending().await;
                     }
                     if self.wanted.is_subset(&self.tried) && !self.wanted.is_empty() {
@@ -173,17 +173,17 @@ impl Resolver {
     }
 }
 
-async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
+async fn resolve(lookup: DnsLookupFn, name: &str) -> Result<ResolvedAddresses, String> {
     match within(LOOKUP_TIMEOUT, lookup(name.to_owned())).await {
-        Ok(Ok(found)) => Addresses::choose(found).ok_or_else(|| "it has no address".to_owned()),
+        Ok(Ok(found)) => ResolvedAddresses::choose(found).ok_or_else(|| "it has no address".to_owned()),
         Ok(Err(err)) => Err(err.to_string()),
         Err(_) => Err(format!("no answer within {LOOKUP_TIMEOUT:?}")),
     }
 }
 
 /// Returns the addresses of proxies and ingresses that are DNS names instead of IP addresses.
-fn names_in(world: &World) -> BTreeSet<String> {
-    let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshWorld>| {
+fn names_in(world: &ZoneSnapshot) -> BTreeSet<String> {
+    let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshSnapshot>| {
         let proxies = mesh.hostnames.values().map(String::as_str);
         // If this zone reaches other zones through an HTTP proxy, skip the names of their ingresses. The HTTP proxy resolves them.
         let direct = mesh.addresses.iter().filter(|_| mesh.relays.forward_ports.is_empty());
@@ -195,7 +195,7 @@ fn names_in(world: &World) -> BTreeSet<String> {
 }
 
 /// The names of servers outside of the mesh that an egress of this zone connects to.
-fn names_outside(world: &World) -> BTreeSet<String> {
+fn names_outside(world: &ZoneSnapshot) -> BTreeSet<String> {
     let with_egress = world.meshes.values().filter(|mesh| !mesh.egresses.proxies.is_empty());
     let services = with_egress.flat_map(|mesh| mesh.external_services.values());
     let endpoints = services.flat_map(|service| &service.spec.endpoints);
@@ -227,12 +227,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn resolved_names_follow_dns_changes_and_survive_failures() {
-        let mut resolver = Resolver::new(lookup);
+        let mut resolver = DnsResolver::new(lookup);
         resolver.wanted = ["good.test", "gone.test", "slow.test"].map(str::to_owned).into();
         // Cancel the wait and start it again, as the reconciler does.
         assert!(within(Duration::from_secs(1), resolver.changed()).await.is_err());
         resolver.changed().await;
-        let text = |r: &Resolver| -> Vec<String> {
+        let text = |r: &DnsResolver| -> Vec<String> {
             let found = ["gone.test", "good.test", "slow.test"].map(|name| Some(format!("{name}={}", r.names().get(name)?)));
             found.into_iter().flatten().collect()
         };
@@ -251,7 +251,7 @@ mod tests {
         // Names that are no longer wanted are forgotten, and cause no wake-up.
         resolver.wanted.clear();
         resolver.changed().await;
-        assert_eq!(*resolver.names(), Names::new());
+        assert_eq!(*resolver.names(), ResolvedNames::new());
         assert!(within(Duration::from_secs(3600), resolver.changed()).await.is_err());
     }
 }

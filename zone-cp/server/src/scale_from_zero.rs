@@ -1,5 +1,5 @@
 //! Scales a Kubernetes Service up from zero Pods when a request for it arrives. The calling proxy pauses the request and sends an external
-//! authorization call ([`Hold`]) to the control plane. The control plane sets the Deployment to one replica, records events, and responds
+//! authorization call ([`ScaleFromZeroHold`]) to the control plane. The control plane sets the Deployment to one replica, records events, and responds
 //! when the proxies have the new endpoint.
 //!
 //! Invariant: only one start runs per service, however many requests wait.
@@ -15,15 +15,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use ursa_model::{ResourceKey, kind::mesh_service::ServiceState, labels};
 use ursa_runtime::{
-    error::Chain,
+    error::ErrorChain,
     lease::within,
-    tasks::{OnExit, Tasks},
+    tasks::{OnExit, TaskGroup},
 };
-use ursa_state::events::{Reason, Recorder, Report};
-use ursa_zone_world::{proxy::ProxyId, services::scaled_deployment, world::World};
-use ursa_zone_xds::holds::{self, Answer, Hold, HoldService, LONGEST, Question};
+use ursa_state::events::{EventReason, EventRecorder, NewEvent};
+use ursa_zone_world::{proxy::ProxyId, services::scaled_deployment, world::ZoneSnapshot};
+use ursa_zone_xds::holds::{self, CheckRequest, CheckResponse, HoldService, LONGEST, ScaleFromZeroHold};
 
-use crate::{connections::Connections, dp::ads::Registrar};
+use crate::{connections::ProxyRegistry, dp::ads::DataplaneRegistrar};
 
 /// After a service has scaled up from zero, the maximum wait for all proxies to accept its new endpoint. The limit keeps one slow proxy
 /// from delaying the requests that wait at other proxies.
@@ -32,23 +32,23 @@ const APPLIED: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// Scales the Deployment with this namespace and name to one replica if it has none. Returns whether it was scaled.
-pub type Scale = Arc<dyn Fn(&str, &str) -> BoxFuture<'static, Result<bool, String>> + Send + Sync>;
+pub type ScaleUpFn = Arc<dyn Fn(&str, &str) -> BoxFuture<'static, Result<bool, String>> + Send + Sync>;
 
 /// The gRPC service that proxies call to hold a request while its service starts.
-pub struct Holds {
-    pub registrar: Registrar,
-    pub starter: Starter,
+pub struct RequestHoldService {
+    pub registrar: DataplaneRegistrar,
+    pub starter: ServiceActivator,
 }
 
 #[tonic::async_trait]
-impl HoldService for Holds {
-    async fn check(&self, request: Request<Question>) -> Result<Response<Answer>, Status> {
+impl HoldService for RequestHoldService {
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let token = request.metadata().get("authorization").and_then(|token| token.to_str().ok());
-        let hold = Hold::of(request.get_ref()).ok_or_else(|| Status::invalid_argument("the request names no service"))?;
+        let hold = ScaleFromZeroHold::of(request.get_ref()).ok_or_else(|| Status::invalid_argument("the request names no service"))?;
         self.registrar
             .tokens
             .is_of_mesh(&ProxyId::new(&hold.mesh, ""), token, OffsetDateTime::now_utc())
-            .map_err(|denied| Status::unauthenticated(Chain(&denied).to_string()))?;
+            .map_err(|denied| Status::unauthenticated(ErrorChain(&denied).to_string()))?;
         self.starter.hold(&hold).await;
         Ok(Response::new(holds::release()))
     }
@@ -56,12 +56,12 @@ impl HoldService for Holds {
 
 /// Scales up services that have no Pod. Clones share the list of services that are currently starting.
 #[derive(Clone)]
-pub struct Starter {
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub connections: Connections,
-    pub events: Recorder,
-    pub tasks: Tasks,
-    pub scale: Scale,
+pub struct ServiceActivator {
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub connections: ProxyRegistry,
+    pub events: EventRecorder,
+    pub tasks: TaskGroup,
+    pub scale: ScaleUpFn,
     /// A cancellation token for each service that is starting or has just failed to start. The token is cancelled when the waiting requests
     /// may continue.
     pub starts: Arc<Mutex<HashMap<ResourceKey, CancellationToken>>>,
@@ -74,9 +74,9 @@ struct Scaled {
     deployment: String,
 }
 
-impl Starter {
+impl ServiceActivator {
     /// Waits until each service that `hold` lists is running or has failed to start. Services that do not scale from zero are ignored.
-    pub async fn hold(&self, hold: &Hold) {
+    pub async fn hold(&self, hold: &ScaleFromZeroHold) {
         let world = self.worlds.borrow().clone();
         let scaled = hold.services.iter().filter_map(|name| {
             let service = &world.mesh(&hold.mesh)?.services.get(name.as_str())?.resource;
@@ -120,7 +120,7 @@ impl Starter {
             Ok(revision) => drop(self.connections.applied(revision, APPLIED).await),
             Err(why) => {
                 let message = format!("requests fail, because the Deployment {} did not start: {why}", service.deployment);
-                self.record_event(service, Reason::ScaleFromZeroFailed, message);
+                self.record_event(service, EventReason::ScaleFromZeroFailed, message);
                 release.cancel();
                 let _late = within(PAUSE, self.available(&service.key)).await;
             }
@@ -133,7 +133,7 @@ impl Starter {
         let is_needed = !is_available(&self.worlds.borrow(), &service.key);
         if is_needed && (self.scale)(&service.namespace, &service.deployment).await? {
             let message = format!("a request scaled the Deployment {} from 0 to 1", service.deployment);
-            self.record_event(service, Reason::ScaledFromZero, message);
+            self.record_event(service, EventReason::ScaledFromZero, message);
         }
         self.available(&service.key).await
     }
@@ -146,12 +146,12 @@ impl Starter {
             .map_err(|_| "the control plane is stopping".into())
     }
 
-    fn record_event(&self, service: &Scaled, reason: Reason, message: String) {
-        self.events.record(Report::new(reason, (&service.key).into(), message));
+    fn record_event(&self, service: &Scaled, reason: EventReason, message: String) {
+        self.events.record(NewEvent::new(reason, (&service.key).into(), message));
     }
 }
 
-fn is_available(world: &World, key: &ResourceKey) -> bool {
+fn is_available(world: &ZoneSnapshot, key: &ResourceKey) -> bool {
     let service = world.mesh(key.mesh()).and_then(|mesh| mesh.services.get(key.name()));
     service.is_some_and(|service| service.spec.state == ServiceState::Available)
 }

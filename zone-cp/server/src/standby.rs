@@ -13,14 +13,14 @@ use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use tracing::{debug, info, warn};
-use ursa_plane::Host;
+use ursa_plane::ControlPlaneProcess;
 use ursa_runtime::{
     Backoff, ReadinessGuard,
     address::host_port,
     lease::{Deadline, within},
-    tasks::{ExitStatus, OnExit, StopReason, Tasks},
+    tasks::{ExitStatus, OnExit, StopReason, TaskGroup},
 };
-use ursa_store::{MemberChange, Role, Store};
+use ursa_store::{MemberChange, RaftRole, Store};
 
 use self::relay::Relay;
 
@@ -40,7 +40,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 ///
 /// # Errors
 /// Fails if the store has stopped, or the program was asked to stop.
-pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) -> Result<ReadinessGuard> {
+pub async fn turn(host: &ControlPlaneProcess, ports: &[SocketAddr], serving: ReadinessGuard) -> Result<ReadinessGuard> {
     let store = &host.plane.store;
     if store.peers().is_none() {
         return Ok(serving);
@@ -94,7 +94,7 @@ async fn vote(store: &Store) {
     loop {
         let status = store.status();
         match status.role {
-            Role::Learner if status.recovered => {
+            RaftRole::Learner if status.recovered => {
                 let wanted = MemberChange::Promote {
                     node: status.node_id,
                     instead_of: None,
@@ -110,7 +110,7 @@ async fn vote(store: &Store) {
                     }
                 }
             }
-            Role::Learner => {}
+            RaftRole::Learner => {}
             _ if status.voters.iter().any(|group| group.contains(&status.node_id)) => return,
             _ => {}
         }
@@ -120,7 +120,7 @@ async fn vote(store: &Store) {
 }
 
 /// Starts a task that stops this node's active phase when another node becomes active.
-pub fn keep(host: &Host) {
+pub fn keep(host: &ControlPlaneProcess) {
     let store = host.plane.store.clone();
     if store.peers().is_none() {
         return;
@@ -154,7 +154,7 @@ pub fn keep(host: &Host) {
 }
 
 /// Stops all tasks, so that the control plane starts again within this process.
-pub(crate) fn restart(tasks: &Tasks) {
+pub(crate) fn restart(tasks: &TaskGroup) {
     tasks.stop(StopReason::Ended { task: ACTIVE.to_owned() });
 }
 

@@ -4,26 +4,26 @@
 use futures::future::BoxFuture;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use ursa_model::{Kind, ResourceKey};
-use ursa_plane::Plane;
+use ursa_plane::ControlPlane;
 use ursa_state::{
-    Applied, Changeset, OpError, OpResult,
-    events::{Reason, Recorder, Report, Subject},
+    ApplyOutcome, Changeset, OpError, OpResult,
+    events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 
 /// Stores a changeset of derived resources.
-pub trait Propose: Send + Sync + 'static {
-    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<Applied, String>>;
+pub trait ChangesetProposer: Send + Sync + 'static {
+    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<ApplyOutcome, String>>;
 }
 
 /// Proposes changesets to the zone's store, and reports rejected resources by an event and a metric.
 pub(crate) struct ToStore {
-    plane: Plane,
-    events: Recorder,
+    plane: ControlPlane,
+    events: EventRecorder,
     refused: Counter,
 }
 
 impl ToStore {
-    pub(crate) fn new(plane: Plane, events: Recorder, registry: &mut Registry) -> Self {
+    pub(crate) fn new(plane: ControlPlane, events: EventRecorder, registry: &mut Registry) -> Self {
         let refused = Counter::default();
         registry.register(
             "derived_resources_not_stored",
@@ -34,8 +34,8 @@ impl ToStore {
     }
 }
 
-impl Propose for ToStore {
-    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<Applied, String>> {
+impl ChangesetProposer for ToStore {
+    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<ApplyOutcome, String>> {
         let (plane, events, refused) = (self.plane.clone(), self.events.clone(), self.refused.clone());
         Box::pin(async move {
             let keys: Vec<ResourceKey> = set.ops.iter().map(|op| op.key().clone()).collect();
@@ -50,22 +50,23 @@ impl Propose for ToStore {
 
 /// Returns the number of resources that were not stored, and events with the reasons. If the whole
 /// changeset failed, there is only one event.
-fn not_stored(keys: &[ResourceKey], answer: &Result<Applied, String>) -> (u64, Vec<Report>) {
-    let report = |subject: Subject, why: &str| Report::new(Reason::ResourceNotStored, subject, format!("it could not be stored: {why}"));
+fn not_stored(keys: &[ResourceKey], answer: &Result<ApplyOutcome, String>) -> (u64, Vec<NewEvent>) {
+    let report =
+        |subject: EventSubject, why: &str| NewEvent::new(EventReason::ResourceNotStored, subject, format!("it could not be stored: {why}"));
     match (answer, keys) {
-        (Err(why), [key]) => (1, vec![report(Subject::from(key), why)]),
+        (Err(why), [key]) => (1, vec![report(EventSubject::from(key), why)]),
         (Err(why), _) => {
-            let about = Subject::named(keys.first().map_or(Kind::MeshService, ResourceKey::kind), "", "");
+            let about = EventSubject::named(keys.first().map_or(Kind::MeshService, ResourceKey::kind), "", "");
             (u64::try_from(keys.len()).unwrap_or(u64::MAX), vec![report(about, why)])
         }
         (Ok(applied), _) => {
             let refused = keys.iter().zip(&applied.results).filter_map(|(key, result)| match result {
                 // A concurrent write won. The resource is derived again from the new state.
                 OpResult::Refused(OpError::Conflict { .. }) => None,
-                OpResult::Refused(why) => Some(report(Subject::from(key), &why.to_string())),
+                OpResult::Refused(why) => Some(report(EventSubject::from(key), &why.to_string())),
                 _ => None,
             });
-            let reports: Vec<Report> = refused.collect();
+            let reports: Vec<NewEvent> = refused.collect();
             (u64::try_from(reports.len()).unwrap_or(u64::MAX), reports)
         }
     }
@@ -83,15 +84,15 @@ mod tests {
         assert_eq!((count, reports.len()), (2, 1));
         assert!(reports[0].message.ends_with("too large"), "{}", reports[0].message);
         let answer = |results| {
-            Ok(Applied {
+            Ok(ApplyOutcome {
                 results,
-                ..Applied::default()
+                ..ApplyOutcome::default()
             })
         };
         let refused = OpResult::Refused(OpError::Missing(key("b")));
         let (count, reports) = not_stored(&keys, &answer(vec![OpResult::Deleted(1), refused]));
         assert_eq!((count, reports.len()), (1, 1));
-        assert_eq!(reports[0].subject, Subject::from(&key("b")));
+        assert_eq!(reports[0].subject, EventSubject::from(&key("b")));
         let (key, have, want) = (key("a"), 2, 1);
         let late = OpResult::Refused(OpError::Conflict { key, have, want });
         assert_eq!(not_stored(&keys, &answer(vec![late, OpResult::Unchanged])), (0, Vec::new()));

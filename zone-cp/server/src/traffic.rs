@@ -20,32 +20,32 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, kind::dataplane::Dataplane, labels};
-use ursa_policy::Parsed;
-use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within};
+use ursa_policy::ParsedResource;
+use ursa_runtime::{CancellationToken, error::ErrorChain, heartbeat, lease::within};
 use ursa_state::GlobalRevision;
-use ursa_state::events::{Recorder, Subject};
-use ursa_store::local::Local;
+use ursa_state::events::{EventRecorder, EventSubject};
+use ursa_store::local::LocalDb;
 use ursa_traffic::{
-    Callee, Caller, Edge, Ledger, Query, Report, Window,
-    alarms::{self, Alarm, Key},
-    cause::Revision,
-    coverage::Coverage,
-    detector::Watch,
-    findings::Acceptance,
-    history::{Reading, Tier},
-    ledger::{Flow, MAX_EDGES, Source},
-    monitor::{self, MINUTE, Monitor, Touch},
+    CalledServicePort, CallingWorkload, TrafficCounters, TrafficEdge, TrafficQuery, TrafficReport, TrafficWindow,
+    alarms::{self, AlarmKey, TrafficAlarm},
+    cause::ChangeId,
+    coverage::CoveredPeriods,
+    detector::AnomalyDetector,
+    findings::BaselineAcceptance,
+    history::{HistoryAccumulator, HistoryResolution},
+    ledger::{EdgeTraffic, MAX_EDGES, ReportingProxy},
+    monitor::{self, ChangedConfigParts, MINUTE, TrafficMonitor},
     outage,
-    outside::{Host, POD_SUFFIX, Protocol, host_of_cluster},
-    picture::Missing,
+    outside::{OutsideHost, OutsideProtocol, POD_SUFFIX, host_of_cluster},
+    picture::MissingZone,
 };
-use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 use ursa_zone_xds::{
     names,
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
-use crate::connections::{Connected, Connection};
+use crate::connections::{ConnectedProxies, ProxyConnection};
 
 mod alarm_events;
 mod archive;
@@ -57,8 +57,8 @@ mod settings;
 
 pub(crate) use callers::{CallersRecord, StoredCallers};
 pub(crate) use instances::served_ports;
-pub use otlp::Exporter;
-pub use settings::Settings;
+pub use otlp::OtlpExporter;
+pub use settings::TrafficSettings;
 
 /// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
@@ -74,15 +74,15 @@ const MAX_FOLLOWED: usize = 64;
 
 /// Collects the call counts of one zone. Clones share the state.
 #[derive(Clone)]
-pub struct Traffic {
+pub struct TrafficCollector {
     zone: ZoneName,
-    ledger: Arc<Mutex<Ledger>>,
-    lookout: Arc<Mutex<Monitor>>,
+    ledger: Arc<Mutex<TrafficCounters>>,
+    lookout: Arc<Mutex<TrafficMonitor>>,
     archive: Arc<Archive>,
-    /// The edges that the zone keeps in its store. `None` until [`Traffic::remember_callers`] is called.
+    /// The edges that the zone keeps in its store. `None` until [`TrafficCollector::remember_callers`] is called.
     callers: Option<StoredCallers>,
     /// The edges whose calls are refused on purpose, for the metrics.
-    intended: Arc<Mutex<BTreeSet<Edge>>>,
+    intended: Arc<Mutex<BTreeSet<TrafficEdge>>>,
     is_enabled: bool,
     /// Set at shutdown, before the remaining call counts are saved. Traffic reports are then rejected, because their counts would be lost.
     is_closed: Arc<AtomicBool>,
@@ -95,11 +95,11 @@ fn seconds() -> u64 {
 }
 
 /// Returns the mesh service behind an Envoy cluster, or `None` if the cluster is not a service of this mesh.
-fn service(cluster: &str, mesh: &str) -> Option<Callee> {
+fn service(cluster: &str, mesh: &str) -> Option<CalledServicePort> {
     let kri: Kri = cluster.parse().ok()?;
     let kind = kri.kind()?;
     let is_service = matches!(kind, Kind::MeshService | Kind::MeshMultiZoneService | Kind::MeshExternalService);
-    (is_service && kri.mesh == mesh).then(|| Callee {
+    (is_service && kri.mesh == mesh).then(|| CalledServicePort {
         kind: kind.name().to_owned(),
         zone: kri.zone,
         namespace: kri.namespace,
@@ -110,16 +110,16 @@ fn service(cluster: &str, mesh: &str) -> Option<Callee> {
 
 /// Returns the range of revisions that a configuration change covers: from the given zone and global revisions up to those of the snapshot
 /// `new`. If the global revision is unchanged, the change was made in this zone.
-pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision>), new: &ProxySnapshot) -> Revision {
+pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision>), new: &ProxySnapshot) -> ChangeId {
     match (global, new.global) {
-        (before, Some(global)) if before != Some(global) => Revision {
+        (before, Some(global)) if before != Some(global) => ChangeId {
             revision: global.revision,
             after: before
                 .filter(|before| before.history == global.history)
                 .map_or(global.revision.saturating_sub(1), |before| before.revision),
             zone: String::new(),
         },
-        _ => Revision {
+        _ => ChangeId {
             revision: new.zone_revision,
             after: zone_revision,
             zone: zone.to_owned(),
@@ -127,17 +127,17 @@ pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision
     }
 }
 
-fn proxies(world: &World) -> impl Iterator<Item = &Arc<Parsed<Dataplane>>> {
+fn proxies(world: &ZoneSnapshot) -> impl Iterator<Item = &Arc<ParsedResource<Dataplane>>> {
     world.meshes.values().flat_map(|mesh| mesh.dataplanes.values())
 }
 
 /// Returns the services that select a proxy.
-fn services_of(world: &World, proxy: &Arc<Parsed<Dataplane>>) -> Vec<Callee> {
+fn services_of(world: &ZoneSnapshot, proxy: &Arc<ParsedResource<Dataplane>>) -> Vec<CalledServicePort> {
     let Some(mesh) = world.mesh(proxy.resource.mesh()) else {
         return Vec::new();
     };
     let ours = mesh.selection.services_of(proxy).filter_map(|name| mesh.services.get(name));
-    let callee = |kri: Kri| Callee {
+    let callee = |kri: Kri| CalledServicePort {
         kind: Kind::MeshService.name().to_owned(),
         zone: kri.zone,
         namespace: kri.namespace,
@@ -148,7 +148,7 @@ fn services_of(world: &World, proxy: &Arc<Parsed<Dataplane>>) -> Vec<Callee> {
 }
 
 /// Returns the mesh and name of each zone whose ingresses all fail this control plane's probes.
-fn unreachable_zones(world: &World) -> Vec<(String, String)> {
+fn unreachable_zones(world: &ZoneSnapshot) -> Vec<(String, String)> {
     let mut unreachable = Vec::new();
     for mesh in world
         .meshes
@@ -170,10 +170,10 @@ fn unreachable_zones(world: &World) -> Vec<(String, String)> {
     unreachable
 }
 
-impl Traffic {
+impl TrafficCollector {
     /// Creates the collector. `local` stores the history; without it, only the last hour is kept.
-    pub fn new(zone: ZoneName, settings: &Settings, local: Option<Local>) -> Self {
-        let ledger: Arc<Mutex<Ledger>> = Arc::default();
+    pub fn new(zone: ZoneName, settings: &TrafficSettings, local: Option<LocalDb>) -> Self {
+        let ledger: Arc<Mutex<TrafficCounters>> = Arc::default();
         Self {
             zone,
             has_recalled: watch::Sender::new(local.is_none()),
@@ -188,7 +188,7 @@ impl Traffic {
     }
 
     /// Makes queries use the callers in the zone's store. Run the result, so that it stores the new ones.
-    pub(crate) fn remember_callers(&mut self, views: watch::Receiver<ursa_state::View>) -> StoredCallers {
+    pub(crate) fn remember_callers(&mut self, views: watch::Receiver<ursa_state::StoreView>) -> StoredCallers {
         let callers = StoredCallers::new(self.zone.clone(), self.ledger.clone(), views, self.archive.started);
         self.callers.insert(callers).clone()
     }
@@ -199,13 +199,14 @@ impl Traffic {
     }
 
     /// Returns the workloads that have called a service in the last hour. `service` is `NAME` or `NAME.NAMESPACE`.
-    pub(crate) fn callers_of(&self, mesh: &str, service: &str) -> BTreeSet<Caller> {
-        let is_wanted = |edge: &&Arc<Edge>| edge.mesh == mesh && ursa_traffic::tap::names(service, &edge.to.name, &edge.to.namespace);
+    pub(crate) fn callers_of(&self, mesh: &str, service: &str) -> BTreeSet<CallingWorkload> {
+        let is_wanted =
+            |edge: &&Arc<TrafficEdge>| edge.mesh == mesh && ursa_traffic::tap::names(service, &edge.to.name, &edge.to.namespace);
         self.ledger.lock().edges().filter(is_wanted).map(|edge| edge.from.clone()).collect()
     }
 
-    pub(crate) fn caller(&self, dataplane: &Resource) -> Caller {
-        Caller {
+    pub(crate) fn caller(&self, dataplane: &Resource) -> CallingWorkload {
+        CallingWorkload {
             zone: self.zone.to_string(),
             namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
             workload: dataplane.reported_workload().to_owned(),
@@ -213,10 +214,10 @@ impl Traffic {
     }
 
     /// Renames the hosts of a report that are Pods of the mesh. A sidecar takes them for hosts outside of it.
-    fn name_pods<'a>(&self, world: &World, report: &'a Report) -> Cow<'a, Report> {
-        let name = |host: &Host| {
+    fn name_pods<'a>(&self, world: &ZoneSnapshot, report: &'a TrafficReport) -> Cow<'a, TrafficReport> {
+        let name = |host: &OutsideHost| {
             // A MeshPassthrough needs the name of a host whose protocol it has detected.
-            let address = host.addresses.first().filter(|_| host.protocol == Protocol::Unknown)?;
+            let address = host.addresses.first().filter(|_| host.protocol == OutsideProtocol::Unknown)?;
             let pod = world.mesh(&report.mesh)?.pods.at(*address)?;
             Some(format!("{}{POD_SUFFIX}", self.caller(&pod.resource)))
         };
@@ -242,9 +243,16 @@ impl Traffic {
     ///
     /// Returns `None` if the proxy has no configuration yet or the control plane is stopping. The
     /// proxy must then send the report again.
-    pub fn take(&self, world: &World, proxy: &ProxyId, dataplane: &Resource, connection: &Connection, report: &Report) -> Option<usize> {
+    pub fn take(
+        &self,
+        world: &ZoneSnapshot,
+        proxy: &ProxyId,
+        dataplane: &Resource,
+        connection: &ProxyConnection,
+        report: &TrafficReport,
+    ) -> Option<usize> {
         let served = connection.served()?;
-        let source = Source {
+        let source = ReportingProxy {
             caller: self.caller(dataplane),
             account: Some(dataplane.workload())
                 .filter(|account| *account != dataplane.reported_workload())
@@ -257,7 +265,7 @@ impl Traffic {
         let ports = mesh.and_then(|mesh| Some(served_ports(mesh, mesh.dataplanes.get(&proxy.name)?)));
         let called = |name: &str| match ports.iter().flatten().find(|(inbound, _)| inbound == name) {
             Some((_, port)) => service(&port.to_string(), &report.mesh),
-            None if served.calls(name) => service(name, &report.mesh).or_else(|| host_of_cluster(name).map(Callee::host)),
+            None if served.calls(name) => service(name, &report.mesh).or_else(|| host_of_cluster(name).map(CalledServicePort::host)),
             None => None,
         };
         let (named, handshakes) = (self.name_pods(world, report), instances::failed_handshakes(world, report));
@@ -282,7 +290,7 @@ impl Traffic {
         &self,
         proxy: &ProxyId,
         dataplane: &Resource,
-        change: &Revision,
+        change: &ChangeId,
         (served, kind): (&ProxySnapshot, XdsType),
         sent: impl Iterator<Item = &'a str>,
     ) {
@@ -290,10 +298,10 @@ impl Traffic {
         if !matches!(kind, XdsType::Cluster | XdsType::Listener | XdsType::Filter | XdsType::Route) {
             return;
         }
-        let mut touch = Touch {
+        let mut touch = ChangedConfigParts {
             mesh: proxy.mesh.to_string(),
             workload: self.caller(dataplane),
-            ..Touch::default()
+            ..ChangedConfigParts::default()
         };
         for (number, name) in sent.enumerate() {
             // If a destination has a second listener, that listener is named `<destination>@<address>`. A filter has such a suffix too.
@@ -302,7 +310,7 @@ impl Traffic {
             touch.services.extend(service(destination, &proxy.mesh));
             touch
                 .services
-                .extend(name.starts_with(names::OUTBOUND_PASSTHROUGH).then(Callee::passthrough));
+                .extend(name.starts_with(names::OUTBOUND_PASSTHROUGH).then(CalledServicePort::passthrough));
             // A changed listener or route also affects the other services that it routes to, because its timeouts and retries apply to
             // those calls.
             if kind != XdsType::Cluster && number < MAX_FOLLOWED {
@@ -320,8 +328,13 @@ impl Traffic {
     ///
     /// # Errors
     /// The zone counts no calls, or its history cannot be read.
-    pub async fn answer(&self, world: &World, connected: &Connected, query: &Query) -> Result<Window, Missing> {
-        let missing = |reason: String| Missing::new(self.zone.to_string(), reason);
+    pub async fn answer(
+        &self,
+        world: &ZoneSnapshot,
+        connected: &ConnectedProxies,
+        query: &TrafficQuery,
+    ) -> Result<TrafficWindow, MissingZone> {
+        let missing = |reason: String| MissingZone::new(self.zone.to_string(), reason);
         if !self.is_enabled {
             return Err(missing("its setting traffic.enabled is false".to_owned()));
         }
@@ -334,7 +347,7 @@ impl Traffic {
                 .map_err(|_| missing("it is still reading its history".to_owned()))?;
             if let (true, Some(mesh), Some(to)) = (query.accept, query.mesh.clone(), &query.to) {
                 let (service, at) = (to.name.clone(), seconds());
-                self.lookout.lock().accept(Acceptance { mesh, service, at });
+                self.lookout.lock().accept(BaselineAcceptance { mesh, service, at });
                 self.remember().await;
             }
             self.findings(world, query)
@@ -349,22 +362,22 @@ impl Traffic {
         if let Some(callers) = self.callers.as_ref().filter(|_| query.remembered) {
             let (from, history) = match query.needs_history() {
                 true => {
-                    let Reading { tier, from, .. } = Reading::new(query.clone(), window.until);
+                    let HistoryAccumulator { tier, from, .. } = HistoryAccumulator::new(query.clone(), window.until);
                     (from, self.archive.coverage(tier).await)
                 }
-                false => (window.until.saturating_sub(query.window), Coverage::default()),
+                false => (window.until.saturating_sub(query.window), CoveredPeriods::default()),
             };
             let completed = callers.complete(&mut window, query, from, &history, seconds());
             completed.map_err(|why| missing(why.explained()))?;
         }
         let zone = self.zone.to_string();
-        Ok(Window { zone, ..window })
+        Ok(TrafficWindow { zone, ..window })
     }
 
     /// Answers a query from memory. The time window is shortened so that it does not begin before this process started, because the earlier
     /// time would look like a period without calls.
-    fn recent(&self, connected: &Connected, query: &Query) -> Window {
-        let (now, ledger, wanted) = (seconds(), self.ledger.lock(), |edge: &Edge| query.wants(edge));
+    fn recent(&self, connected: &ConnectedProxies, query: &TrafficQuery) -> TrafficWindow {
+        let (now, ledger, wanted) = (seconds(), self.ledger.lock(), |edge: &TrafficEdge| query.wants(edge));
         let is_connected = |mesh: &str, name: &str| connected.get(&ProxyId::new(mesh, name)).is_some();
         let mut window = match query.ago {
             Some(ago) if query.exact => ledger.exact_window_until(now.saturating_sub(ago), query.window, wanted),
@@ -390,7 +403,7 @@ impl Traffic {
     }
 
     /// Returns this zone's alarms, and the changes that may have caused them.
-    fn findings(&self, world: &World, query: &Query) -> Window {
+    fn findings(&self, world: &ZoneSnapshot, query: &TrafficQuery) -> TrafficWindow {
         let now = seconds();
         let ledger = self.ledger.lock();
         let by_name = LazyCell::new(|| {
@@ -405,11 +418,11 @@ impl Traffic {
         drop(ledger);
         self.callers.iter().for_each(|callers| callers.describe(&mut findings.edges, now));
         findings.unreachable_zones = unreachable_zones(world);
-        Window {
+        TrafficWindow {
             until: now,
             seconds: MINUTE,
             findings: Some(findings),
-            ..Window::default()
+            ..TrafficWindow::default()
         }
     }
 
@@ -421,7 +434,7 @@ impl Traffic {
             let goes_on = ticker.tick().await;
             self.is_closed.store(!goes_on, Ordering::Release);
             let now = seconds();
-            let before = if goes_on { Tier::Minutes.begin(now) } else { u64::MAX };
+            let before = if goes_on { HistoryResolution::Minutes.begin(now) } else { u64::MAX };
             if std::mem::replace(&mut saved, before) == before {
                 continue;
             }
@@ -429,7 +442,7 @@ impl Traffic {
             let done = self.archive.save(now, before).await;
             match &done {
                 Err(error) if !has_failed => {
-                    warn!(error = %Chain(error), "cannot save the traffic history; the last hour is kept in memory")
+                    warn!(error = %ErrorChain(error), "cannot save the traffic history; the last hour is kept in memory")
                 }
                 Ok(()) if has_failed => info!("the traffic history is saved again"),
                 _ => {}
@@ -445,14 +458,14 @@ impl Traffic {
     async fn remember(&self) {
         let has_recalled = *self.has_recalled.borrow();
         if has_recalled && let Err(error) = self.archive.remember(|| self.lookout.lock().memory()).await {
-            debug!(error = %Chain(&error), "the open alarms cannot be saved");
+            debug!(error = %ErrorChain(&error), "the open alarms cannot be saved");
         }
     }
 
     /// Computes the normal traffic levels (baselines) for alarms from the saved history. Otherwise a problem that began before this process
     /// started would be taken as normal.
     async fn recall(&self) {
-        let learn = |watches: &mut HashMap<Edge, Watch>, flow: Flow| {
+        let learn = |watches: &mut HashMap<TrafficEdge, AnomalyDetector>, flow: EdgeTraffic| {
             if watches.len() < MAX_EDGES || watches.contains_key(&flow.edge) {
                 watches.entry(flow.edge).or_default().recall(MINUTE, &flow.counts);
             }
@@ -476,21 +489,21 @@ impl Traffic {
     /// Checks for alarms and records them as events, until cancelled.
     pub async fn run(
         self,
-        worlds: watch::Receiver<Arc<World>>,
-        views: watch::Receiver<ursa_state::View>,
-        events: Recorder,
+        worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+        views: watch::Receiver<ursa_state::StoreView>,
+        events: EventRecorder,
         cancel: CancellationToken,
     ) {
         cancel.run_until_cancelled(self.recall()).await;
         let mut ticker = heartbeat::every(Duration::from_secs(outage::STEP), &cancel);
         let mut world = worlds.borrow().clone();
-        let examined = |window: &Window, told: &BTreeMap<Key, Alarm>| {
+        let examined = |window: &TrafficWindow, told: &BTreeMap<AlarmKey, TrafficAlarm>| {
             let view = views.borrow().clone();
             alarm_events::examined(alarms::of(std::slice::from_ref(window)), told, &view, self.zone.as_str())
         };
-        let outages = |world: &World| {
+        let outages = |world: &ZoneSnapshot| {
             let view = views.borrow().clone();
-            let mut window = self.findings(world, &Query::default());
+            let mut window = self.findings(world, &TrafficQuery::default());
             let mut intended = alarm_events::take_intended(&mut window, view, proxies(world).cloned().collect());
             intended.extend(self.lookout.lock().accepted_refusals().cloned());
             *self.intended.lock() = intended;
@@ -542,7 +555,7 @@ impl Traffic {
 }
 
 /// Returns the resource of the called service. A service of another zone is stored here under a different name.
-fn subject(world: &World, alarm: &Alarm) -> Subject {
+fn subject(world: &ZoneSnapshot, alarm: &TrafficAlarm) -> EventSubject {
     let service = &alarm.service;
     let is_it = |kri: Kri| kri.name == service.name && kri.zone == service.zone && kri.namespace == service.namespace;
     let services = world.mesh(&alarm.mesh).into_iter().flat_map(|mesh| mesh.services.values());
@@ -553,7 +566,7 @@ fn subject(world: &World, alarm: &Alarm) -> Subject {
     let name = stored
         .filter(|_| kind == Kind::MeshService)
         .map_or(service.name.as_str(), |stored| stored.name());
-    Subject::named(kind, &alarm.mesh, name)
+    EventSubject::named(kind, &alarm.mesh, name)
 }
 
 #[cfg(test)]

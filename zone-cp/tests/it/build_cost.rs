@@ -1,7 +1,7 @@
 //! Measures the cost of three things:
 //!
 //! - Changing one endpoint with 1,000 proxies, when all proxies are rebuilt and when only the affected ones are.
-//! - Building the next `World` snapshot, as the zone grows.
+//! - Building the next `ZoneSnapshot`, as the zone grows.
 //! - Building one proxy that calls every service by name.
 //!
 //! Run with `--ignored --nocapture`. Compare only figures from the same run.
@@ -15,7 +15,7 @@ use hdrhistogram::Histogram;
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_model::labels;
-use ursa_zone_envoy::{Encoder, build, build_tracked, snapshot::Resources};
+use ursa_zone_envoy::{ProxyConfigEncoder, build, build_tracked, snapshot::XdsResourceSet};
 use ursa_zone_world::proxy::ProxyId;
 
 const SERVICES: usize = 100;
@@ -48,7 +48,7 @@ fn endpoint_change_rebuilds_only_the_proxies_that_use_it() {
         zone.put_dataplane(&format!("p{i}"), &format!("s{}", i % SERVICES), networking(i, 0));
     }
     let ids: Vec<ProxyId> = (0..PROXIES).map(|i| ProxyId::new(MESH, &format!("p{i}"))).collect();
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let mut world = zone.world();
     let mut reads: BTreeMap<&ProxyId, _> = ids.iter().map(|id| (id, build_tracked(&world, id, &encoder).unwrap().1)).collect();
     let mut times: BTreeMap<&str, Histogram<u64>> = BTreeMap::new();
@@ -97,7 +97,7 @@ fn endpoint_change_rebuilds_only_the_proxies_that_use_it() {
     assert!(built < CHANGES * PROXIES / 4, "{built} built");
 }
 
-/// Measures the time to build the next `World` snapshot. After each change, the build visits all resources of the mesh, but parses only the
+/// Measures the time to build the next `ZoneSnapshot`. After each change, the build visits all resources of the mesh, but parses only the
 /// changed ones.
 #[test]
 #[ignore = "a measurement"]
@@ -170,7 +170,7 @@ fn measure_build_of_a_proxy_that_calls_every_service() {
         }
         zone.put_dataplane(name, name, json!({"address": "10.0.0.1", "transparentProxying": proxying}));
     }
-    let (world, encoder) = (zone.world(), Encoder::default());
+    let (world, encoder) = (zone.world(), ProxyConfigEncoder::default());
     for name in ["all", "five"] {
         let mut times = Histogram::<u64>::new(3).unwrap();
         let mut bytes = 0;
@@ -178,7 +178,12 @@ fn measure_build_of_a_proxy_that_calls_every_service() {
             let start = Instant::now();
             let snapshot = build(&world, &ProxyId::new(MESH, name), &encoder).unwrap();
             times.record(u64::try_from(start.elapsed().as_micros()).unwrap()).unwrap();
-            bytes = snapshot.resources.values().flat_map(Resources::values).map(|r| r.bytes.len()).sum();
+            bytes = snapshot
+                .resources
+                .values()
+                .flat_map(XdsResourceSet::values)
+                .map(|r| r.bytes.len())
+                .sum();
         }
         let [p50, p99] = [0.5, 0.99].map(|q| times.value_at_quantile(q));
         println!("{name} of 1,000 services: built in p50 {p50} us, p99 {p99} us; {bytes} bytes of configuration");

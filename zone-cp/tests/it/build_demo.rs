@@ -16,16 +16,16 @@ use prost::Message;
 use serde_json::json;
 use ursa_model::{Kind, labels};
 use ursa_zone_envoy::{
-    Encoder,
+    ProxyConfigEncoder,
     plan::{
-        self, Target,
-        cluster::{HttpVersion, Members},
-        listener::Handler,
-        route::{Action, PathMatch, PathRewrite, Redirect, RedirectPath},
+        self, WeightedTarget,
+        cluster::{ClusterDiscovery, HttpVersion},
+        listener::ConnectionHandler,
+        route::{PathMatchPlan, PathRewritePlan, RedirectPath, RedirectPlan, RouteActionPlan},
     },
     snapshot::XdsType,
 };
-use ursa_zone_world::addresses::Addresses;
+use ursa_zone_world::addresses::ResolvedAddresses;
 
 #[test]
 fn frontend_reaches_west_through_its_ingress() {
@@ -43,7 +43,7 @@ fn frontend_reaches_west_through_its_ingress() {
     assert_eq!([listener.socket.to_string()], ["127.0.1.10:20001"]);
     assert_eq!(listener.tags, label_map([("kuma.io/unified-name", BACKEND_WEST)]));
     assert!(listener.chains[0].tls.is_none() && !listener.tls_inspector);
-    let Handler::Http(http) = &listener.chains[0].handler else {
+    let ConnectionHandler::Http(http) = &listener.chains[0].handler else {
         panic!("not HTTP")
     };
     assert!(!http.normalize_path && !http.forward_client_cert && http.routes == BACKEND_WEST);
@@ -53,7 +53,7 @@ fn frontend_reaches_west_through_its_ingress() {
     assert_eq!(tls.sni, "sni.msvc.default.west.backend.http");
     assert_eq!(tls.sans, [spiffe_id("west", "backend")]);
     assert_eq!((tls.identity.as_str(), tls.trust.as_str()), (IDENTITY, TRUST));
-    assert_eq!(cluster.members, Members::Eds);
+    assert_eq!(cluster.members, ClusterDiscovery::Eds);
     assert_eq!(cluster.connect_timeout, Duration::from_secs(5));
     assert_eq!(cluster.http.as_ref().unwrap().version, HttpVersion::Http2);
     assert_eq!(cluster.breaker.limits.max_retries, Some(3));
@@ -95,10 +95,12 @@ fn ingress_passes_tls_on_by_sni() {
         ["sni.msvc.default.west.backend.http", "sni.msvc.default.west.backend.8080"]
     );
     assert!(chain.tls.is_none());
-    let Handler::Tcp(tcp) = &chain.handler else { panic!("not TCP") };
+    let ConnectionHandler::Tcp(tcp) = &chain.handler else {
+        panic!("not TCP")
+    };
     assert_eq!(
         tcp.targets,
-        [Target {
+        [WeightedTarget {
             cluster: BACKEND_WEST.into(),
             weight: 1
         }]
@@ -120,10 +122,10 @@ fn ingress_with_a_name_is_tried_at_its_addresses_of_both_families() {
     let (mut east, _) = demo();
     east.put_zone_address("west", "ingress.test", 10001);
     let both = ["2001:db8::2", "127.0.2.2"].map(|ip| ip.parse().unwrap());
-    east.names.set("ingress.test".into(), Addresses::choose(both).unwrap());
+    east.names.set("ingress.test".into(), ResolvedAddresses::choose(both).unwrap());
     let endpoint = east.plan("frontend-1").endpoints[BACKEND_WEST].groups[0].endpoints[0].clone();
     assert_eq!((endpoint.socket.ip, endpoint.other), (both[1], Some(both[0])));
-    let snapshot = east.snapshot("frontend-1", &Encoder::default());
+    let snapshot = east.snapshot("frontend-1", &ProxyConfigEncoder::default());
     let sent = ClusterLoadAssignment::decode(&snapshot.of(XdsType::Endpoint)[BACKEND_WEST].bytes[..]).unwrap();
     let Some(HostIdentifier::Endpoint(host)) = sent.endpoints[0].lb_endpoints[0].host_identifier.clone() else {
         panic!("{sent:?}")
@@ -145,7 +147,7 @@ fn application_listens_where_its_dataplane_says_and_by_default_beside_the_proxy(
         west.put_dataplane("backend-1", "backend", networking);
         let plan = west.plan("backend-1");
         let cluster = plan.clusters.get(INBOUND).map(|cluster| match &cluster.members {
-            Members::Static(socket) => socket.to_string(),
+            ClusterDiscovery::Static(socket) => socket.to_string(),
             other => panic!("{other:?}"),
         });
         cluster.ok_or_else(|| plan.warnings.join("; "))
@@ -216,11 +218,13 @@ fn backend_inbound_accepts_only_permitted_callers() {
             format!("spiffe://{}/", trust_domain("west"))
         ]
     );
-    let Handler::Http(http) = &chain.handler else { panic!("not HTTP") };
+    let ConnectionHandler::Http(http) = &chain.handler else {
+        panic!("not HTTP")
+    };
     assert!(http.deny_by_default && http.forward_client_cert && http.remember_caller && !http.normalize_path);
     assert_eq!(
         plan.clusters[INBOUND].members,
-        Members::Static(plan::Socket {
+        ClusterDiscovery::Static(plan::IpAndPort {
             ip: "127.0.2.10".parse().unwrap(),
             port: 18080
         })
@@ -248,7 +252,7 @@ fn backend_inbound_accepts_only_permitted_callers() {
 #[test]
 fn permission_changes_routes_and_nothing_else() {
     let (mut east, mut west) = demo();
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let before = west.snapshot("backend-1", &encoder);
     let others = (west.snapshot("zone-ingress", &encoder), east.snapshot("frontend-1", &encoder));
     for zone in [&mut east, &mut west] {
@@ -266,7 +270,7 @@ fn permission_changes_routes_and_nothing_else() {
 #[test]
 fn route_policy_brings_clusters_and_leaves_listeners_alone() {
     let (mut east, _) = demo();
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let before = east.snapshot("frontend-1", &encoder);
     put_route(
         &mut east,
@@ -331,17 +335,17 @@ fn matches_and_filters_become_routes_in_order() {
     assert_eq!(
         paths,
         [
-            PathMatch::Exact("/old".into()),
-            PathMatch::Exact("/api".into()),
-            PathMatch::Prefix("/api/".into()),
-            PathMatch::Regex("/r/[0-9]+".into()),
-            PathMatch::Prefix("/".into()),
+            PathMatchPlan::Exact("/old".into()),
+            PathMatchPlan::Exact("/api".into()),
+            PathMatchPlan::Prefix("/api/".into()),
+            PathMatchPlan::Regex("/r/[0-9]+".into()),
+            PathMatchPlan::Prefix("/".into()),
         ],
         "as the Gateway API orders them, a prefix as itself and what is below it, the rest last"
     );
     assert_eq!(
         routes[0].action,
-        Action::Redirect(Redirect {
+        RouteActionPlan::Redirect(RedirectPlan {
             scheme: Some("https".into()),
             host: Some("new.test".into()),
             port: Some(8443),
@@ -351,7 +355,7 @@ fn matches_and_filters_become_routes_in_order() {
     );
     for (route, prefix) in [(&routes[1], "/v2"), (&routes[2], "/v2/")] {
         assert_eq!(targets(route), [(BACKEND_EAST, 1)]);
-        assert_eq!(forward(route).path_rewrite, Some(PathRewrite::Prefix(prefix.into())));
+        assert_eq!(forward(route).path_rewrite, Some(PathRewritePlan::Prefix(prefix.into())));
         assert_eq!(forward(route).host_rewrite.as_deref(), Some("b.test"));
         assert_eq!(
             (forward(route).mirrors[0].cluster.as_str(), forward(route).mirrors[0].share),
@@ -365,7 +369,7 @@ fn matches_and_filters_become_routes_in_order() {
     }
     assert_eq!(
         forward(&routes[3]).path_rewrite,
-        Some(PathRewrite::Regex {
+        Some(PathRewritePlan::Regex {
             pattern: "^/.*$".into(),
             with: "/a\\\\1".into()
         })
@@ -383,7 +387,7 @@ fn missing_backend_gets_its_share_of_500_responses() {
     let routes = &plan.routes[BACKEND_WEST].routes;
     assert_eq!(
         (routes[0].matcher.share, &routes[0].action),
-        (Some(250_000), &Action::Respond { status: 500, body: "" })
+        (Some(250_000), &RouteActionPlan::Respond { status: 500, body: "" })
     );
     assert_eq!((routes[1].matcher.share, targets(&routes[1])), (None, vec![(BACKEND_WEST, 3)]));
 
@@ -395,7 +399,7 @@ fn missing_backend_gets_its_share_of_500_responses() {
     let routes = &plan.routes[BACKEND_WEST].routes;
     assert_eq!(
         (routes.len(), routes[0].matcher.share, &routes[0].action),
-        (1, None, &Action::Respond { status: 500, body: "" })
+        (1, None, &RouteActionPlan::Respond { status: 500, body: "" })
     );
 }
 

@@ -4,7 +4,7 @@ use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use prost::Message;
 use serde_json::{Value, json};
 use ursa_model::{Kind, labels};
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_xds::snapshot::{XdsResource, XdsType};
 
 use crate::{
@@ -30,7 +30,7 @@ fn callers() -> (Zone, [[&'static str; 2]; 2]) {
     (zone, names)
 }
 
-fn endpoints(zone: &mut Zone, proxy: &str, encoder: &Encoder) -> XdsResource {
+fn endpoints(zone: &mut Zone, proxy: &str, encoder: &ProxyConfigEncoder) -> XdsResource {
     zone.snapshot(proxy, encoder).of(XdsType::Endpoint)[BACKEND_EAST].clone()
 }
 
@@ -67,7 +67,7 @@ fn only_a_proxy_whose_policy_reads_labels_gets_them() {
         (Kind::MeshAccessLog, log("%METADATA(UPSTREAM_HOST:envoy.lb:version)%"), true),
         (Kind::MeshAccessLog, log("%UPSTREAM_HOST%"), false),
     ] {
-        let ((mut zone, [readers, others]), encoder) = (callers(), Encoder::default());
+        let ((mut zone, [readers, others]), encoder) = (callers(), ProxyConfigEncoder::default());
         spec["targetRef"] = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "reader"}});
         zone.put_policy(kind, "reads", spec.clone());
         for (proxy, has_labels) in others
@@ -87,7 +87,7 @@ fn only_a_proxy_whose_policy_reads_labels_gets_them() {
 
 #[test]
 fn new_label_of_an_instance_sends_nothing_to_its_callers() {
-    let ((mut zone, [callers, _]), encoder) = (callers(), Encoder::default());
+    let ((mut zone, [callers, _]), encoder) = (callers(), ProxyConfigEncoder::default());
     let before = callers.map(|proxy| endpoints(&mut zone, proxy, &encoder).version.clone());
     add_labels(&mut zone, Kind::Dataplane, "backend-1", label_map([("version", "new")]));
     assert_eq!(callers.map(|proxy| endpoints(&mut zone, proxy, &encoder).version.clone()), before);

@@ -3,16 +3,16 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, kind::hostname_generator, labels};
 use ursa_zone_envoy::{
-    Encoder,
+    ProxyConfigEncoder,
     plan::{
-        Plan,
-        cluster::{Authorities, Cluster, Members},
-        listener::Handler,
-        route::Action,
+        ProxyConfigPlan,
+        cluster::{ClusterDiscovery, ClusterPlan, TrustedCaSource},
+        listener::ConnectionHandler,
+        route::RouteActionPlan,
     },
     plan_tracked,
 };
-use ursa_zone_world::{addresses::Socket, changes::Topic, proxy::ProxyId};
+use ursa_zone_world::{addresses::IpAndPort, changes::DependencyTopic, proxy::ProxyId};
 
 use crate::{
     demo::names,
@@ -45,8 +45,8 @@ fn inline(pem: &str) -> Value {
 }
 
 /// Returns the priority, address and host of each server in the egress' cluster.
-fn servers(cluster: &Cluster) -> Vec<(u32, String, Option<&str>)> {
-    let Members::Outside(servers) = &cluster.members else {
+fn servers(cluster: &ClusterPlan) -> Vec<(u32, String, Option<&str>)> {
+    let ClusterDiscovery::Outside(servers) = &cluster.members else {
         panic!("{cluster:?}");
     };
     let shown = servers
@@ -74,7 +74,7 @@ fn sidecar_calls_the_egress_of_its_zone() {
 #[test]
 fn missing_egress_gives_no_endpoints_and_a_warning() {
     let mut zone = zone(false, api(json!({})));
-    let empty = |plan: &Plan| plan.clusters.contains_key(API) && plan.endpoints[API].is_empty();
+    let empty = |plan: &ProxyConfigPlan| plan.clusters.contains_key(API) && plan.endpoints[API].is_empty();
     let plan = zone.plan("frontend-1");
     assert!(empty(&plan) && plan.warnings[0].contains("--egress-port"), "{:?}", plan.warnings);
     // A proxy declares an egress listener, but its token does not allow that. The proxy is therefore not used as an egress.
@@ -114,21 +114,21 @@ fn egress_enforces_permissions_and_sets_the_servers_host_and_sni() {
     let chains = &plan.listeners[EGRESS].chains;
     let asked: Vec<&str> = chains.iter().flat_map(|chain| &chain.server_names).map(String::as_str).collect();
     assert_eq!(asked, ["sni.extsvc.default.api.443", "sni.extsvc.default.mail.25"]);
-    let Handler::Http(http) = &chains[0].handler else {
+    let ConnectionHandler::Http(http) = &chains[0].handler else {
         panic!("{chains:?}")
     };
     assert!(
         http.deny_by_default && !http.forward_client_cert,
         "the server learns nothing of the mesh"
     );
-    let Handler::Tcp(tcp) = &chains[1].handler else {
+    let ConnectionHandler::Tcp(tcp) = &chains[1].handler else {
         panic!("{chains:?}")
     };
     assert!(tcp.permissions.as_ref().unwrap().allow.is_empty(), "nobody may call the other one");
     for route in &plan.routes[API].routes {
         let allowed = &route.permissions.as_ref().unwrap().allow;
         assert_eq!(allowed[0].matches.len(), 1);
-        assert!(matches!(&route.action, Action::Forward(forward) if forward.host_of_server));
+        assert!(matches!(&route.action, RouteActionPlan::Forward(forward) if forward.host_of_server));
     }
     let cluster = &plan.clusters[API];
     assert_eq!(
@@ -157,7 +157,7 @@ fn unusable_external_service_gets_a_warning_at_the_egress() {
     ] {
         let mut zone = zone(true, service.clone());
         let plan = zone.plan("zone-egress");
-        assert_eq!(plan.clusters[API].members, Members::Nobody, "{service}");
+        assert_eq!(plan.clusters[API].members, ClusterDiscovery::Nobody, "{service}");
         assert!(
             plan.warnings.iter().any(|w| w.contains(API) && w.contains(says)),
             "{service}: {:?}",
@@ -179,14 +179,14 @@ fn egress_is_rebuilt_when_its_certificate_secret_changes() {
     let mut zone = zone(true, api(json!({"tls": {"enabled": true, "verification": verification}})));
     zone.put_secret("key", "key");
     let first = zone.world();
-    let (plan, reads) = plan_tracked(&first, &ProxyId::new(MESH, "zone-egress"), &Encoder::default()).unwrap();
-    assert_eq!(plan.own.clusters[API].members, Members::Nobody);
+    let (plan, reads) = plan_tracked(&first, &ProxyId::new(MESH, "zone-egress"), &ProxyConfigEncoder::default()).unwrap();
+    assert_eq!(plan.own.clusters[API].members, ClusterDiscovery::Nobody);
     zone.put_secret("ca", ca("east").cert_pem());
     let second = zone.next_world(&first);
     assert!(reads.is_concerned(&second.changes[MESH]));
     let plan = zone.plan("zone-egress");
     let tls = plan.clusters[API].server_tls.as_ref().unwrap();
-    assert!(tls.accepted.is_empty() && matches!(&tls.authorities, Some(Authorities::Secret(name)) if plan.secrets.contains_key(name)));
+    assert!(tls.accepted.is_empty() && matches!(&tls.authorities, Some(TrustedCaSource::Secret(name)) if plan.secrets.contains_key(name)));
     assert!(plan.secrets.contains_key(tls.certificate.as_ref().unwrap()));
 }
 
@@ -197,9 +197,9 @@ fn egress_address_change_rebuilds_only_external_callers() {
     zone.put_egress("127.0.1.31", 10002);
     let second = zone.next_world(&first);
     let changes = &second.changes[MESH];
-    assert!(changes.topics.contains(&Topic::Egresses));
+    assert!(changes.topics.contains(&DependencyTopic::Egresses));
     let is_concerned = |name: &str| {
-        plan_tracked(&first, &ProxyId::new(MESH, name), &Encoder::default())
+        plan_tracked(&first, &ProxyId::new(MESH, name), &ProxyConfigEncoder::default())
             .unwrap()
             .1
             .is_concerned(changes)
@@ -271,13 +271,13 @@ fn service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
     let plan = east.plan("frontend-1");
     assert_eq!(plan.warnings, Vec::<String>::new());
     assert_eq!(plan.clusters[API].tls.as_ref().unwrap().sans, [spiffe_id("west", "zone-egress")]);
-    let hosts = |plan: &Plan| -> Vec<String> {
+    let hosts = |plan: &ProxyConfigPlan| -> Vec<String> {
         let hosts = plan.endpoints[API].groups.iter().flat_map(|group| &group.endpoints);
         hosts.map(|host| host.socket.to_string()).collect()
     };
     assert_eq!(hosts(&plan), ["127.0.2.2:10001"]);
     assert!(!east.plan("zone-egress").clusters.contains_key(API), "nothing leaves here");
-    let ingress = Socket {
+    let ingress = IpAndPort {
         ip: [127, 0, 2, 2].into(),
         port: 10001,
     };
@@ -313,10 +313,12 @@ fn proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_othe
     west.put(Kind::Dataplane, "zone-egress", egress.labels.clone(), spec);
 
     let plan = west.plan("zone-egress");
-    assert!(matches!(plan.clusters[API].members, Members::Outside(_)));
+    assert!(matches!(plan.clusters[API].members, ClusterDiscovery::Outside(_)));
     let mut chains = plan.listeners["self_zoneingress_dp_ingress"].chains.iter();
     let chain = chains.find(|chain| chain.name.as_deref() == Some(API)).unwrap();
-    let Handler::Tcp(tcp) = &chain.handler else { panic!("not TCP") };
+    let ConnectionHandler::Tcp(tcp) = &chain.handler else {
+        panic!("not TCP")
+    };
     let next = &plan.endpoints[&tcp.targets[0].cluster].groups[0].endpoints[0];
     assert_eq!(next.socket.to_string(), "127.0.2.30:10002");
 }
@@ -329,10 +331,10 @@ fn egress_limits_connections_and_leaves_timeouts_to_the_caller() {
     for name in ["mesh-timeout-all-default", "mesh-timeout-to-all-default"] {
         zone.delete_policy(Kind::MeshTimeout, name);
     }
-    let requests = |plan: &Plan| {
+    let requests = |plan: &ProxyConfigPlan| {
         let routes = plan.routes[API].routes.iter();
-        let timeout = |action: &Action| match action {
-            Action::Forward(forward) => forward.timeout.map(|time| time.as_secs()),
+        let timeout = |action: &RouteActionPlan| match action {
+            RouteActionPlan::Forward(forward) => forward.timeout.map(|time| time.as_secs()),
             other => panic!("{other:?}"),
         };
         routes.map(|route| timeout(&route.action)).collect::<Vec<_>>()

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use serde_json::json;
 use ursa_model::Kind;
-use ursa_zone_envoy::{Encoder, Plan, build_tracked, plan::cluster::Members, snapshot::XdsType};
+use ursa_zone_envoy::{ProxyConfigEncoder, ProxyConfigPlan, build_tracked, plan::cluster::ClusterDiscovery, snapshot::XdsType};
 use ursa_zone_world::proxy::ProxyId;
 
 use crate::{
@@ -40,7 +40,7 @@ fn only_a_proxy_with_a_token_for_the_workload_gets_a_private_key() {
 
 #[test]
 fn new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
-    let (ca, encoder) = (PublicCa::new(), Encoder::default());
+    let (ca, encoder) = (PublicCa::new(), ProxyConfigEncoder::default());
     let mut zone = zone(&ca);
     let before = zone.world();
     zone.put_secret("shop", &ca.issue(&["shop.test"]));
@@ -55,7 +55,7 @@ fn new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
 }
 
 /// Returns the names of the policies whose routes are tried for a host, in order.
-fn tried(plan: &Plan, host: &str) -> Vec<String> {
+fn tried(plan: &ProxyConfigPlan, host: &str) -> Vec<String> {
     let host = plan.routes["self_gateway_dp_80"]
         .hosts
         .iter()
@@ -113,7 +113,7 @@ fn ten_times_the_hosts_give_ten_times_the_routes() {
 
 #[test]
 fn backend_uses_mtls_only_for_endpoints_with_a_sidecar() {
-    let (mut zone, encoder) = (zone(&PublicCa::new()), Encoder::default());
+    let (mut zone, encoder) = (zone(&PublicCa::new()), ProxyConfigEncoder::default());
     let endpoints = json!([{"address": "10.0.0.20", "port": 80, "dataplane": "db-0"}, {"address": "10.0.0.21", "port": 80}]);
     let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);
     zone.put_gateway(json!({"listeners": listeners, "backends": [{"name": "db", "endpoints": endpoints}]}));
@@ -126,7 +126,7 @@ fn backend_uses_mtls_only_for_endpoints_with_a_sidecar() {
             .into_iter()
             .find(|(name, _)| name.ends_with("_db"))
             .unwrap();
-        let Members::Outside(servers) = cluster.members else {
+        let ClusterDiscovery::Outside(servers) = cluster.members else {
             panic!("{cluster:?}")
         };
         (servers.len(), cluster.tls.map(|tls| tls.sans))

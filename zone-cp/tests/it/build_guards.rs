@@ -33,7 +33,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use serde_json::json;
 use ursa_model::Kind;
 use ursa_zone_envoy::{
-    Encoder, build,
+    ProxyConfigEncoder, build,
     snapshot::{ProxySnapshot, XdsType},
 };
 use ursa_zone_world::proxy::ProxyId;
@@ -209,7 +209,7 @@ fn versions(snapshot: &ProxySnapshot) -> Vec<(XdsType, String, String)> {
 fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
     let mut on_old_connections = 0;
     for seed in 0..8 {
-        let (mut random, mut zone, encoder) = (StdRng::seed_from_u64(seed), zone(), Encoder::default());
+        let (mut random, mut zone, encoder) = (StdRng::seed_from_u64(seed), zone(), ProxyConfigEncoder::default());
         zone.has_old_envoys = random.random_bool(0.3);
         let mut before: BTreeMap<&str, ProxySnapshot> = BTreeMap::new();
         for _ in 0..25 {
@@ -222,7 +222,7 @@ fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
             for proxy in order {
                 let id = ProxyId::new(MESH, proxy);
                 let snapshot = build(&world, &id, &encoder).unwrap();
-                let fresh = build(&world, &id, &Encoder::default()).unwrap();
+                let fresh = build(&world, &id, &ProxyConfigEncoder::default()).unwrap();
                 assert_eq!(versions(&snapshot), versions(&fresh), "{proxy}, {setup:?}");
                 for (name, _) in snapshot.of(XdsType::Cluster).iter() {
                     has_hosts(&snapshot, name);
@@ -239,7 +239,7 @@ fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
 
 #[test]
 fn change_of_tokens_or_keys_replaces_no_listener() {
-    let (mut zone, encoder) = (zone(), Encoder::default());
+    let (mut zone, encoder) = (zone(), ProxyConfigEncoder::default());
     let mut listeners = |tokens, keys: &str| {
         Setup {
             tokens,
@@ -268,7 +268,7 @@ fn patch_finds_guarded_routes_by_their_plain_name() {
     let matching = json!({"name": "self_inbound_dp_http", "routeConfigurationName": "self_inbound_dp_http"});
     let change = json!({"virtualHost": {"operation": "Patch", "match": matching, "value": "includeRequestAttemptCount: true"}});
     zone.put_policy(Kind::MeshProxyPatch, "count", json!({"default": {"appendModifications": [change]}}));
-    let snapshot = zone.snapshot("backend-1", &Encoder::default());
+    let snapshot = zone.snapshot("backend-1", &ProxyConfigEncoder::default());
     let mut names = snapshot.of(XdsType::Route).iter().map(|(name, _)| name);
     let name = names.find(|name| name.starts_with("self_inbound_dp_http@")).unwrap();
     let config: RouteConfiguration = decoded(&snapshot, XdsType::Route, name).unwrap();

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, labels};
 use ursa_zone_envoy::{
-    Plan,
-    plan::{cluster::Members, metrics::MetricsListener},
+    ProxyConfigPlan,
+    plan::{cluster::ClusterDiscovery, metrics::MetricsListener},
 };
-use ursa_zone_world::proxy::Files;
+use ursa_zone_world::proxy::SidecarFiles;
 
 use crate::support::{Addresses, Zone, east};
 
@@ -19,7 +19,7 @@ fn zone(conf: Value) -> Zone {
 }
 
 fn connect(zone: &mut Zone, certificate: Option<&str>) {
-    let files = Files {
+    let files = SidecarFiles {
         workdir: "/run/a/".into(),
         metrics_certificate: certificate.map(|name| (format!("/{name}.crt"), format!("/{name}.key"))),
     };
@@ -30,11 +30,11 @@ fn prometheus(more: Value) -> Value {
     json!({"type": "Prometheus", "prometheus": more})
 }
 
-fn told(plan: &Plan) -> Value {
+fn told(plan: &ProxyConfigPlan) -> Value {
     plan.metrics.as_ref().unwrap().settings.json()["observability"]["metrics"].take()
 }
 
-fn names(plan: &Plan) -> Vec<&str> {
+fn names(plan: &ProxyConfigPlan) -> Vec<&str> {
     plan.metrics
         .iter()
         .flat_map(|metrics| metrics.listeners.keys())
@@ -42,7 +42,7 @@ fn names(plan: &Plan) -> Vec<&str> {
         .collect()
 }
 
-fn left_out(plan: &Plan) -> Vec<&String> {
+fn left_out(plan: &ProxyConfigPlan) -> Vec<&String> {
     plan.warnings.iter().filter(|warning| warning.contains("meshmetric")).collect()
 }
 
@@ -68,7 +68,7 @@ fn prometheus_backend_adds_an_envoy_listener_for_metrics() {
     assert_eq!((socket.to_string().as_str(), path.as_str(), tls), ("127.0.1.10:5671", "/p", &None));
     assert_eq!(
         plan.clusters[second].members,
-        Members::Pipe("/run/a/kuma-mh-frontend-1-default.sock".into())
+        ClusterDiscovery::Pipe("/run/a/kuma-mh-frontend-1-default.sock".into())
     );
     let labels = json!({"mesh": "default", "zone": "east", "kuma.proxy_role": "sidecar", "kuma.workload": "frontend"});
     let want = json!({

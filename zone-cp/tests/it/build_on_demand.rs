@@ -5,21 +5,21 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, labels};
-use ursa_state::Op;
+use ursa_state::WriteOp;
 use ursa_zone_cp::{derive::called, inspection::without_keys};
 use ursa_zone_envoy::{
-    Encoder,
+    ProxyConfigEncoder,
     snapshot::{ProxySnapshot, XdsType},
 };
 use ursa_zone_world::{
-    called::{Called, WorkloadId},
-    demand::Demand,
+    called::{CalledDestinations, WorkloadId},
+    demand::OnDemandState,
     directory::HEADLESS,
-    proxy::{Files, ProxyId},
-    reads::Reads,
-    world::World,
+    proxy::{ProxyId, SidecarFiles},
+    reads::ConfigDependencies,
+    world::ZoneSnapshot,
 };
-use ursa_zone_xds::Generator;
+use ursa_zone_xds::ProxyConfigGenerator;
 
 use crate::{
     ads::Ads,
@@ -44,9 +44,9 @@ fn zone(workdir: &str) -> Zone {
     let proxying = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
     zone.put_dataplane("web-1", "web", json!({"address": "10.244.0.2", "transparentProxying": proxying}));
     zone.issue("web-1", "web");
-    let files = Files {
+    let files = SidecarFiles {
         workdir: workdir.into(),
-        ..Files::default()
+        ..SidecarFiles::default()
     };
     zone.connect("web-1", files);
     zone
@@ -76,15 +76,15 @@ fn put_service_at(zone: &mut Zone, name: &str, (address, port): (&str, u16), is_
     );
 }
 
-fn build(world: &World, asked: &[&str]) -> (ProxySnapshot, Reads) {
+fn build(world: &ZoneSnapshot, asked: &[&str]) -> (ProxySnapshot, ConfigDependencies) {
     let asked = asked.iter().map(|address| address.parse().unwrap());
-    let demand = Demand {
+    let demand = OnDemandState {
         asked: asked.clone().collect(),
         released: asked.collect(),
-        ..Demand::default()
+        ..OnDemandState::default()
     };
     let proxy = ProxyId::new(MESH, "web-1");
-    Encoder::default().generate(world, &proxy, Some(&demand), None).unwrap()
+    ProxyConfigEncoder::default().generate(world, &proxy, Some(&demand), None).unwrap()
 }
 
 fn services(snapshot: &ProxySnapshot) -> Vec<String> {
@@ -166,7 +166,7 @@ fn pod_address_serves_all_its_headless_services() {
 fn in_a_closed_mesh_a_sidecar_calls_only_what_it_lists() {
     let mut zone = zone("/run/web");
     put_service(&mut zone, "cart", "10.96.3.7", false);
-    let reaches = |world: &World| {
+    let reaches = |world: &ZoneSnapshot| {
         let (snapshot, _) = build(world, &["10.96.3.7"]);
         let mut filters = snapshot.of(XdsType::Filter).values();
         let passes = filters.any(|filter| without_keys(XdsType::Filter, filter).unwrap()["typedConfig"]["cluster"] == OUTBOUND);
@@ -241,19 +241,19 @@ fn change_rebuilds_only_sidecars_that_hold_the_changed_service() {
 }
 
 fn remember(zone: &mut Zone, workload: &str, service: &str, day: u64) {
-    let calls = Called {
+    let calls = CalledDestinations {
         workload: WorkloadId {
             mesh: MESH.into(),
             name: workload.into(),
             ..WorkloadId::default()
         },
         services: [(format!("kri_msvc_{MESH}_east__{service}_").parse().unwrap(), day)].into(),
-        ..Called::default()
+        ..CalledDestinations::default()
     };
     store(called::ops(&zone.world(), &[calls], day, false), zone);
 }
 
-fn store(ops: Vec<Op>, zone: &mut Zone) {
+fn store(ops: Vec<WriteOp>, zone: &mut Zone) {
     ops.into_iter().for_each(|op| zone.apply(op));
 }
 

@@ -3,10 +3,10 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, Timestamp, labels, relay};
-use ursa_state::Op;
-use ursa_zone_cp::{connections::Connected, derive::derive};
-use ursa_zone_envoy::plan::Plan;
-use ursa_zone_world::proxy::{Files, ProxyId};
+use ursa_state::WriteOp;
+use ursa_zone_cp::{connections::ConnectedProxies, derive::derive};
+use ursa_zone_envoy::plan::ProxyConfigPlan;
+use ursa_zone_world::proxy::{ProxyId, SidecarFiles};
 
 use crate::support::{MESH, Zone, labels as label_map, spiffe_id};
 
@@ -22,9 +22,9 @@ fn put_ingress(zone: &mut Zone, name: &str, address: &str, relay: Option<&str>) 
         json!({"networking": {"address": address, "listeners": [listener]}}),
     );
     zone.issue(name, "zone-ingress");
-    let files = Files {
+    let files = SidecarFiles {
         workdir: "/run/ursa".into(),
-        ..Files::default()
+        ..SidecarFiles::default()
     };
     zone.connect(name, files);
 }
@@ -46,7 +46,7 @@ fn put_address(zone: &mut Zone, of_zone: &str, relay: Option<&str>) {
     zone.put(Kind::MeshZoneAddress, &format!("of-{of_zone}"), published, spec);
 }
 
-fn settings(plan: &Plan) -> Value {
+fn settings(plan: &ProxyConfigPlan) -> Value {
     plan.tunnels.as_ref().unwrap().flat_json()
 }
 
@@ -101,8 +101,8 @@ fn relay_has_one_chain_for_each_of_100_hidden_zones_and_none_for_their_services(
 /// Derives and stores the MeshZoneAddress resources. Returns the relays that the labels of this zone's addresses name.
 fn published_relays(zone: &mut Zone) -> Vec<String> {
     let world = zone.world();
-    for op in derive(&world, zone.view(), &Connected::default(), Timestamp(1), &mut Vec::new()) {
-        if !matches!(&op, Op::Put(put) if put.key.kind() != Kind::MeshZoneAddress) {
+    for op in derive(&world, zone.view(), &ConnectedProxies::default(), Timestamp(1), &mut Vec::new()) {
+        if !matches!(&op, WriteOp::Put(put) if put.key.kind() != Kind::MeshZoneAddress) {
             zone.apply(op);
         }
     }

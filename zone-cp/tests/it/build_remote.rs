@@ -6,8 +6,8 @@ use std::{
 };
 
 use serde_json::json;
-use ursa_model::{Kind, Labels, hash::hashed, instances, labels, service_labels::Group};
-use ursa_zone_envoy::plan::Plan;
+use ursa_model::{Kind, Labels, hash::hashed, instances, labels, service_labels::MultiZoneServiceKey};
+use ursa_zone_envoy::plan::ProxyConfigPlan;
 
 use crate::{
     demo::{BACKEND_EAST, BACKEND_WEST},
@@ -51,7 +51,7 @@ fn put_zone(zone: &mut Zone, name: &str, ids: Option<&str>, ingresses: &[&str]) 
 }
 
 /// Sums the weights of a cluster's endpoints in other zones, by zone and instance.
-fn weights(plan: &Plan, cluster: &str) -> BTreeMap<String, u32> {
+fn weights(plan: &ProxyConfigPlan, cluster: &str) -> BTreeMap<String, u32> {
     let mut sums = BTreeMap::new();
     for host in plan.endpoints[cluster].groups.iter().flat_map(|group| &group.endpoints) {
         let instance = host.lane.as_deref().and_then(|lane| lane.split('.').next()).unwrap_or("any");
@@ -114,7 +114,7 @@ fn ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
     let mut zone = east(&Addresses::default());
     put_zone(&mut zone, "west", None, &[]);
     put_zone(&mut zone, "lab", None, &["127.0.3.1"]);
-    let group = Group {
+    let group = MultiZoneServiceKey {
         name: "backend",
         namespace: "default",
     };

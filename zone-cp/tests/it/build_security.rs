@@ -1,4 +1,4 @@
-//! Tests which peers a proxy calls and accepts: identities, certificates, endpoints and sockets. Also tests that equal `World` snapshots
+//! Tests which peers a proxy calls and accepts: identities, certificates, endpoints and sockets. Also tests that equal `ZoneSnapshot`s
 //! give equal xDS versions.
 
 #![allow(clippy::unwrap_used)]
@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, hash::hashed, labels};
 use ursa_pki::{CertificateAuthority, TrustedCa};
 use ursa_zone_envoy::{
-    Encoder, Plan, build,
-    plan::{self, cluster::Members, listener::Handler},
-    snapshot::{Resources, XdsType},
+    ProxyConfigEncoder, ProxyConfigPlan, build,
+    plan::{self, cluster::ClusterDiscovery, listener::ConnectionHandler},
+    snapshot::{XdsResourceSet, XdsType},
 };
 use ursa_zone_world::proxy::ProxyId;
 
@@ -237,7 +237,7 @@ async fn envoy_trusts_an_intermediate_ca_only_through_its_root() {
     let ca = CertificateAuthority::load(COMPANY.0, COMPANY.1).unwrap();
     zone.issue_from(&ca, "frontend-1", "frontend");
     zone.issue_from(&ca, "backend-1", "backend");
-    let (ads, encoder) = (Ads::start().await, Encoder::default());
+    let (ads, encoder) = (Ads::start().await, ProxyConfigEncoder::default());
     let envoys = ["default.frontend-1", "default.backend-1"].map(|node| Envoy::start(&binary, node, &ads));
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
     let root: String = ca.roots().iter().map(TrustedCa::to_pem).collect();
@@ -273,7 +273,7 @@ fn invalid_trust_bundle_is_skipped_and_others_stay() {
         json!({"trustDomain": "bad.test", "caBundles": [{"type": "Pem", "pem": {"value": rubbish}}]}),
     );
     let plan = west.plan("backend-1");
-    let plan::Secret::Trust { domains } = &plan.secrets[TRUST] else {
+    let plan::SdsSecret::Trust { domains } = &plan.secrets[TRUST] else {
         panic!("no bundle")
     };
     assert_eq!(names(domains), [trust_domain("east"), trust_domain("west")]);
@@ -351,7 +351,7 @@ fn listeners_never_share_a_socket() {
     assert_eq!(plan.warnings.len(), 3, "{:?}", plan.warnings);
     assert_eq!(
         plan.clusters[INBOUND].members,
-        Members::Static(plan::Socket {
+        ClusterDiscovery::Static(plan::IpAndPort {
             ip: "127.0.1.10".parse().unwrap(),
             port: 18080
         })
@@ -368,7 +368,7 @@ fn tcp_permissions_are_enforced_in_the_listener() {
     );
     west.issue("db-1", "db");
     let plan = west.plan("db-1");
-    let Handler::Tcp(tcp) = &plan.listeners["self_inbound_dp_sql"].chains[0].handler else {
+    let ConnectionHandler::Tcp(tcp) = &plan.listeners["self_inbound_dp_sql"].chains[0].handler else {
         panic!("not TCP")
     };
     assert!(tcp.permissions.as_ref().is_some_and(|p| p.allow.is_empty()));
@@ -417,10 +417,10 @@ fn callers_may_have_timeouts_of_their_own() {
 #[test]
 fn private_keys_are_not_printed_and_renewal_changes_only_the_secret() {
     let (_, mut west) = demo();
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let before = west.snapshot("backend-1", &encoder);
     let key = west.svids[&ProxyId::new("default", "backend-1")].key_pem.clone();
-    let plan: Plan = west.plan("backend-1");
+    let plan: ProxyConfigPlan = west.plan("backend-1");
     let shown = format!("{plan:?}{}", serde_json::to_string(&plan).unwrap());
     assert!(!shown.contains("PRIVATE KEY") && !shown.contains(key.lines().nth(1).unwrap()));
     assert!(!format!("{encoder:?}{before:?}").contains("PRIVATE KEY"));
@@ -436,9 +436,9 @@ fn private_keys_are_not_printed_and_renewal_changes_only_the_secret() {
 fn equal_worlds_give_equal_versions_and_share_bytes() {
     let (mut east_a, _) = demo();
     let mut east_b = Zone::clone(&east_a);
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let a = east_a.snapshot("frontend-1", &encoder);
-    let b = east_b.snapshot("frontend-1", &Encoder::default());
+    let b = east_b.snapshot("frontend-1", &ProxyConfigEncoder::default());
     assert_eq!(versions(&a), versions(&b), "the cache does not matter");
     let again = east_b.snapshot("frontend-1", &encoder);
     for (name, resource) in a.of(XdsType::Cluster).iter() {
@@ -451,7 +451,7 @@ fn equal_worlds_give_equal_versions_and_share_bytes() {
     assert!(
         a.resources
             .values()
-            .flat_map(Resources::values)
+            .flat_map(XdsResourceSet::values)
             .all(|r| r.version.split(' ').next().unwrap().len() == 16)
     );
     let world = east_a.world();
@@ -479,7 +479,7 @@ fn hostnames_are_replaced_by_their_resolved_addresses() {
     west.names.insert("backend.test".into(), "127.0.2.10".parse().unwrap());
     east.names.insert("ingress.test".into(), "127.0.2.2".parse().unwrap());
     assert_eq!(west.plan("backend-1").listeners[INBOUND].socket.to_string(), "127.0.2.10:8080");
-    let sockets = |plan: Plan| -> Vec<String> {
+    let sockets = |plan: ProxyConfigPlan| -> Vec<String> {
         let groups = plan.endpoints[BACKEND_WEST].groups.clone();
         groups.into_iter().flat_map(|g| g.endpoints).map(|e| e.socket.to_string()).collect()
     };
@@ -489,7 +489,7 @@ fn hostnames_are_replaced_by_their_resolved_addresses() {
 
 #[test]
 fn with_spire_a_proxy_asks_the_agent_of_its_machine() {
-    use ursa_zone_envoy::{names::SPIRE_AGENT, plan::cluster::Members};
+    use ursa_zone_envoy::{names::SPIRE_AGENT, plan::cluster::ClusterDiscovery};
 
     let (_, mut west) = demo();
     west.put_identity_with(json!({"type": "Spire", "spire": {"agent": {"timeout": "3s"}}}), true);
@@ -501,7 +501,7 @@ fn with_spire_a_proxy_asks_the_agent_of_its_machine() {
         "the zone's own certificate is not sent"
     );
     let agent = &plan.clusters[SPIRE_AGENT];
-    assert_eq!(agent.members, Members::Pipe("/tmp/spire-agent/public/api.sock".into()));
+    assert_eq!(agent.members, ClusterDiscovery::Pipe("/tmp/spire-agent/public/api.sock".into()));
     assert_eq!(agent.connect_timeout.as_secs(), 3);
 
     let stream = ursa_zone_world::proxy::NewStream {
@@ -511,6 +511,6 @@ fn with_spire_a_proxy_asks_the_agent_of_its_machine() {
     west.connect_as("backend-1", stream);
     assert_eq!(
         west.plan("backend-1").clusters[SPIRE_AGENT].members,
-        Members::Pipe("/run/agent.sock".into())
+        ClusterDiscovery::Pipe("/run/agent.sock".into())
     );
 }

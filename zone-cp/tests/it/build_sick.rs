@@ -4,7 +4,7 @@ use envoy_types::pb::envoy::{config::cluster::v3::Cluster, extensions::transport
 use prost::Message;
 use serde_json::json;
 use ursa_model::{Kind, labels, proxy_faults::DISCONNECTED};
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_xds::snapshot::XdsType;
 
 use crate::{
@@ -39,7 +39,7 @@ pub fn zone(faults: [(&str, &str); 2]) -> Zone {
 }
 
 pub fn cluster(zone: &mut Zone) -> Cluster {
-    let snapshot = zone.snapshot("frontend-1", &Encoder::default());
+    let snapshot = zone.snapshot("frontend-1", &ProxyConfigEncoder::default());
     Cluster::decode(&snapshot.of(XdsType::Cluster)[BACKEND_EAST].bytes[..]).unwrap()
 }
 

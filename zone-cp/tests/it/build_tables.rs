@@ -8,16 +8,16 @@ use std::{
 use serde_json::json;
 use ursa_model::Kind;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_world::{
-    demand::{Demand, OwnPorts},
-    proxy::{Files, ProxyId},
-    world::World,
+    demand::{OnDemandState, OwnPorts},
+    proxy::{ProxyId, SidecarFiles},
+    world::ZoneSnapshot,
 };
 use ursa_zone_xds::{
-    Generator,
-    machine::{Action, Event, Machine},
-    snapshot::{Name, ProxySnapshot, XdsType},
+    ProxyConfigGenerator,
+    machine::{AdsAction, AdsEvent, AdsStateMachine},
+    snapshot::{ProxySnapshot, XdsName, XdsType},
 };
 
 use crate::support::{MESH, Zone, spiffe_id};
@@ -36,7 +36,7 @@ fn zone(services: usize) -> Zone {
     let mut zone = Zone::new("east");
     let listener = json!({"type": "ZoneIngress", "address": "10.0.0.1", "port": 10001, "name": "ingress"});
     zone.put_dataplane("ingress", "zone-ingress", json!({"address": "10.0.0.1", "listeners": [listener]}));
-    zone.connect("ingress", Files::default());
+    zone.connect("ingress", SidecarFiles::default());
     for service in 0..services {
         let (name, ports) = (
             format!("svc-{service}"),
@@ -48,13 +48,13 @@ fn zone(services: usize) -> Zone {
     zone
 }
 
-fn build(world: &World, ingress: Option<OwnPorts>) -> ProxySnapshot {
-    let demand = Demand {
+fn build(world: &ZoneSnapshot, ingress: Option<OwnPorts>) -> ProxySnapshot {
+    let demand = OnDemandState {
         has_all: true,
         ingress,
-        ..Demand::default()
+        ..OnDemandState::default()
     };
-    Encoder::default()
+    ProxyConfigEncoder::default()
         .generate(world, &ProxyId::new(MESH, "ingress"), Some(&demand), None)
         .unwrap()
         .0
@@ -69,7 +69,7 @@ fn called(services: usize) -> Option<OwnPorts> {
     })
 }
 
-fn versions(snapshot: &ProxySnapshot) -> BTreeMap<(XdsType, Name), Arc<str>> {
+fn versions(snapshot: &ProxySnapshot) -> BTreeMap<(XdsType, XdsName), Arc<str>> {
     let of = |kind| {
         snapshot
             .of(kind)
@@ -119,13 +119,13 @@ fn large_zone_ingress_omits_clusters_only_for_uncalled_ports_without_policies() 
 }
 
 /// Accepts every response that follows from an event. Returns the number of resources in them.
-fn accept_all(machine: &mut Machine, event: Event) -> usize {
+fn accept_all(machine: &mut AdsStateMachine, event: AdsEvent) -> usize {
     let (mut events, mut count) = (VecDeque::from([event]), 0);
     while let Some(event) = events.pop_front() {
         for action in machine.handle(event) {
-            let Action::Send { kind, response, .. } = action else { continue };
+            let AdsAction::Send { kind, response, .. } = action else { continue };
             count += response.sent.iter().count();
-            events.push_back(Event::Request(DeltaDiscoveryRequest {
+            events.push_back(AdsEvent::Request(DeltaDiscoveryRequest {
                 type_url: kind.type_url().into(),
                 response_nonce: response.head.nonce,
                 ..DeltaDiscoveryRequest::default()
@@ -137,10 +137,10 @@ fn accept_all(machine: &mut Machine, event: Event) -> usize {
 
 #[test]
 fn new_instance_sends_its_table_and_the_endpoints_of_a_called_port() {
-    let (mut zone, mut machine) = (zone(101), Machine::new());
+    let (mut zone, mut machine) = (zone(101), AdsStateMachine::new());
     let mut world = zone.world();
     let mut snapshot = Arc::new(build(&world, called(70)));
-    accept_all(&mut machine, Event::Snapshot(snapshot.clone()));
+    accept_all(&mut machine, AdsEvent::Snapshot(snapshot.clone()));
     for kind in XdsType::ALL {
         let request = DeltaDiscoveryRequest {
             type_url: kind.type_url().into(),
@@ -152,13 +152,13 @@ fn new_instance_sends_its_table_and_the_endpoints_of_a_called_port() {
                 .collect(),
             ..DeltaDiscoveryRequest::default()
         };
-        accept_all(&mut machine, Event::Request(request));
+        accept_all(&mut machine, AdsEvent::Request(request));
     }
     for service in 0..101 {
         put_instance(&mut zone, service, 2);
         world = zone.next_world(&world);
         snapshot = Arc::new(snapshot.with_endpoints_of(&world, world.mesh(MESH).unwrap()).unwrap());
-        let sent = accept_all(&mut machine, Event::Snapshot(snapshot.clone()));
+        let sent = accept_all(&mut machine, AdsEvent::Snapshot(snapshot.clone()));
         assert_eq!(
             (sent, machine.runs_all()),
             (if service < 70 { 3 } else { 1 }, true),
@@ -168,15 +168,15 @@ fn new_instance_sends_its_table_and_the_endpoints_of_a_called_port() {
     let (whole, changes) = (build(&world, called(70)), machine.changes());
     assert_eq!(versions(&snapshot), versions(&whole));
     assert_eq!(
-        (accept_all(&mut machine, Event::Snapshot(whole.into())), machine.changes()),
+        (accept_all(&mut machine, AdsEvent::Snapshot(whole.into())), machine.changes()),
         (0, changes)
     );
 
     put_instance(&mut zone, 0, 3);
-    let actions = machine.handle(Event::Snapshot(build(&zone.next_world(&world), called(70)).into()));
+    let actions = machine.handle(AdsEvent::Snapshot(build(&zone.next_world(&world), called(70)).into()));
     let sends_table = actions
         .iter()
-        .any(|action| matches!(action, Action::Send { kind: XdsType::Filter, .. }));
+        .any(|action| matches!(action, AdsAction::Send { kind: XdsType::Filter, .. }));
     assert!(
         sends_table && machine.awaits_only_endpoints(),
         "a table does not wait for endpoints, which may never pause"

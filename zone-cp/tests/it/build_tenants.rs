@@ -6,7 +6,7 @@
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, labels, role};
-use ursa_zone_envoy::Plan;
+use ursa_zone_envoy::ProxyConfigPlan;
 
 use crate::{
     hostile::{Policy, arb_policy},
@@ -99,8 +99,8 @@ fn zone(has_tenant: bool) -> Zone {
     zone
 }
 
-fn plans(zone: &mut Zone) -> [Plan; 2] {
-    ["pod.shop.east", "pod.bank.east"].map(|proxy| Plan {
+fn plans(zone: &mut Zone) -> [ProxyConfigPlan; 2] {
+    ["pod.shop.east", "pod.bank.east"].map(|proxy| ProxyConfigPlan {
         // Each test zone issues its own certificates.
         secrets: Default::default(),
         ..zone.plan(proxy)

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, kind::hostname_generator, labels};
 use ursa_zone_envoy::{
-    Encoder,
+    ProxyConfigEncoder,
     plan::{
-        Cluster, Plan,
-        cluster::Members,
-        listener::{Handler, Source},
+        ClusterPlan, ProxyConfigPlan,
+        cluster::ClusterDiscovery,
+        listener::{ConnectionHandler, ConnectionSource},
     },
 };
 use ursa_zone_world::proxy::NewStream;
@@ -42,7 +42,7 @@ fn redirected(of_proxy: Value) -> Zone {
     zone
 }
 
-fn called(plan: &Plan) -> Vec<String> {
+fn called(plan: &ProxyConfigPlan) -> Vec<String> {
     let names = plan.names.as_ref().expect("its application calls by name");
     names.all.iter().map(|(name, _)| name.to_string()).collect()
 }
@@ -74,20 +74,24 @@ fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
     {
         let listener = &plan.listeners[listener];
         assert_eq!(listener.socket.to_string(), format!("{address}:8080"));
-        assert_eq!(listener.source, Source::HandedOver);
+        assert_eq!(listener.source, ConnectionSource::HandedOver);
     }
     let outbound = &plan.listeners[OUTBOUND];
     assert_eq!(
         (outbound.socket.to_string().as_str(), outbound.source),
-        ("127.0.0.1:15001", Source::Redirected)
+        ("127.0.0.1:15001", ConnectionSource::Redirected)
     );
     let targets = outbound.chains.iter().map(|chain| match &chain.handler {
-        Handler::Tcp(tcp) => (chain.addresses.len(), &plan.clusters[&tcp.targets[0].cluster].members),
-        Handler::Http(_) => panic!("{chain:?}"),
+        ConnectionHandler::Tcp(tcp) => (chain.addresses.len(), &plan.clusters[&tcp.targets[0].cluster].members),
+        ConnectionHandler::Http(_) => panic!("{chain:?}"),
     });
     assert_eq!(
         targets.collect::<Vec<_>>(),
-        [(0, &Members::Nobody), (3, &Members::Nobody), (0, &Members::OriginalDestination)]
+        [
+            (0, &ClusterDiscovery::Nobody),
+            (3, &ClusterDiscovery::Nobody),
+            (0, &ClusterDiscovery::OriginalDestination)
+        ]
     );
     assert_eq!(
         outbound.chains[0].port,
@@ -104,7 +108,7 @@ fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
 #[test]
 fn proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
     let mut zone = east(&Addresses::default());
-    let outbounds = |plan: &Plan| {
+    let outbounds = |plan: &ProxyConfigPlan| {
         let outbounds = [BACKEND_EAST, BACKEND_WEST].into_iter().filter_map(|name| plan.listeners.get(name));
         outbounds.map(|listener| (listener.source, listener.socket.ip)).collect::<Vec<_>>()
     };
@@ -125,7 +129,7 @@ fn proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
         all.len() == 2
             && all
                 .iter()
-                .all(|(source, ip)| *source == Source::OwnSocket && ip.to_string().starts_with("241.")),
+                .all(|(source, ip)| *source == ConnectionSource::OwnSocket && ip.to_string().starts_with("241.")),
         "{all:?}"
     );
     assert!(!plan.listeners.contains_key(OUTBOUND));
@@ -155,7 +159,7 @@ fn reachable_backends_limit_the_outbounds() {
     let plan = zone.plan("frontend-1");
     assert_eq!(called(&plan), ["backend.svc.west.mesh.local"]);
     assert!(!plan.listeners.contains_key(BACKEND_EAST));
-    let snapshot = zone.snapshot("frontend-1", &Encoder::default());
+    let snapshot = zone.snapshot("frontend-1", &ProxyConfigEncoder::default());
     assert_eq!(snapshot.names, plan.names);
 }
 
@@ -166,7 +170,8 @@ fn passthrough_policy_decides_what_leaves_the_mesh() {
         zone.put_policy(Kind::MeshPassthrough, "out", json!({"default": conf}));
         let plan = zone.plan("frontend-1");
         assert!(plan.listeners.contains_key(BACKEND_EAST), "the mesh is not outside");
-        let leads_out = |(name, cluster): (&String, &Cluster)| (cluster.members == Members::OriginalDestination).then(|| name.clone());
+        let leads_out =
+            |(name, cluster): (&String, &ClusterPlan)| (cluster.members == ClusterDiscovery::OriginalDestination).then(|| name.clone());
         let ways_out: Vec<String> = plan.clusters.iter().filter_map(leads_out).collect();
         (ways_out, plan.listeners[OUTBOUND].chains.len())
     };
@@ -184,7 +189,12 @@ fn policies_apply_to_a_proxy_without_inbounds() {
     let proxying = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
     zone.put_dataplane("job-1", "job", json!({"address": "198.18.0.20", "transparentProxying": proxying}));
     zone.issue("job-1", "job");
-    let ways_out = |plan: &Plan| plan.clusters.values().filter(|c| c.members == Members::OriginalDestination).count();
+    let ways_out = |plan: &ProxyConfigPlan| {
+        plan.clusters
+            .values()
+            .filter(|c| c.members == ClusterDiscovery::OriginalDestination)
+            .count()
+    };
     assert_eq!(ways_out(&zone.plan("job-1")), 1);
     zone.put_policy(Kind::MeshPassthrough, "out", json!({"default": {"passthroughMode": "None"}}));
     assert_eq!(ways_out(&zone.plan("job-1")), 0);
@@ -194,10 +204,10 @@ fn policies_apply_to_a_proxy_without_inbounds() {
 /// to the proxy.
 #[test]
 fn undeclared_ports_are_closed_only_if_inbounds_require_mtls() {
-    let leads_to = |plan: &Plan| {
+    let leads_to = |plan: &ProxyConfigPlan| {
         let members = ["ipv4", "ipv6"].map(|family| {
             let listener = &plan.listeners[&format!("self_transparentproxy_passthrough_inbound_{family}")];
-            let Handler::Tcp(tcp) = &listener.chains[1].handler else {
+            let ConnectionHandler::Tcp(tcp) = &listener.chains[1].handler else {
                 panic!("{listener:?}")
             };
             plan.clusters[&tcp.targets[0].cluster].members.clone()
@@ -207,9 +217,12 @@ fn undeclared_ports_are_closed_only_if_inbounds_require_mtls() {
     };
     let both = json!({"ipFamilyMode": "DualStack"});
     let mut zone = redirected(both.clone());
-    assert_eq!(leads_to(&zone.plan("frontend-1")), [Members::Nobody, Members::Nobody]);
+    assert_eq!(
+        leads_to(&zone.plan("frontend-1")),
+        [ClusterDiscovery::Nobody, ClusterDiscovery::Nobody]
+    );
     zone.put_policy(Kind::MeshTLS, "open", json!({"rules": [{"default": {"mode": "Permissive"}}]}));
-    let open = [Members::OriginalDestination, Members::OriginalDestination];
+    let open = [ClusterDiscovery::OriginalDestination, ClusterDiscovery::OriginalDestination];
     assert_eq!(leads_to(&zone.plan("frontend-1")), open);
 
     let mut zone = redirected(both);
@@ -265,7 +278,7 @@ fn delegated_gateway_calls_services_and_passes_inbound_traffic_through() {
     let through = &plan.clusters[inbound];
     assert_eq!(
         (&through.members, through.source),
-        (&Members::OriginalDestination, Some("127.0.0.6".parse().unwrap()))
+        (&ClusterDiscovery::OriginalDestination, Some("127.0.0.6".parse().unwrap()))
     );
     let backend = &plan.clusters[BACKEND_WEST];
     assert!(backend.tls.is_some(), "it has an identity, by its labels");
@@ -288,14 +301,14 @@ fn without_redirection_nothing_is_called_by_name() {
 
 #[test]
 fn rule_of_a_route_has_its_own_timeout() {
-    use ursa_zone_envoy::plan::route::Action;
+    use ursa_zone_envoy::plan::route::RouteActionPlan;
     let mut zone = redirected(json!({}));
     let rules = json!([{"matches": [{"path": {"type": "Exact", "value": "/slow"}}], "default": {"requestTimeout": "90s"}}]);
     let to = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}});
     zone.put_policy(Kind::MeshHTTPRoute, "slow", json!({"to": [{"targetRef": to, "rules": rules}]}));
     let plan = zone.plan("frontend-1");
     let seconds = plan.routes[BACKEND_EAST].routes.iter().map(|route| match &route.action {
-        Action::Forward(forward) => forward.timeout.map(|timeout| timeout.as_secs()),
+        RouteActionPlan::Forward(forward) => forward.timeout.map(|timeout| timeout.as_secs()),
         _ => None,
     });
     assert_eq!(Vec::from_iter(seconds), [Some(90), Some(15)]);
@@ -317,10 +330,10 @@ fn collector_with_a_name_of_the_mesh_is_called_like_a_service() {
     let (inside, outside) = (plan("Backend.svc.mesh.local", 8080), plan("otel.example.com", 8080));
     let missing = plan("backend.svc.mesh.local", 81);
     for name in ["system_meshtrace_otel_otel", "system_meshaccesslog_otel_otel"] {
-        assert_eq!(inside.clusters[name].members, Members::Eds);
+        assert_eq!(inside.clusters[name].members, ClusterDiscovery::Eds);
         assert_eq!(inside.clusters[name].tls, inside.clusters[BACKEND_EAST].tls);
-        assert!(matches!(outside.clusters[name].members, Members::Outside(_)));
-        assert_eq!(missing.clusters[name].members, Members::Nobody);
+        assert!(matches!(outside.clusters[name].members, ClusterDiscovery::Outside(_)));
+        assert_eq!(missing.clusters[name].members, ClusterDiscovery::Nobody);
     }
     assert!(missing.warnings[0].contains("no service backend.svc.mesh.local with port 81"));
 }

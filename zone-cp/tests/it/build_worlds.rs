@@ -1,4 +1,4 @@
-//! Tests that proxy configurations can be built from any `World` snapshot: nothing panics, every plan is complete and can be encoded, and
+//! Tests that proxy configurations can be built from any `ZoneSnapshot`: nothing panics, every plan is complete and can be encoded, and
 //! the result depends only on the snapshot.
 
 #![allow(clippy::unwrap_used)]
@@ -27,19 +27,19 @@ use prost::Message;
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, labels};
 use ursa_zone_envoy::{
-    Encoder, build, build_tracked, plan,
+    ProxyConfigEncoder, build, build_tracked, plan,
     plan::check::check,
     plan_tracked,
     snapshot::{ProxySnapshot, XdsType},
 };
 use ursa_zone_world::{
-    addresses::Socket,
-    changes::Topic,
+    addresses::IpAndPort,
+    changes::DependencyTopic,
     proxy::ProxyId,
     services::{is_local, selects},
-    world::World,
+    world::ZoneSnapshot,
 };
-use ursa_zone_xds::{Generator, names};
+use ursa_zone_xds::{ProxyConfigGenerator, names};
 
 fn any_zone() -> impl Strategy<Value = Zone> {
     static ADDRESSES: OnceLock<Vec<String>> = OnceLock::new();
@@ -51,14 +51,14 @@ fn any_zone() -> impl Strategy<Value = Zone> {
     arb_zone(addresses, &[0, 80, 81, 8080, 49151, 70_000])
 }
 
-fn socket(ip: &str, port: u16) -> Socket {
-    Socket {
+fn socket(ip: &str, port: u16) -> IpAndPort {
+    IpAndPort {
         ip: ip.parse().unwrap(),
         port,
     }
 }
 
-fn all_snapshots(world: &World, encoder: &Encoder) -> BTreeMap<&'static str, ProxySnapshot> {
+fn all_snapshots(world: &ZoneSnapshot, encoder: &ProxyConfigEncoder) -> BTreeMap<&'static str, ProxySnapshot> {
     PROXIES
         .into_iter()
         .filter_map(|p| Some((p, build(world, &ProxyId::new(MESH, p), encoder)?)))
@@ -138,7 +138,7 @@ proptest! {
             let id = ProxyId::new(MESH, proxy);
             let Some(plan) = plan(&world, &id) else { continue };
             prop_assert_eq!(check(&plan), Vec::<String>::new());
-            let snapshot = build(&world, &id, &Encoder::default()).unwrap();
+            let snapshot = build(&world, &id, &ProxyConfigEncoder::default()).unwrap();
             prop_assert_eq!(snapshot.of(XdsType::Listener).len(), plan.listeners.len());
             for (kind, resources) in &snapshot.resources {
                 for (name, resource) in resources.iter() {
@@ -152,10 +152,10 @@ proptest! {
     #[test]
     fn shared_encoder_output_equals_a_fresh_encoders(zone in any_zone(), order in Just(PROXIES).prop_shuffle()) {
         let mut zone = zone;
-        let (world, encoder) = (zone.world(), Encoder::default());
+        let (world, encoder) = (zone.world(), ProxyConfigEncoder::default());
         for proxy in order {
             let built = |encoder| Some(content(&[(proxy, build(&world, &ProxyId::new(MESH, proxy), encoder)?)].into()));
-            let fresh = Encoder::default();
+            let fresh = ProxyConfigEncoder::default();
             prop_assert_eq!(built(&encoder), built(&fresh));
         }
     }
@@ -171,23 +171,23 @@ proptest! {
             spec["state"] = "Unavailable".into();
             zone.put_raw(Kind::MeshService, MESH, service.name(), service.labels.clone(), spec, service.status_value());
         }
-        let built = |world: &World| content(&all_snapshots(world, &Encoder::default()));
+        let built = |world: &ZoneSnapshot| content(&all_snapshots(world, &ProxyConfigEncoder::default()));
         prop_assert_eq!(built(&available), built(&zone.world()));
     }
 
     #[test]
     fn versions_depend_on_the_content_alone(zone in any_zone(), other in any_zone()) {
         let (mut zone, mut other) = (zone, other);
-        let encoder = Encoder::default();
+        let encoder = ProxyConfigEncoder::default();
         let first = content(&all_snapshots(&zone.world(), &encoder));
-        // Between the two compared builds, build the configurations of a different `World` with the same cache.
+        // Between the two compared builds, build the configurations of a different `ZoneSnapshot` with the same cache.
         all_snapshots(&other.world(), &encoder);
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &encoder)));
-        prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &Encoder::default())));
+        prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &ProxyConfigEncoder::default())));
 
         // Add resources that no proxy here depends on: an unused remote service, a policy for other proxies, and a second mesh. Only a proxy that
         // calls all services by name depends on every service.
-        let named = |zone: &mut Zone, encoder: &Encoder| {
+        let named = |zone: &mut Zone, encoder: &ProxyConfigEncoder| {
             let mut all = all_snapshots(&zone.world(), encoder);
             all.retain(|_, snapshot| snapshot.names.is_none());
             content(&all)
@@ -229,7 +229,7 @@ proptest! {
         let second = zone.next_world(&first);
         // Use one encoder for both snapshots, as the server does. Its cache then holds the shared parts of the first snapshot's
         // configurations.
-        let encoder = Encoder::default();
+        let encoder = ProxyConfigEncoder::default();
         for name in PROXIES {
             let proxy = ProxyId::new(MESH, name);
             let Some((before, reads)) = plan_tracked(&first, &proxy, &encoder) else { continue };
@@ -255,13 +255,13 @@ proptest! {
         let before = all_snapshots(&first, &encoder);
         let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), None, before.get(name))?.0));
         let followed = PROXIES.into_iter().filter_map(after).collect();
-        prop_assert_eq!(content(&followed), content(&all_snapshots(&anew, &Encoder::default())));
+        prop_assert_eq!(content(&followed), content(&all_snapshots(&anew, &ProxyConfigEncoder::default())));
     }
 
     #[test]
     fn endpoint_only_build_equals_a_full_build(zone in any_zone(), other in any_zone(), from in any::<usize>(), to in 0..PROXIES.len()) {
         let (mut zone, mut other) = (zone, other);
-        let (first, encoder) = (zone.world(), Encoder::default());
+        let (first, encoder) = (zone.world(), ProxyConfigEncoder::default());
         let before = PROXIES.map(|name| build_tracked(&first, &ProxyId::new(MESH, name), &encoder));
         // Replace one proxy with a copy of any Dataplane from either zone.
         let worlds = [&first, &other.world()];
@@ -271,11 +271,11 @@ proptest! {
         let second = zone.next_world(&first);
         let (Some(mesh), Some(changes)) = (second.mesh(MESH), second.changes.get(MESH)) else { return Ok(()) };
         for (name, (snapshot, reads)) in PROXIES.into_iter().zip(before).filter_map(|(name, built)| Some((name, built?))) {
-            if !reads.clone().into_topics().intersection(&changes.topics).all(Topic::is_of_endpoints) {
+            if !reads.clone().into_topics().intersection(&changes.topics).all(DependencyTopic::is_of_endpoints) {
                 continue;
             }
             let Some(alone) = snapshot.with_endpoints_of(&second, mesh) else { continue };
-            let (whole, whole_reads) = build_tracked(&second, &ProxyId::new(MESH, name), &Encoder::default()).unwrap();
+            let (whole, whole_reads) = build_tracked(&second, &ProxyId::new(MESH, name), &ProxyConfigEncoder::default()).unwrap();
             prop_assert_eq!((&alone.warnings, alone.zone_revision, reads), (&whole.warnings, whole.zone_revision, whole_reads));
             prop_assert_eq!(content(&[(name, alone)].into()), content(&[(name, whole)].into()));
         }
@@ -292,13 +292,13 @@ fn endpoint_only_build_is_used_unless_warnings_change() {
         zone.put_dataplane("caller-1", "caller", networking);
         zone.issue("caller-1", "caller");
         let (first, caller) = (zone.world(), ProxyId::new(MESH, "caller-1"));
-        let before = build(&first, &caller, &Encoder::default()).unwrap();
+        let before = build(&first, &caller, &ProxyConfigEncoder::default()).unwrap();
         let mut moved_to = |address: &str| {
             let inbound = json!([{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]);
             zone.put_dataplane("backend-1", "backend", json!({"address": address, "inbound": inbound}));
             let world = zone.next_world(&first);
             let alone = before.with_endpoints_of(&world, world.mesh(MESH).unwrap());
-            (alone, build(&world, &caller, &Encoder::default()).unwrap())
+            (alone, build(&world, &caller, &ProxyConfigEncoder::default()).unwrap())
         };
         let versions = |snapshot: ProxySnapshot| content(&[("caller-1", snapshot)].into());
         let (alone, whole) = moved_to("10.0.0.9");
@@ -326,11 +326,13 @@ fn change_rebuilds_only_the_proxies_that_read_it() {
         .map(|name| {
             (
                 name,
-                plan_tracked(&first, &ProxyId::new(MESH, name), &Encoder::default()).unwrap().1,
+                plan_tracked(&first, &ProxyId::new(MESH, name), &ProxyConfigEncoder::default())
+                    .unwrap()
+                    .1,
             )
         })
         .collect();
-    let concerned = |second: &World| -> Vec<&str> {
+    let concerned = |second: &ZoneSnapshot| -> Vec<&str> {
         reads
             .iter()
             .filter(|(_, r)| second.changes.get(MESH).is_some_and(|changes| r.is_concerned(changes)))
@@ -381,7 +383,7 @@ fn change_rebuilds_only_the_proxies_that_read_it() {
         );
     }
     let before = pods.world();
-    let (_, of_caller) = plan_tracked(&before, &ProxyId::new(MESH, "caller-1"), &Encoder::default()).unwrap();
+    let (_, of_caller) = plan_tracked(&before, &ProxyId::new(MESH, "caller-1"), &ProxyConfigEncoder::default()).unwrap();
     for (workload, is_called) in [("other", false), ("backend", true)] {
         let mut moved = pods.clone();
         moved.put_dataplane(
@@ -431,7 +433,7 @@ fn unresponsive_ingresses_get_the_lowest_priority() {
         .iter()
         .for_each(|name| zone.issue(&format!("{name}-1"), name));
     let first = zone.world();
-    let has = |world: &World, proxy: &str| {
+    let has = |world: &ZoneSnapshot, proxy: &str| {
         let plan = plan(world, &ProxyId::new(MESH, proxy)).unwrap();
         let groups = plan.endpoints.values().flat_map(|endpoints| endpoints.groups.clone());
         groups.map(|group| (group.zone, group.priority)).collect::<Vec<_>>()
@@ -452,7 +454,9 @@ fn unresponsive_ingresses_get_the_lowest_priority() {
     assert_eq!(has(&world, "all-1"), is(&[("east", 0), ("north", 1), ("west", 2)]));
     assert_eq!(has(&world, "west-1"), is(&[("west", 1)]), "there is no other");
     let concerned = |proxy: &str| {
-        let reads = plan_tracked(&first, &ProxyId::new(MESH, proxy), &Encoder::default()).unwrap().1;
+        let reads = plan_tracked(&first, &ProxyId::new(MESH, proxy), &ProxyConfigEncoder::default())
+            .unwrap()
+            .1;
         reads.is_concerned(&world.changes[MESH])
     };
     assert_eq!([concerned("all-1"), concerned("west-1"), concerned("own-1")], [true, true, false]);
@@ -480,8 +484,8 @@ fn outbound_is_rebuilt_only_when_its_inputs_change() {
     let outbound =
         json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": 8080}}]);
     zone.put_dataplane("caller-1", "caller", json!({"address": "10.0.0.2", "outbound": outbound}));
-    let (encoder, caller) = (Encoder::default(), ProxyId::new(MESH, "caller-1"));
-    let port = |world: &World| plan_tracked(world, &caller, &encoder).unwrap().0.shared.ports[0].clone();
+    let (encoder, caller) = (ProxyConfigEncoder::default(), ProxyId::new(MESH, "caller-1"));
+    let port = |world: &ZoneSnapshot| plan_tracked(world, &caller, &encoder).unwrap().0.shared.ports[0].clone();
     let first = zone.world();
     let made = port(&first);
 

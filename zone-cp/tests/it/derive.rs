@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
 use ursa_model::{
     Kind, Labels, ResourceKey, Timestamp, ZoneName,
-    labels::{Site, computed},
+    labels::{WritingControlPlane, computed},
 };
-use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
+use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 use ursa_zone_cp::{
-    connections::{Connected, Connections},
+    connections::{ConnectedProxies, ProxyRegistry},
     derive::derive,
-    issuer::Issuer,
+    issuer::CertificateIssuer,
 };
 use ursa_zone_world::{
-    proxy::{Advertised, NewStream, ProxyId},
-    world::{Inputs, World},
+    proxy::{AdvertisedAddress, NewStream, ProxyId},
+    world::{SnapshotInputs, ZoneSnapshot},
 };
 
 mod authorities;
@@ -25,10 +25,10 @@ mod rotation;
 mod signing;
 
 struct Zone {
-    state: State,
+    state: StoreState,
     index: u64,
-    world: World,
-    connections: Connections,
+    world: ZoneSnapshot,
+    connections: ProxyRegistry,
     problems: Vec<String>,
     unsigned: BTreeMap<ResourceKey, String>,
 }
@@ -42,38 +42,38 @@ impl Zone {
     fn new() -> Self {
         let zone: ZoneName = "west".parse().unwrap();
         let mut z = Self {
-            state: State::default(),
+            state: StoreState::default(),
             index: 0,
-            world: World::empty(zone),
-            connections: Connections::default(),
+            world: ZoneSnapshot::empty(zone),
+            connections: ProxyRegistry::default(),
             problems: Vec::new(),
             unsigned: BTreeMap::new(),
         };
-        z.run(Command::Init { history: HistoryId(1) });
+        z.run(StoreCommand::Init { history: HistoryId(1) });
         z.apply(vec![put(Kind::Mesh, "default", json!({}), &[("kuma.io/origin", "global")])]);
         z
     }
 
-    fn run(&mut self, command: Command) {
+    fn run(&mut self, command: StoreCommand) {
         self.index += 1;
         self.state.apply(self.index, &command);
     }
 
-    fn apply(&mut self, ops: Vec<Op>) {
+    fn apply(&mut self, ops: Vec<WriteOp>) {
         let set = Changeset::each(RequestId(u128::from(self.index) + 10), Timestamp(self.index), ops);
-        self.run(Command::Change(set));
+        self.run(StoreCommand::Change(set));
     }
 
     /// Derives resources until nothing changes, and returns the number of rounds.
     fn settle(&mut self, now: Timestamp) -> usize {
         for round in 0..10 {
             self.problems.clear();
-            let inputs = Inputs {
+            let inputs = SnapshotInputs {
                 unsigned: self.unsigned.clone(),
-                ..Inputs::default()
+                ..SnapshotInputs::default()
             };
             self.world = self.world.next(self.state.view(), inputs, Arc::default(), &mut self.problems);
-            let connected: Connected = self.connections.now();
+            let connected: ConnectedProxies = self.connections.now();
             let ops = derive(&self.world, self.state.view(), &connected, now, &mut self.problems);
             if ops.is_empty() {
                 return round;
@@ -91,34 +91,41 @@ impl Zone {
     }
 }
 
-fn put(kind: Kind, name: &str, spec: Value, labels: &[(&str, &str)]) -> Op {
+fn put(kind: Kind, name: &str, spec: Value, labels: &[(&str, &str)]) -> WriteOp {
     let labels: Labels = labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
     let spec = (kind.descriptor().canonical)(spec).unwrap();
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key: key(kind, name),
         labels,
         spec,
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
-fn dataplane(name: &str, workload: &str, networking: Value) -> Op {
+fn dataplane(name: &str, workload: &str, networking: Value) -> WriteOp {
     let labels = Labels::from([("kuma.io/workload".into(), workload.into())]);
-    let labels = computed(Site::Zone("west"), Kind::Dataplane, "default", name, labels, Some((false, false)));
+    let labels = computed(
+        WritingControlPlane::Zone("west"),
+        Kind::Dataplane,
+        "default",
+        name,
+        labels,
+        Some((false, false)),
+    );
     let spec = (Kind::Dataplane.descriptor().canonical)(json!({ "networking": networking })).unwrap();
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key: key(Kind::Dataplane, name),
         labels,
         spec,
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
-fn backend(name: &str, address: &str) -> Op {
+fn backend(name: &str, address: &str) -> WriteOp {
     dataplane(
         name,
         "backend",
@@ -126,7 +133,7 @@ fn backend(name: &str, address: &str) -> Op {
     )
 }
 
-fn identity(selects: Value) -> Op {
+fn identity(selects: Value) -> WriteOp {
     let spec = json!({
         "selector": {"dataplane": {"matchLabels": selects}},
         "spiffeID": {"trustDomain": "{{ .Mesh }}.{{ .Zone }}.mesh.local", "path": "/workload/{{ .Workload }}"},
@@ -187,7 +194,7 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
     assert_eq!(target(&z), 8080);
     z.apply(
         ["backend-2", "backend-3", "backend-4"]
-            .map(|name| Op::delete(key(Kind::Dataplane, name)))
+            .map(|name| WriteOp::delete(key(Kind::Dataplane, name)))
             .into(),
     );
     z.settle(Timestamp(8));
@@ -208,7 +215,7 @@ fn user_written_service_gets_the_same_derived_fields() {
         assert_eq!(own.pointer(field).unwrap(), generated.pointer(field).unwrap(), "{field}");
     }
     assert_eq!((&own["spec"]["ports"], &own["labels"]["team"]), (&ports, &json!("a")));
-    z.apply(vec![Op::delete(key(Kind::Dataplane, "backend-1"))]);
+    z.apply(vec![WriteOp::delete(key(Kind::Dataplane, "backend-1"))]);
     z.settle(Timestamp(6));
     z.settle(Timestamp(u64::from(u32::MAX)));
     assert_eq!(z.get(Kind::MeshService, "backend"), None);
@@ -282,7 +289,7 @@ fn ca_stays_when_its_identity_is_gone() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
-    z.apply(vec![Op::delete(key(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"))]);
+    z.apply(vec![WriteOp::delete(key(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"))]);
     z.settle(Timestamp(6));
     assert!(z.get(Kind::Secret, "identity-root-ca").is_some() && z.get(Kind::MeshTrust, "identity-fx89fx8cww447z7x").is_some());
 }
@@ -311,7 +318,7 @@ fn connected_ingress_publishes_its_address_unless_one_is_set_manually() {
     );
     z.apply(vec![by_hand]);
     let advertised = |port| NewStream {
-        advertised: Some(Advertised {
+        advertised: Some(AdvertisedAddress {
             address: "203.0.113.7".into(),
             port,
         }),
@@ -339,7 +346,7 @@ fn connected_ingress_publishes_its_address_unless_one_is_set_manually() {
     drop(first);
     z.settle(Timestamp(7));
     assert!(z.get(Kind::MeshZoneAddress, "zone-ingress").is_some());
-    z.apply(vec![Op::delete(key(Kind::Dataplane, "zone-ingress"))]);
+    z.apply(vec![WriteOp::delete(key(Kind::Dataplane, "zone-ingress"))]);
     z.settle(Timestamp(8));
     assert!(z.get(Kind::MeshZoneAddress, "zone-ingress").is_none());
 }
@@ -353,7 +360,7 @@ fn unusable_ingress_address_is_reported_and_not_published() {
         json!({"address": "127.0.2.2", "listeners": [{"type": "ZoneIngress", "port": 10001}]}),
     )]);
     let new = NewStream {
-        advertised: Some(Advertised {
+        advertised: Some(AdvertisedAddress {
             address: "0.0.0.0".into(),
             port: 0,
         }),
@@ -371,7 +378,7 @@ fn service_without_proxies_becomes_unavailable_and_is_deleted_after_the_grace_pe
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10")]);
     z.settle(Timestamp(1_000));
-    z.apply(vec![Op::delete(key(Kind::Dataplane, "backend-1"))]);
+    z.apply(vec![WriteOp::delete(key(Kind::Dataplane, "backend-1"))]);
     z.settle(Timestamp(2_000));
     assert_eq!(z.get(Kind::MeshService, "backend").unwrap()["spec"]["state"], "Unavailable");
     z.settle(Timestamp(2_000 + 3_599_999));
@@ -391,7 +398,7 @@ fn service_counts_zero_proxies_after_losing_its_last_one() {
     z.apply(vec![put(Kind::MeshService, "of-pods", spec, &of_cluster)]);
     for (op, count) in [
         (backend("backend-1", "127.0.2.10"), 1),
-        (Op::delete(key(Kind::Dataplane, "backend-1")), 0),
+        (WriteOp::delete(key(Kind::Dataplane, "backend-1")), 0),
     ] {
         z.apply(vec![op]);
         z.settle(Timestamp(1_000));
@@ -421,9 +428,9 @@ fn certificates_are_issued_to_connected_proxies_kept_and_renewed() {
     z.settle(Timestamp(5));
     let proxy = ProxyId::new("default", "backend-1");
     let connected = BTreeMap::from([(proxy.clone(), ())]);
-    let mut issuer = Issuer::default();
+    let mut issuer = CertificateIssuer::default();
     let t0 = OffsetDateTime::now_utc();
-    let mut update = |issuer: &mut Issuer, connected: &BTreeMap<ProxyId, ()>, now| {
+    let mut update = |issuer: &mut CertificateIssuer, connected: &BTreeMap<ProxyId, ()>, now| {
         issuer.update(&z.world, connected.keys(), now, &mut z.problems);
         issuer.svids().get(&proxy).cloned()
     };
@@ -454,7 +461,7 @@ fn renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() {
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
     let proxy = ProxyId::new("default", "backend-1");
-    let mut issuer = Issuer::default();
+    let mut issuer = CertificateIssuer::default();
     let t0 = OffsetDateTime::now_utc();
     issuer.update(&z.world, [&proxy].into_iter(), t0, &mut z.problems);
     let first = issuer.svids()[&proxy].clone();
@@ -486,9 +493,9 @@ fn changing_the_trust_domain_keeps_the_existing_trust() {
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
     let before = z.get(Kind::MeshTrust, "identity-fx89fx8cww447z7x").unwrap();
-    let Op::Put(mut changed) = identity(json!({})) else { panic!() };
+    let WriteOp::Put(mut changed) = identity(json!({})) else { panic!() };
     changed.spec["spiffeID"]["trustDomain"] = json!("other.local");
-    z.apply(vec![Op::Put(changed)]);
+    z.apply(vec![WriteOp::Put(changed)]);
     z.settle(Timestamp(6));
     assert_eq!(z.get(Kind::MeshTrust, "identity-fx89fx8cww447z7x").unwrap()["spec"], before["spec"]);
     let status = z.get(Kind::MeshIdentity, "identity-fx89fx8cww447z7x").unwrap()["status"].to_string();
@@ -546,7 +553,7 @@ fn global_trust_with_a_conflicting_name_is_kept_and_reported() {
     assert_eq!(z.problems, Vec::<String>::new());
 
     // Once the conflicting MeshTrust is deleted, the zone creates its own MeshTrust.
-    z.apply(vec![Op::delete(key(Kind::MeshTrust, NAME))]);
+    z.apply(vec![WriteOp::delete(key(Kind::MeshTrust, NAME))]);
     z.settle(Timestamp(7));
     let own = z.get(Kind::MeshTrust, NAME).unwrap();
     assert_eq!(
@@ -561,7 +568,7 @@ fn ca_with_a_missing_key_is_reported_and_not_regenerated() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);
     z.settle(Timestamp(5));
-    z.apply(vec![Op::delete(key(Kind::Secret, "identity-private-key"))]);
+    z.apply(vec![WriteOp::delete(key(Kind::Secret, "identity-private-key"))]);
     z.settle(Timestamp(6));
     assert!(z.get(Kind::Secret, "identity-private-key").is_none(), "a key of another CA");
     assert!(z.problems.iter().any(|p| p.contains("complete CA")), "{:?}", z.problems);

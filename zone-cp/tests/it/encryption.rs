@@ -13,7 +13,7 @@ use tokio::{
     net::TcpStream,
 };
 use ursa_model::Kind;
-use ursa_runtime::{lease::within, tasks::Tasks};
+use ursa_runtime::{lease::within, tasks::TaskGroup};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_test_kit::{network, patience, wait};
 
@@ -63,7 +63,7 @@ async fn keys_of_a_zone_are_readable_nowhere_on_its_disk() {
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     wait::until("it ends", async || program.0.try_wait().unwrap().is_some()).await;
 
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let store = Store::open(StoreConfig::new(&data, 1), Arc::new(RealDisk), &tasks).await.unwrap();
     let values: Vec<Vec<u8>> = store
         .view()

@@ -8,9 +8,9 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 use ursa_model::Kind;
-use ursa_questions::question::Respondent;
+use ursa_questions::question::QueryHandler;
 use ursa_test_kit::wait;
-use ursa_traffic::{Query, ledger::Flow};
+use ursa_traffic::{TrafficQuery, ledger::EdgeTraffic};
 
 use crate::{
     common::{MESH, put},
@@ -18,10 +18,10 @@ use crate::{
     life_support::{APPLICATION, INBOUND, Life, application, ask, until_answered_by},
 };
 
-async fn flows(life: &Life) -> Vec<Flow> {
-    let query = Query {
+async fn flows(life: &Life) -> Vec<EdgeTraffic> {
+    let query = TrafficQuery {
         window: 120,
-        ..Query::default()
+        ..TrafficQuery::default()
     };
     let answers = life.plane.as_ref().unwrap().inspection.traffic(query).await;
     answers.into_iter().flat_map(|window| window.unwrap().flows).collect()

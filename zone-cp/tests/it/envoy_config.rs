@@ -19,7 +19,7 @@ use tokio::{
 };
 use ursa_model::{Kind, labels};
 use ursa_test_kit::network;
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 
 /// How long the application takes for `/slow`.
 const SLOW: Duration = Duration::from_millis(1500);
@@ -61,7 +61,7 @@ struct Demo {
     pub(crate) a: Addresses,
     east: Zone,
     west: Zone,
-    encoder: Encoder,
+    encoder: ProxyConfigEncoder,
     ads_east: Ads,
     ads_west: Ads,
 }
@@ -113,7 +113,7 @@ async fn traffic_between_zones_follows_the_policies() {
     let mut demo = Demo {
         east: east(&a),
         west: west(&a),
-        encoder: Encoder::default(),
+        encoder: ProxyConfigEncoder::default(),
         ads_east: Ads::start().await,
         ads_west: Ads::start().await,
         a: a.clone(),
@@ -219,7 +219,7 @@ async fn traffic_between_zones_follows_the_policies() {
 pub(crate) struct OneZone {
     pub(crate) a: Addresses,
     pub(crate) zone: Zone,
-    encoder: Encoder,
+    encoder: ProxyConfigEncoder,
     ads: Ads,
     pub(crate) frontend: Envoy,
     pub(crate) backend: Envoy,
@@ -273,7 +273,7 @@ impl OneZone {
         let mut out = Self {
             a,
             zone,
-            encoder: Encoder::default(),
+            encoder: ProxyConfigEncoder::default(),
             ads,
             frontend,
             backend,

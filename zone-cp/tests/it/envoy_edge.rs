@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
-use ursa_state::events::Reason;
-use ursa_zone_cp::aging::Aging;
+use ursa_state::events::EventReason;
+use ursa_zone_cp::aging::CertExpiryWarnings;
 use ursa_zone_world::proxy::NewStream;
 
 use crate::{
@@ -104,14 +104,14 @@ fn bad_renewal_keeps_the_last_certificate_and_warns_of_its_expiry() {
             .unwrap(),
     );
     let bad = zone.next_world(&good);
-    let secrets = |world: &ursa_zone_world::world::World| world.mesh("default").unwrap().gateway_secrets.clone();
+    let secrets = |world: &ursa_zone_world::world::ZoneSnapshot| world.mesh("default").unwrap().gateway_secrets.clone();
     assert_eq!(secrets(&bad).certificate("shop"), Ok(secrets(&good).certificate("shop").unwrap()));
     assert!(secrets(&bad).refused_renewal("shop").is_some());
 
-    let (mut aging, end) = (Aging::default(), secrets(&good).certificate("shop").unwrap().not_after);
+    let (mut aging, end) = (CertExpiryWarnings::default(), secrets(&good).certificate("shop").unwrap().not_after);
     let mut told = |hours_left: i64| {
         let reports = aging.due_warnings(&bad, end - time::Duration::hours(hours_left)).into_iter();
-        let reports = reports.filter(|report| report.reason == Reason::CertificateExpiring);
+        let reports = reports.filter(|report| report.reason == EventReason::CertificateExpiring);
         reports.map(|report| report.message).collect::<String>()
     };
     assert_eq!(told(15 * 24), "");

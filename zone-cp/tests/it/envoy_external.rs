@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use ursa_model::{Kind, labels};
 use ursa_pki::node::ClusterCa;
 use ursa_test_kit::{network, wait};
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
     ads::Ads,
@@ -110,7 +110,7 @@ impl Outside {
 struct Lab {
     zone: Zone,
     ads: Ads,
-    encoder: Encoder,
+    encoder: ProxyConfigEncoder,
 }
 
 impl Lab {
@@ -193,7 +193,7 @@ async fn external_services_are_reached_through_the_egress_if_permitted() {
     let mut lab = Lab {
         zone,
         ads,
-        encoder: Encoder::default(),
+        encoder: ProxyConfigEncoder::default(),
     };
 
     lab.push().await;
@@ -251,7 +251,7 @@ async fn server_pinned_to_another_zone_is_reached_through_the_egress_there() {
         json!([{"address": a.frontend, "port": a.frontend_outbound, "backendRef": {"kind": "MeshExternalService", "name": "api"}}]);
     east.put_dataplane("frontend-1", "frontend", json!({"address": a.frontend, "outbound": outbound}));
     west.put_egress(&a.backend_east, a.backend_inbound);
-    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, Encoder::default());
+    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, ProxyConfigEncoder::default());
     ads_east.serve("default.frontend-1", east.snapshot("frontend-1", &encoder));
     let serve_west = |west: &mut Zone| {
         for proxy in ["zone-ingress", "zone-egress"] {

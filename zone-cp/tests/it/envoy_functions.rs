@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use ursa_model::{Kind, ResourceKey, hash::hashed};
 use ursa_test_kit::{network, wait};
-use ursa_zone_envoy::{Encoder, snapshot::XdsType};
+use ursa_zone_envoy::{ProxyConfigEncoder, snapshot::XdsType};
 use ursa_zone_world::external_sources::SecretText;
 
 use crate::{
@@ -122,7 +122,7 @@ async fn egress_signs_function_calls_and_key_rotation_fails_none() {
     zone.put_dataplane("frontend-1", "frontend", json!({"address": a.frontend, "outbound": outbounds}));
     zone.put_egress(&a.ingress, a.ingress_port);
     zone.connect_bound("zone-egress", None, &ca.file());
-    let (ads, encoder) = (Ads::start().await, Encoder::default());
+    let (ads, encoder) = (Ads::start().await, ProxyConfigEncoder::default());
     let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), &ads));
     let push = async |zone: &mut Zone| {
         for proxy in ["frontend-1", "zone-egress"] {

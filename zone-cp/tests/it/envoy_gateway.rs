@@ -9,7 +9,7 @@ use tokio::{
 };
 use ursa_model::{Kind, labels};
 use ursa_test_kit::wait;
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
     ads::Ads,
@@ -304,7 +304,7 @@ async fn another_zone_answers_when_the_local_service_is_lost() {
     let mut others = Vec::new();
     for proxy in ["backend-1", "zone-ingress"] {
         let node = format!("default.{proxy}");
-        ads.serve(&node, west.snapshot(proxy, &Encoder::default()));
+        ads.serve(&node, west.snapshot(proxy, &ProxyConfigEncoder::default()));
         others.push(Envoy::start(&binary, &node, &ads));
     }
     for envoy in [("backend-1", &others[0]), ("zone-ingress", &others[1])] {

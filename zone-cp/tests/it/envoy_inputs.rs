@@ -19,12 +19,12 @@ use proptest::{
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels,
-    header_format::{self, Reading},
+    header_format::{self, HeaderValueSyntax},
     labels, re2,
 };
 use ursa_test_kit::network;
-use ursa_zone_envoy::{Encoder, build, snapshot::ProxySnapshot};
-use ursa_zone_world::proxy::{Files, ProxyId};
+use ursa_zone_envoy::{ProxyConfigEncoder, build, snapshot::ProxySnapshot};
+use ursa_zone_world::proxy::{ProxyId, SidecarFiles};
 
 const NODE: &str = "default.p0";
 
@@ -33,7 +33,7 @@ struct Proxy {
     zone: Zone,
     networking: Value,
     ports: Value,
-    encoder: Encoder,
+    encoder: ProxyConfigEncoder,
     ads: Ads,
     /// The kind of the last policy that Envoy was given.
     policy: Option<Kind>,
@@ -73,12 +73,12 @@ impl Proxy {
         zone.issue("p0", "backend");
         let folder = std::env::temp_dir().join(format!("ursa-hostile-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        let files = Files {
+        let files = SidecarFiles {
             workdir: folder.display().to_string(),
             metrics_certificate: None,
         };
         zone.connect("p0", files);
-        let encoder = Encoder::default();
+        let encoder = ProxyConfigEncoder::default();
         let ads = Ads::start().await;
         ads.serve(NODE, zone.snapshot("p0", &encoder));
         let envoy = Envoy::start(binary, NODE, &ads);
@@ -200,7 +200,7 @@ async fn envoy_accepts_valid_policies(tries: usize) {
     let commands = header_format::PLAIN.iter().chain(&with_arguments).map(|c| format!("%{c}%"));
     let commands = commands.chain(with_keywords).chain(durations);
     let headers: Vec<Value> = commands
-        .inspect(|value| assert_eq!(header_format::read(value), Reading::Formatted, "{value}"))
+        .inspect(|value| assert_eq!(header_format::read(value), HeaderValueSyntax::Formatted, "{value}"))
         .enumerate()
         .map(|(i, value)| json!({"name": format!("x-{i}"), "value": value}))
         .collect();
@@ -339,7 +339,7 @@ async fn regex_validation_agrees_with_envoy() {
     );
 }
 
-/// Envoy accepts the configuration that is built from any `World` snapshot, provided that Envoy can bind the listener addresses.
+/// Envoy accepts the configuration that is built from any `ZoneSnapshot`, provided that Envoy can bind the listener addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_accepts_configs_built_from_random_zones() {
     let Some(binary) = binary() else { return };
@@ -347,7 +347,7 @@ async fn envoy_accepts_configs_built_from_random_zones() {
     let node = "default.p0";
     ads.serve(node, ProxySnapshot::default());
     let envoy = Envoy::start(&binary, node, &ads);
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let mut runner = TestRunner::deterministic();
     let a = free_addresses();
     // Use mostly free ports, and some invalid ones.

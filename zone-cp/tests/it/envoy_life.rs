@@ -217,7 +217,7 @@ async fn draining_kuma_proxy_is_withdrawn_and_exits_gracefully() {
     let _frontend = life.workload("frontend-1", "frontend", 10, Some((OUTBOUND, "backend"))).await;
     let call: SocketAddr = (life.ip(10).parse::<std::net::IpAddr>().unwrap(), OUTBOUND).into();
     until_answered_by(call, "backend-1").await;
-    let state = |v: &ursa_state::View| {
+    let state = |v: &ursa_state::StoreView| {
         let one = v.list(Kind::Dataplane).find(|d| d.name() == "backend-1");
         one.map(|d| d.spec["networking"]["inbound"][0]["health"]["ready"] == false)
     };

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use ursa_model::{Kind, kind::hostname_generator};
 use ursa_test_kit::network;
-use ursa_zone_envoy::{Encoder, add_dynamic_config_listener};
+use ursa_zone_envoy::{ProxyConfigEncoder, add_dynamic_config_listener};
 
 use crate::{
     ads::Ads,
@@ -33,7 +33,7 @@ async fn kuma_sidecar_gets_dns_names_from_its_envoy() {
         json!({"address": a.frontend, "inbound": [{"port": a.frontend_inbound, "protocol": "http"}], "transparentProxying": proxying}),
     );
     let dir = tempfile::tempdir().unwrap();
-    let encoder = Encoder::default();
+    let encoder = ProxyConfigEncoder::default();
     let mut snapshot = zone.snapshot("frontend-1", &encoder);
     add_dynamic_config_listener(&encoder, &mut snapshot, dir.path().to_str().unwrap());
     let ads = Ads::start().await;

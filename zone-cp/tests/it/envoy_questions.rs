@@ -16,7 +16,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use ursa_model::{Kind, Resource, ResourceKey};
 use ursa_pki::node::{CA_LIFE, ClusterCa};
-use ursa_questions::question::{LogLevel, Logger, NoAnswer, Question, Respondent};
+use ursa_questions::question::{DiagnosticQuery, EnvoyLogger, LogLevel, QueryError, QueryHandler};
 use ursa_test_kit::wait;
 
 use crate::{
@@ -30,7 +30,7 @@ fn dataplane(life: &Life, name: &str) -> Arc<Resource> {
     life.store.view().get(&key).cloned().unwrap()
 }
 
-async fn ask(life: &Life, dataplane: &Resource, question: Question) -> Result<String, NoAnswer> {
+async fn ask(life: &Life, dataplane: &Resource, question: DiagnosticQuery) -> Result<String, QueryError> {
     let inspection = &life.plane.as_ref().unwrap().inspection;
     let answer = inspection.ask(dataplane, question).await?;
     Ok(String::from_utf8(answer.into()).unwrap())
@@ -44,7 +44,7 @@ async fn control_plane_relays_redacted_envoy_admin_pages() {
     let proxy = dataplane(&life, "web-1");
     let get = async |question| ask(&life, &proxy, question).await.unwrap_or_else(|why| panic!("{why}"));
 
-    let dump = get(Question::ConfigDump { include_endpoints: true }).await;
+    let dump = get(DiagnosticQuery::ConfigDump { include_endpoints: true }).await;
     assert!(
         dump.contains("[redacted]") && !dump.contains("eyJhbGciOi"),
         "it holds the proxy's token"
@@ -56,47 +56,47 @@ async fn control_plane_relays_redacted_envoy_admin_pages() {
         .iter()
         .map(|part| part["@type"].as_str().unwrap());
     assert!(types.into_iter().any(|name| name.ends_with("EndpointsConfigDump")));
-    let stats = get(Question::Stats {
+    let stats = get(DiagnosticQuery::Stats {
         json: false,
         used_only: true,
     })
     .await;
     assert!(stats.contains("server.live: 1"), "{stats}");
-    let clusters: Value = serde_json::from_str(&get(Question::Clusters { json: true }).await).unwrap();
+    let clusters: Value = serde_json::from_str(&get(DiagnosticQuery::Clusters { json: true }).await).unwrap();
     assert!(!clusters["cluster_statuses"].as_array().unwrap().is_empty());
-    let certificates = get(Question::Certificates).await;
+    let certificates = get(DiagnosticQuery::Certificates).await;
     assert!(
         certificates.contains("spiffe://default.west.mesh.local/workload/web"),
         "{certificates}"
     );
-    let listeners = get(Question::Listeners { json: false }).await;
+    let listeners = get(DiagnosticQuery::Listeners { json: false }).await;
     assert!(listeners.contains("self_inbound_dp_"), "{listeners}");
-    let server = get(Question::ServerInfo).await;
+    let server = get(DiagnosticQuery::ServerInfo).await;
     assert!(server.contains("\"LIVE\"") && !server.contains("eyJhbGciOi"), "{server}");
-    let http = Some(Logger::try_from("http".to_owned()).unwrap());
+    let http = Some(EnvoyLogger::try_from("http".to_owned()).unwrap());
     let level = LogLevel::Debug;
-    let levels = get(Question::SetLogLevel { logger: http, level }).await;
+    let levels = get(DiagnosticQuery::SetLogLevel { logger: http, level }).await;
     assert!(
         levels.contains("  http: debug") && !levels.contains("  upstream: debug"),
         "{levels}"
     );
-    assert_eq!(get(Question::LogLevels).await, levels);
-    get(Question::SetLogLevel {
+    assert_eq!(get(DiagnosticQuery::LogLevels).await, levels);
+    get(DiagnosticQuery::SetLogLevel {
         logger: None,
         level: LogLevel::Error,
     })
     .await;
-    assert!(!get(Question::LogLevels).await.contains("debug"));
+    assert!(!get(DiagnosticQuery::LogLevels).await.contains("debug"));
 
     life.stop_plane().await;
     life.start_plane().await;
     wait::until("it answers the next control plane", async || {
-        ask(&life, &proxy, Question::LogLevels).await.is_ok()
+        ask(&life, &proxy, DiagnosticQuery::LogLevels).await.is_ok()
     })
     .await;
     web.stop().await;
     wait::until("it is offline", async || {
-        let answer = ask(&life, &proxy, Question::LogLevels).await;
+        let answer = ask(&life, &proxy, DiagnosticQuery::LogLevels).await;
         answer.is_err_and(|why| why.to_string().contains("default.web-1 is offline"))
     })
     .await;
@@ -112,7 +112,7 @@ async fn shadow_policies_are_shown_and_change_nothing() {
     life.store.put(vec![put(Kind::MeshTimeout, MESH, "slow", &shadow, rules)]);
     let proxy = dataplane(&life, "web-1");
     let config = async |shadow| {
-        let answer = ask(&life, &proxy, Question::Config { shadow, diff: true }).await.unwrap();
+        let answer = ask(&life, &proxy, DiagnosticQuery::Config { shadow, diff: true }).await.unwrap();
         serde_json::from_str::<Value>(&answer).unwrap()
     };
     wait::until("the policy is known", async || config(true).await["diff"] != json!([])).await;
@@ -137,7 +137,7 @@ async fn kuma_sidecars_admin_port_accepts_only_the_control_plane() {
     .await;
     TcpStream::connect(&at).await.unwrap_err();
     let proxy = dataplane(&life, "old-1");
-    let stats = Question::Stats {
+    let stats = DiagnosticQuery::Stats {
         json: false,
         used_only: true,
     };
@@ -146,7 +146,9 @@ async fn kuma_sidecars_admin_port_accepts_only_the_control_plane() {
         answer.is_ok_and(|stats| stats.contains("server.live"))
     })
     .await;
-    let dump = ask(&life, &proxy, Question::ConfigDump { include_endpoints: false }).await.unwrap();
+    let dump = ask(&life, &proxy, DiagnosticQuery::ConfigDump { include_endpoints: false })
+        .await
+        .unwrap();
     assert!(dump.contains("[redacted]") && !dump.contains("eyJhbGciOi") && !dump.contains("PRIVATE KEY"));
     // Clients other than the control plane must be rejected. One client has no certificate. The other has a certificate from a different CA
     // that has the same name as the real CA.

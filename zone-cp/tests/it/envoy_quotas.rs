@@ -23,9 +23,9 @@ use tonic::Status;
 use ursa_model::{Kind, Timestamp, kind::secret::Secret, labels};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proto::peer::{QuotaAnswer, QuotaRequest};
-use ursa_sync::quotas::{Ledger, Quotas};
+use ursa_sync::quotas::{QuotaGrantor, QuotaLedger};
 use ursa_test_kit::wait;
-use ursa_zone_cp::{dp::ads::Registrar, quotas::RateLimiter};
+use ursa_zone_cp::{dp::ads::DataplaneRegistrar, quotas::RateLimiter};
 use ursa_zone_xds::quotas::{KEY, RATE_LIMIT_TIMEOUT};
 
 use crate::{
@@ -39,7 +39,7 @@ const OUTBOUND: u16 = 20001;
 /// A mock of the global control plane's leader, which also grants quota to another zone.
 #[derive(Clone, Default)]
 struct Global {
-    ledger: Arc<Mutex<Ledger>>,
+    ledger: Arc<Mutex<QuotaLedger>>,
     is_away: Arc<AtomicBool>,
     /// The last quota request from the zone under test, and the total quota that was granted to that zone.
     asked: Arc<Mutex<(Option<QuotaRequest>, usize)>>,
@@ -55,7 +55,7 @@ impl Global {
     }
 }
 
-impl Quotas for Global {
+impl QuotaGrantor for Global {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>> {
         let answer = if self.is_away.load(Ordering::Relaxed) {
             Err(Status::unavailable("away"))
@@ -170,7 +170,7 @@ async fn only_proxies_of_the_mesh_are_counted() {
         put(Kind::Mesh, "", MESH, &[], json!({})),
         put(Kind::Secret, MESH, "dataplane-token-signing-key-default-1", &[], secret),
     ]);
-    let registrar = Registrar::new("west".parse().unwrap(), store.subscribe(), Arc::new(store.clone()));
+    let registrar = DataplaneRegistrar::new("west".parse().unwrap(), store.subscribe(), Arc::new(store.clone()));
     let limiter = RateLimiter::new(registrar, None);
     let claims = DataplaneClaims {
         mesh: MESH.into(),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
-use ursa_state::Op;
+use ursa_state::WriteOp;
 use ursa_test_kit::patience;
 
 use crate::{
@@ -18,16 +18,16 @@ const INVALID: &str = "a**";
 const OUTBOUND: u16 = 20001;
 
 /// Returns the write of a policy in which the word `PATTERN` is replaced after validation.
-fn policy(kind: Kind, spec: Value, pattern: &str) -> Op {
+fn policy(kind: Kind, spec: Value, pattern: &str) -> WriteOp {
     let mut op = put(kind, MESH, "edge", &[("kuma.io/display-name", "edge")], spec);
-    if let Op::Put(put) = &mut op {
+    if let WriteOp::Put(put) = &mut op {
         put.spec = serde_json::from_str(&serde_json::to_string(&put.spec).unwrap().replace("PATTERN", pattern)).unwrap();
     }
     op
 }
 
 /// Stores a change, waits until the proxies have answered all of it, and then until each address gives this status.
-async fn expect(life: &Life, what: &str, change: Op, addresses: &[String], status: u16) {
+async fn expect(life: &Life, what: &str, change: WriteOp, addresses: &[String], status: u16) {
     let revision = life.store.put(vec![change]).revision;
     let applied = life.connections().applied(revision, patience::deadline()).await;
     assert!(applied.behind.is_empty(), "{what}: {applied:?}");

@@ -23,8 +23,8 @@ use tokio::net::{TcpListener, TcpStream};
 use ursa_model::{Kind, labels};
 use ursa_policy::defaults::initial_policies;
 use ursa_test_kit::{network, wait};
-use ursa_zone_envoy::Encoder;
-use ursa_zone_world::proxy::{Capacity, NewStream};
+use ursa_zone_envoy::ProxyConfigEncoder;
+use ursa_zone_world::proxy::{NewStream, ProxyCapacity};
 
 use crate::{
     ads::Ads,
@@ -193,7 +193,7 @@ impl TwoZones {
         for ((zone, proxy), envoy) in &self.envoys {
             let ((zone, ads), node) = (&mut self.zones[*zone], format!("default.{proxy}"));
             if proxy.starts_with("backend") {
-                let capacity = Some(Capacity::default());
+                let capacity = Some(ProxyCapacity::default());
                 zone.connect_as(
                     proxy,
                     NewStream {
@@ -202,7 +202,7 @@ impl TwoZones {
                     },
                 );
             }
-            let snapshot = zone.snapshot(proxy, &Encoder::default());
+            let snapshot = zone.snapshot(proxy, &ProxyConfigEncoder::default());
             assert_eq!(snapshot.warnings, Vec::<String>::new());
             ads.serve(&node, snapshot);
             assert_eq!(ads.settled(&node).await, Vec::<String>::new());

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use ursa_model::{Kind, labels};
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
     ads::Ads,
@@ -79,7 +79,7 @@ async fn multi_zone_service_prefers_the_local_zone_and_fails_over() {
         "frontend",
         json!({"address": a.frontend, "inbound": inbound, "outbound": outbound}),
     );
-    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, Encoder::default());
+    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, ProxyConfigEncoder::default());
     let serve = |ads: &Ads, zone: &mut Zone, proxies: [&str; 2]| {
         for proxy in proxies {
             ads.serve(&format!("default.{proxy}"), zone.snapshot(proxy, &encoder));
@@ -142,7 +142,7 @@ async fn new_connection_fails_over_when_all_local_endpoints_are_dead() {
     let everywhere = json!({"kind": "MeshMultiZoneService", "labels": {labels::DISPLAY_NAME: "everywhere"}, "port": a.backend_inbound});
     let outbound = json!([{"address": a.frontend, "port": a.frontend_outbound, "backendRef": everywhere}]);
     east.put_dataplane("frontend-1", "frontend", json!({"address": a.frontend, "outbound": outbound}));
-    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, Encoder::default());
+    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, ProxyConfigEncoder::default());
     for proxy in ["backend-1", "zone-ingress"] {
         ads_west.serve(&format!("default.{proxy}"), west.snapshot(proxy, &encoder));
     }

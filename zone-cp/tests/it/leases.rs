@@ -10,46 +10,46 @@ use ursa_model::{
     Kind, ResourceKey, ZoneName,
     service_labels::{POD_PHASE, TERMINATING},
 };
-use ursa_runtime::tasks::{OnExit, Tasks};
-use ursa_state::{Observed, Op, Put};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_state::{ObservedTier, PutOp, WriteOp};
 use ursa_test_kit::wait;
 use ursa_zone_cp::{
-    connections::{Connections, Registration},
-    ingresses::Reachability,
+    connections::{ProxyRegistry, StreamRegistration},
+    ingresses::IngressReachability,
     leases::{LEASE, LEASE_OF_MANY},
-    reconcile::Reconciler,
-    to_store::Propose,
+    reconcile::ZoneReconciler,
+    to_store::ChangesetProposer,
 };
 use ursa_zone_world::{
     phase,
     proxy::{NewStream, ProxyId, ProxyProcess},
-    world::World,
+    world::ZoneSnapshot,
 };
 
 const STEP: Duration = Duration::from_secs(1);
 
 struct Plane {
-    tasks: Tasks,
-    connections: Connections,
-    worlds: watch::Receiver<Arc<World>>,
-    events: tokio::sync::mpsc::Receiver<ursa_state::events::Report>,
+    tasks: TaskGroup,
+    connections: ProxyRegistry,
+    worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    events: tokio::sync::mpsc::Receiver<ursa_state::events::NewEvent>,
 }
 
 /// Starts a control plane on the existing content of `store`.
 fn start(store: &MemoryStore) -> Plane {
     let zone: ZoneName = "west".parse().unwrap();
-    let (worlds, seen) = watch::channel(Arc::new(World::empty(zone.clone())));
-    let (tasks, connections) = (Tasks::new(), Connections::default());
-    let propose: Arc<dyn Propose> = Arc::new(store.clone());
-    let (recorder, events) = ursa_state::events::Recorder::new();
-    let reconciler = Reconciler {
+    let (worlds, seen) = watch::channel(Arc::new(ZoneSnapshot::empty(zone.clone())));
+    let (tasks, connections) = (TaskGroup::new(), ProxyRegistry::default());
+    let propose: Arc<dyn ChangesetProposer> = Arc::new(store.clone());
+    let (recorder, events) = ursa_state::events::EventRecorder::new();
+    let reconciler = ZoneReconciler {
         zone,
         views: store.subscribe(),
         connections: connections.clone(),
-        reachability: Reachability::default(),
+        reachability: IngressReachability::default(),
         store: propose,
         worlds,
-        observed: Observed::default(),
+        observed: ObservedTier::default(),
         events: recorder,
         issuer_keys: None,
         sign: ursa_zone_cp::signing::signers(None, None),
@@ -65,12 +65,12 @@ fn start(store: &MemoryStore) -> Plane {
 }
 
 impl Plane {
-    fn connect(&self, name: &str) -> Registration {
+    fn connect(&self, name: &str) -> StreamRegistration {
         self.connect_as(name, None)
     }
 
     /// Connects a proxy. `run` is the instance ID of its sidecar process.
-    fn connect_as(&self, name: &str, run: Option<&str>) -> Registration {
+    fn connect_as(&self, name: &str, run: Option<&str>) -> StreamRegistration {
         let new = NewStream {
             warm: true,
             peer: ProxyProcess {
@@ -94,7 +94,7 @@ const LABELS: [(&str, &str); 4] = [
     ("ursa.io/lifecycle", "proxy"),
 ];
 
-fn dataplane(name: &str, host: u8) -> Op {
+fn dataplane(name: &str, host: u8) -> WriteOp {
     put(Kind::Dataplane, MESH, name, &LABELS, spec(host))
 }
 
@@ -111,7 +111,7 @@ fn drain(store: &MemoryStore, name: &str, run: Option<&str>) {
 fn is_draining(store: &MemoryStore, name: &str) -> bool {
     let view = store.view();
     let stored = view.list(Kind::Dataplane).find(|d| d.name() == name).unwrap();
-    phase::Phase::of(stored) == phase::Phase::Draining
+    phase::ProxyPhase::of(stored) == phase::ProxyPhase::Draining
 }
 
 fn store() -> MemoryStore {
@@ -320,7 +320,9 @@ async fn operator_set_not_ready_state_is_not_treated_as_a_drain() {
     second["health"] = json!({"ready": false});
     off["networking"]["inbound"] = json!([first, second]);
     let op = put(Kind::Dataplane, MESH, "dp-2", &LABELS, off);
-    let Op::Put(Put { spec: wanted, .. }) = &op else { panic!("{op:?}") };
+    let WriteOp::Put(PutOp { spec: wanted, .. }) = &op else {
+        panic!("{op:?}")
+    };
     let wanted = wanted.clone();
     store.put(vec![op]);
     let plane = start(&store);
@@ -424,8 +426,8 @@ const ENTRY: usize = 3 << 20;
 /// A store that rejects oversized changesets, as the real store does.
 struct Strict(MemoryStore);
 
-impl Propose for Strict {
-    fn propose(&self, set: ursa_state::Changeset) -> futures::future::BoxFuture<'static, Result<ursa_state::Applied, String>> {
+impl ChangesetProposer for Strict {
+    fn propose(&self, set: ursa_state::Changeset) -> futures::future::BoxFuture<'static, Result<ursa_state::ApplyOutcome, String>> {
         match serde_json::to_vec(&set).unwrap().len() {
             bytes if bytes > ENTRY => Box::pin(async move { Err(format!("{bytes} bytes are too many")) }),
             _ => self.0.propose(set),
@@ -449,21 +451,21 @@ async fn large_derived_changeset_is_stored_in_chunks() {
             .collect(),
     );
     let zone: ZoneName = "west".parse().unwrap();
-    let (worlds, _seen) = watch::channel(Arc::new(World::empty(zone.clone())));
-    let reconciler = Reconciler {
+    let (worlds, _seen) = watch::channel(Arc::new(ZoneSnapshot::empty(zone.clone())));
+    let reconciler = ZoneReconciler {
         zone,
         views: store.subscribe(),
-        connections: Connections::default(),
-        reachability: Reachability::default(),
+        connections: ProxyRegistry::default(),
+        reachability: IngressReachability::default(),
         store: Arc::new(Strict(store.clone())),
         worlds,
-        observed: Observed::default(),
+        observed: ObservedTier::default(),
         events: Default::default(),
         issuer_keys: None,
         sign: ursa_zone_cp::signing::signers(None, None),
         other_zones: None,
     };
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     let mut views = store.subscribe();
     let all = views.wait_for(|view| view.list(Kind::MeshService).count() == SERVICES);

@@ -10,7 +10,7 @@ use tower::ServiceExt;
 use ursa_model::Kind;
 use ursa_runtime::serve::ShutdownSignal;
 use ursa_zone_cp::monitoring;
-use ursa_zone_world::world::World;
+use ursa_zone_world::world::ZoneSnapshot;
 
 use crate::support::{Addresses, Zone, east};
 
@@ -43,7 +43,7 @@ fn targets(answer: &Value) -> Vec<String> {
     targets.map(url).collect()
 }
 
-fn metrics(zone: &mut Zone, backends: Value) -> Arc<World> {
+fn metrics(zone: &mut Zone, backends: Value) -> Arc<ZoneSnapshot> {
     zone.put_policy(Kind::MeshMetric, "all", json!({"default": {"backends": backends}}));
     Arc::new(zone.world())
 }

@@ -16,13 +16,13 @@ use tokio::{
     time::Instant,
 };
 use ursa_model::{Kind, labels as label};
-use ursa_runtime::tasks::Tasks;
-use ursa_state::events::{Reason, Recorder, Report};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::events::{EventReason, EventRecorder, NewEvent};
 use ursa_test_kit::wait;
-use ursa_zone_cp::{connections::Connections, scale_from_zero::Starter};
-use ursa_zone_envoy::{Encoder, build_tracked, snapshot::XdsType};
-use ursa_zone_world::{proxy::ProxyId, world::World};
-use ursa_zone_xds::holds::{Hold, LONGEST};
+use ursa_zone_cp::{connections::ProxyRegistry, scale_from_zero::ServiceActivator};
+use ursa_zone_envoy::{ProxyConfigEncoder, build_tracked, snapshot::XdsType};
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
+use ursa_zone_xds::holds::{LONGEST, ScaleFromZeroHold};
 
 use crate::{
     demo::{changed, demo},
@@ -63,7 +63,7 @@ fn only_the_route_to_a_labelled_service_without_pods_holds_requests() {
 
 #[test]
 fn service_that_stops_changes_no_listener() {
-    let (mut zone, encoder) = (zone_with_web("Available", "web"), Encoder::default());
+    let (mut zone, encoder) = (zone_with_web("Available", "web"), ProxyConfigEncoder::default());
     let before = zone.world();
     put_web(&mut zone, "Unavailable", "web");
     let built = |world| build_tracked(world, &ProxyId::new(MESH, "caller-1"), &encoder).unwrap();
@@ -101,7 +101,7 @@ fn requests_to_a_multi_zone_service_are_held_once_it_runs_in_no_zone() {
         labels([(label::DISPLAY_NAME, "everywhere")]),
         spec,
     );
-    let (before, encoder) = (zone.world(), Encoder::default());
+    let (before, encoder) = (zone.world(), ProxyConfigEncoder::default());
     let built = |world| build_tracked(world, &ProxyId::new(MESH, "caller-1"), &encoder).unwrap();
     let (old, reads) = built(&before);
 
@@ -113,9 +113,9 @@ fn requests_to_a_multi_zone_service_are_held_once_it_runs_in_no_zone() {
 }
 
 struct Plane {
-    starter: Starter,
-    worlds: watch::Sender<Arc<World>>,
-    events: mpsc::Receiver<Report>,
+    starter: ServiceActivator,
+    worlds: watch::Sender<Arc<ZoneSnapshot>>,
+    events: mpsc::Receiver<NewEvent>,
     /// Number of scale requests that the cluster received.
     asked: Arc<AtomicUsize>,
 }
@@ -123,13 +123,13 @@ struct Plane {
 /// Builds a control plane whose cluster gives `answer` to each scale request.
 fn plane(answer: Result<bool, String>) -> Plane {
     let worlds = watch::Sender::new(Arc::new(zone_with_web("Unavailable", "web-v2").world()));
-    let ((recorder, events), asked) = (Recorder::new(), Arc::new(AtomicUsize::new(0)));
+    let ((recorder, events), asked) = (EventRecorder::new(), Arc::new(AtomicUsize::new(0)));
     let count = asked.clone();
-    let starter = Starter {
+    let starter = ServiceActivator {
         worlds: worlds.subscribe(),
-        connections: Connections::default(),
+        connections: ProxyRegistry::default(),
         events: recorder,
-        tasks: Tasks::new(),
+        tasks: TaskGroup::new(),
         scale: Arc::new(move |namespace, name| {
             assert_eq!((namespace, name), ("shop", "web-v2"));
             count.fetch_add(1, Ordering::Relaxed);
@@ -146,9 +146,9 @@ fn plane(answer: Result<bool, String>) -> Plane {
 }
 
 /// Returns how long the control plane holds back a request to this service.
-async fn held(starter: &Starter, service: &str) -> Duration {
+async fn held(starter: &ServiceActivator, service: &str) -> Duration {
     let began = Instant::now();
-    let hold = Hold {
+    let hold = ScaleFromZeroHold {
         mesh: MESH.into(),
         services: vec![service.into()],
     };
@@ -161,7 +161,7 @@ async fn concurrent_held_requests_trigger_one_scale_up_and_then_proceed() {
     let mut plane = plane(Ok(true));
     let start = Duration::from_secs(7);
     let (times, ()) = tokio::join!(join_all((0..100).map(|_| held(&plane.starter, "web.shop"))), async {
-        assert_eq!(plane.events.recv().await.unwrap().reason, Reason::ScaledFromZero);
+        assert_eq!(plane.events.recv().await.unwrap().reason, EventReason::ScaledFromZero);
         tokio::time::advance(start).await;
         plane.worlds.send_replace(Arc::new(zone_with_web("Available", "web-v2").world()));
     });
@@ -184,7 +184,7 @@ async fn after_a_failed_start_requests_fail_at_once_until_the_next_try() {
         assert_eq!(held(&plane.starter, "web.shop").await, first);
         let event = plane.events.recv().await.unwrap();
         assert!(
-            event.reason == Reason::ScaleFromZeroFailed && event.message.contains(why),
+            event.reason == EventReason::ScaleFromZeroFailed && event.message.contains(why),
             "{event:?}"
         );
         assert_eq!(held(&plane.starter, "web.shop").await, Duration::ZERO);

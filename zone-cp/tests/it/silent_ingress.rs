@@ -9,7 +9,7 @@ use tokio::{net::TcpListener, sync::mpsc};
 use tonic::Streaming;
 use ursa_model::{Kind, labels};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use ursa_state::{Op, events::Report};
+use ursa_state::{WriteOp, events::NewEvent};
 use ursa_test_kit::{network, patience};
 
 use crate::common::{MESH, TestZone, first_request, put};
@@ -17,7 +17,7 @@ use crate::common::{MESH, TestZone, first_request, put};
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 
 /// Returns the ops that store another zone's backend and its ingress address.
-fn other_zone(zone: &str, ingress: SocketAddr) -> [Op; 2] {
+fn other_zone(zone: &str, ingress: SocketAddr) -> [WriteOp; 2] {
     let labels = |name| {
         [
             (labels::DISPLAY_NAME, name),
@@ -120,7 +120,7 @@ async fn unresponsive_ingress_is_deprioritized_until_it_responds() {
     let _east = TcpListener::bind(at).await.unwrap();
     proxy.has("east answers again", &[("east", 1), ("north", 1)]).await;
 
-    let told = |report: &Report| (report.reason.name(), report.subject.name.clone());
+    let told = |report: &NewEvent| (report.reason.name(), report.subject.name.clone());
     let happened: Vec<_> = zone
         .happened()
         .iter()

@@ -7,11 +7,11 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
 };
 use serde_json::json;
-use ursa_model::kind::signed_ca::{Signer, VaultIssuer};
+use ursa_model::kind::signed_ca::{CaSigner, VaultIssuer};
 use ursa_pki::ca::SigningRequest;
 use ursa_zone_cp::signing::{
     signers,
-    vault::{Settings, Vault},
+    vault::{VaultClient, VaultSettings},
 };
 
 use crate::{envoy::free_addresses, https::PublicCa};
@@ -29,18 +29,18 @@ async fn token_of_a_login_is_revoked_although_signing_fails() {
     };
     let (ip, ca, jwt) = (free_addresses().ingress, PublicCa::new(), tempfile::NamedTempFile::new().unwrap());
     let port = ca.serve(&ip, &[], Router::new().fallback(answer)).await;
-    let settings = Settings {
+    let settings = VaultSettings {
         address: format!("https://{ip}:{port}"),
         ca_file: Some(ca.file()),
         jwt_file: jwt.path().into(),
-        ..Settings::default()
+        ..VaultSettings::default()
     };
     let issuer = VaultIssuer {
         mount: "wrong".into(),
         issuer: "default".into(),
     };
     let (request, _) = SigningRequest::new(&"td".parse().unwrap()).unwrap();
-    let signed = signers(Vault::new(&settings).unwrap(), None)(Signer::Vault(issuer), request, Duration::from_secs(60)).await;
+    let signed = signers(VaultClient::new(&settings).unwrap(), None)(CaSigner::Vault(issuer), request, Duration::from_secs(60)).await;
     assert!(signed.unwrap_err().contains("404"));
     let last = std::iter::from_fn(|| called.try_recv().ok()).last();
     assert_eq!(last, Some(("/v1/auth/token/revoke-self".to_owned(), true)));

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, ResourceKey};
-use ursa_state::Op;
+use ursa_state::WriteOp;
 use ursa_test_kit::patience;
 
 use crate::common::{MESH, TestZone, backend, first_request, put};
@@ -36,7 +36,7 @@ async fn workload_counts_its_proxies_and_is_deleted_with_the_last() {
     until_seen(&zone, numbers(1, 1, 2)).await;
     drop(stream);
     until_seen(&zone, numbers(0, 1, 2)).await;
-    let delete = |name: &str| Op::delete(ResourceKey::new(Kind::Dataplane, MESH, name).unwrap());
+    let delete = |name: &str| WriteOp::delete(ResourceKey::new(Kind::Dataplane, MESH, name).unwrap());
     zone.store.put(vec![delete("backend-1"), delete("backend-2")]);
     until_seen(&zone, None).await;
 }

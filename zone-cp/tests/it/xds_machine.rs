@@ -10,8 +10,8 @@ use crate::xds_support::{BAD, Config, Envoy, KINDS, Link, Refusal, is_bad, snaps
 use proptest::prelude::*;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 use ursa_zone_xds::{
-    machine::{Action, Event, Machine, Report},
-    response::Response,
+    machine::{AdsAction, AdsEvent, AdsReport, AdsStateMachine},
+    response::AdsResponse,
     snapshot::XdsType,
 };
 
@@ -70,7 +70,7 @@ fn arb_refusal() -> impl Strategy<Value = Refusal> {
 
 fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
     let mut link = Link {
-        machine: Machine::new(),
+        machine: AdsStateMachine::new(),
         envoy: Envoy {
             refusal,
             ..Envoy::default()
@@ -80,31 +80,31 @@ fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
     };
     let mut newest = Config::default();
     let mut revision = 1;
-    link.feed(Event::Snapshot(snapshot(&newest, revision)))?;
+    link.feed(AdsEvent::Snapshot(snapshot(&newest, revision)))?;
     link.envoy.connect();
     for step in script {
         match step {
             Step::Snapshot(config) => {
                 newest = config;
                 revision += 1;
-                link.feed(Event::Snapshot(snapshot(&newest, revision)))?;
+                link.feed(AdsEvent::Snapshot(snapshot(&newest, revision)))?;
             }
             Step::Envoy => link.envoy.step()?,
             Step::Machine => link.feed_next()?,
             Step::Reconnect => {
-                link.machine = Machine::new();
+                link.machine = AdsStateMachine::new();
                 link.unanswered.clear();
                 link.envoy.connect();
-                link.feed(Event::Snapshot(snapshot(&newest, revision)))?;
+                link.feed(AdsEvent::Snapshot(snapshot(&newest, revision)))?;
             }
             Step::Busy(names) => link.envoy.busy = names,
-            Step::Retry => link.feed(Event::Retry)?,
+            Step::Retry => link.feed(AdsEvent::Retry)?,
         }
     }
     link.drain()?;
     // All sockets become free, so one more retry must succeed.
     link.envoy.busy.clear();
-    link.feed(Event::Retry)?;
+    link.feed(AdsEvent::Retry)?;
     link.drain()?;
     prop_assert!(!link.machine.wants_retry());
     prop_assert_eq!(link.settled, Some(revision), "not settled");
@@ -153,22 +153,22 @@ proptest! {
 }
 
 /// Returns the names of the resources that a response adds or updates. Removed resources are not included.
-fn names(response: &Response) -> Vec<&str> {
+fn names(response: &AdsResponse) -> Vec<&str> {
     let resources = response.sent.iter().filter(|(_, version)| version.is_some());
     resources.map(|(name, _)| &**name).collect()
 }
 
 /// Returns the resource names in each response that `machine` sends, to a client that rejects every
 /// response with a `bad` resource.
-fn dialogue(machine: &mut Machine, mut actions: Vec<Action>, bad: &[&str]) -> Vec<Vec<String>> {
+fn dialogue(machine: &mut AdsStateMachine, mut actions: Vec<AdsAction>, bad: &[&str]) -> Vec<Vec<String>> {
     let mut sent = Vec::new();
-    while let Some(at) = actions.iter().position(|a| matches!(a, Action::Send { .. })) {
-        let Action::Send { kind, response, .. } = actions.remove(at) else {
+    while let Some(at) = actions.iter().position(|a| matches!(a, AdsAction::Send { .. })) {
+        let AdsAction::Send { kind, response, .. } = actions.remove(at) else {
             continue;
         };
         let names: Vec<String> = names(&response).into_iter().map(str::to_owned).collect();
         let refuses = names.iter().any(|n| bad.contains(&n.as_str()));
-        actions.extend(machine.handle(Event::Request(DeltaDiscoveryRequest {
+        actions.extend(machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
             response_nonce: response.head.nonce,
             error_detail: refuses.then(|| ErrorDetail {
                 code: 13,
@@ -184,14 +184,14 @@ fn dialogue(machine: &mut Machine, mut actions: Vec<Action>, bad: &[&str]) -> Ve
 
 #[test]
 fn bad_cluster_among_hundreds_is_found_in_a_few_steps() {
-    let mut machine = Machine::new();
+    let mut machine = AdsStateMachine::new();
     let clusters: BTreeMap<String, u8> = (0..500).map(|i| (format!("c{i:03}"), 1)).collect();
     let config = Config {
         clusters,
         ..Config::default()
     };
-    machine.handle(Event::Snapshot(snapshot(&config, 1)));
-    let first = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
+    machine.handle(AdsEvent::Snapshot(snapshot(&config, 1)));
+    let first = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
     let sent = dialogue(&mut machine, first, &["c123"]);
     // All clusters are sent once together. Then each step of the binary search for the bad cluster sends two halves.
     assert!(sent.len() <= 1 + 2 * 9, "{} responses", sent.len());
@@ -202,29 +202,29 @@ fn bad_cluster_among_hundreds_is_found_in_a_few_steps() {
     // Unchanged content is not sent again. Changed content is.
     assert!(
         machine
-            .handle(Event::Snapshot(snapshot(&config, 2)))
+            .handle(AdsEvent::Snapshot(snapshot(&config, 2)))
             .iter()
-            .all(|a| !matches!(a, Action::Send { .. }))
+            .all(|a| !matches!(a, AdsAction::Send { .. }))
     );
     let mut mended = config;
     mended.clusters.insert("c123".into(), 2);
-    let actions = machine.handle(Event::Snapshot(snapshot(&mended, 3)));
+    let actions = machine.handle(AdsEvent::Snapshot(snapshot(&mended, 3)));
     assert_eq!(dialogue(&mut machine, actions, &[]), [["c123"]]);
 }
 
 #[test]
 fn new_changes_are_sent_while_a_nack_is_being_bisected() {
-    let mut machine = Machine::new();
+    let mut machine = AdsStateMachine::new();
     let mut config = Config {
         clusters: (0..16).map(|i| (format!("c{i:02}"), 1)).collect(),
         ..Config::default()
     };
-    machine.handle(Event::Snapshot(snapshot(&config, 1)));
-    let actions = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
-    let Some(Action::Send { response, .. }) = actions.into_iter().find(|a| matches!(a, Action::Send { .. })) else {
+    machine.handle(AdsEvent::Snapshot(snapshot(&config, 1)));
+    let actions = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
+    let Some(AdsAction::Send { response, .. }) = actions.into_iter().find(|a| matches!(a, AdsAction::Send { .. })) else {
         panic!("nothing sent")
     };
-    let actions = machine.handle(Event::Request(DeltaDiscoveryRequest {
+    let actions = machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
         response_nonce: response.head.nonce,
         error_detail: Some(ErrorDetail::default()),
         ..Envoy::request(XdsType::Cluster)
@@ -233,7 +233,7 @@ fn new_changes_are_sent_while_a_nack_is_being_bisected() {
     // half, and add a new cluster.
     config.clusters.insert("c15".into(), 2);
     config.clusters.insert("new".into(), 1);
-    assert!(machine.handle(Event::Snapshot(snapshot(&config, 2))).is_empty());
+    assert!(machine.handle(AdsEvent::Snapshot(snapshot(&config, 2))).is_empty());
     let sent = dialogue(&mut machine, actions, &["c03"]);
     assert_eq!(sent[1], ["c15", "new"], "{sent:?}");
     assert!(
@@ -245,34 +245,34 @@ fn new_changes_are_sent_while_a_nack_is_being_bisected() {
 
 #[test]
 fn request_with_a_stale_nonce_is_ignored() {
-    let mut machine = Machine::new();
+    let mut machine = AdsStateMachine::new();
     let config = Config {
         clusters: [("c0".into(), 1)].into(),
         endpoints: [("c0".into(), 1)].into(),
         ..Config::default()
     };
-    machine.handle(Event::Snapshot(snapshot(&config, 1)));
-    let first = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
+    machine.handle(AdsEvent::Snapshot(snapshot(&config, 1)));
+    let first = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
     assert!(matches!(
         first.as_slice(),
-        [Action::Send {
+        [AdsAction::Send {
             kind: XdsType::Cluster,
             ..
         }]
     ));
     let mut stale = Envoy::request(XdsType::Cluster);
     stale.response_nonce = "77".into();
-    assert!(machine.handle(Event::Request(stale)).is_empty());
+    assert!(machine.handle(AdsEvent::Request(stale)).is_empty());
 }
 
 #[test]
 fn unknown_resource_name_is_reported_as_removed_once() {
-    let mut machine = Machine::new();
-    machine.handle(Event::Snapshot(snapshot(&Config::default(), 1)));
+    let mut machine = AdsStateMachine::new();
+    machine.handle(AdsEvent::Snapshot(snapshot(&Config::default(), 1)));
     let mut request = Envoy::request(XdsType::Route);
     request.resource_names_subscribe = vec!["nowhere".into()];
-    let actions = machine.handle(Event::Request(request));
-    let [Action::Send { response, .. }] = actions.as_slice() else {
+    let actions = machine.handle(AdsEvent::Request(request));
+    let [AdsAction::Send { response, .. }] = actions.as_slice() else {
         panic!("{actions:?}")
     };
     assert_eq!(response.head.removed_resources, ["nowhere"]);
@@ -280,12 +280,12 @@ fn unknown_resource_name_is_reported_as_removed_once() {
 
 #[test]
 fn starting_envoy_gets_an_answer_even_when_there_is_nothing() {
-    let mut machine = Machine::new();
-    machine.handle(Event::Snapshot(snapshot(&Config::default(), 1)));
-    let actions = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
+    let mut machine = AdsStateMachine::new();
+    machine.handle(AdsEvent::Snapshot(snapshot(&Config::default(), 1)));
+    let actions = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
     assert!(matches!(
         actions.as_slice(),
-        [Action::Send {
+        [AdsAction::Send {
             kind: XdsType::Cluster,
             ..
         }]
@@ -294,22 +294,22 @@ fn starting_envoy_gets_an_answer_even_when_there_is_nothing() {
 
 #[test]
 fn garbage_closes_the_stream_with_a_typed_status() {
-    let mut machine = Machine::new();
+    let mut machine = AdsStateMachine::new();
     let mut long = Envoy::request(XdsType::Endpoint);
     long.resource_names_subscribe = vec!["x".repeat(5_000)];
-    let actions = machine.handle(Event::Request(long));
-    assert!(matches!(actions.as_slice(), [Action::Close(s)] if s.code() == tonic::Code::InvalidArgument));
+    let actions = machine.handle(AdsEvent::Request(long));
+    assert!(matches!(actions.as_slice(), [AdsAction::Close(s)] if s.code() == tonic::Code::InvalidArgument));
     let unknown = DeltaDiscoveryRequest {
         type_url: "type.googleapis.com/nonsense".into(),
         ..DeltaDiscoveryRequest::default()
     };
-    assert!(machine.handle(Event::Request(unknown)).is_empty());
+    assert!(machine.handle(AdsEvent::Request(unknown)).is_empty());
 }
 
 /// Builds an ADS state machine whose client has acknowledged the cluster `c0`, the listener `l0` and the route `r0`.
-fn settled_machine() -> Machine {
-    let mut machine = Machine::new();
-    let mut actions = machine.handle(Event::Snapshot(snapshot(&with_listener("l0", 1), 1)));
+fn settled_machine() -> AdsStateMachine {
+    let mut machine = AdsStateMachine::new();
+    let mut actions = machine.handle(AdsEvent::Snapshot(snapshot(&with_listener("l0", 1), 1)));
     for kind in [XdsType::Cluster, XdsType::Endpoint, XdsType::Listener, XdsType::Route] {
         let mut request = Envoy::request(kind);
         match kind {
@@ -317,7 +317,7 @@ fn settled_machine() -> Machine {
             XdsType::Route => request.resource_names_subscribe = vec!["r0".into()],
             _ => {}
         }
-        actions.extend(machine.handle(Event::Request(request)));
+        actions.extend(machine.handle(AdsEvent::Request(request)));
         actions = acknowledge(&mut machine, actions);
     }
     machine
@@ -335,11 +335,11 @@ fn with_listener(name: &str, version: u8) -> Config {
 }
 
 /// Acknowledges every response in `actions`, and returns the state machine's next actions.
-fn acknowledge(machine: &mut Machine, actions: Vec<Action>) -> Vec<Action> {
+fn acknowledge(machine: &mut AdsStateMachine, actions: Vec<AdsAction>) -> Vec<AdsAction> {
     let mut after = Vec::new();
     for action in actions {
-        if let Action::Send { kind, response, .. } = action {
-            after.extend(machine.handle(Event::Request(DeltaDiscoveryRequest {
+        if let AdsAction::Send { kind, response, .. } = action {
+            after.extend(machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
                 response_nonce: response.head.nonce,
                 ..Envoy::request(kind)
             })));
@@ -349,11 +349,11 @@ fn acknowledge(machine: &mut Machine, actions: Vec<Action>) -> Vec<Action> {
 }
 
 /// Rejects the response in `actions` with this message, and returns the machine's next actions.
-fn refuse(machine: &mut Machine, actions: &[Action], message: &str) -> Vec<Action> {
-    let [Action::Send { kind, response, .. }] = actions else {
+fn refuse(machine: &mut AdsStateMachine, actions: &[AdsAction], message: &str) -> Vec<AdsAction> {
+    let [AdsAction::Send { kind, response, .. }] = actions else {
         panic!("{actions:?}")
     };
-    machine.handle(Event::Request(DeltaDiscoveryRequest {
+    machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
         response_nonce: response.head.nonce.clone(),
         error_detail: Some(ErrorDetail {
             code: 13,
@@ -363,9 +363,9 @@ fn refuse(machine: &mut Machine, actions: &[Action], message: &str) -> Vec<Actio
     }))
 }
 
-fn sends(actions: &[Action]) -> Vec<(XdsType, Vec<&str>)> {
+fn sends(actions: &[AdsAction]) -> Vec<(XdsType, Vec<&str>)> {
     let sent = actions.iter().filter_map(|action| match action {
-        Action::Send { kind, response, .. } => Some((*kind, names(response))),
+        AdsAction::Send { kind, response, .. } => Some((*kind, names(response))),
         _ => None,
     });
     sent.collect()
@@ -379,18 +379,18 @@ fn listener_is_retried_after_a_bind_error_but_not_if_invalid() {
         let mut config = with_listener("l0", 1);
         config.listeners.insert("l1".into(), 1);
         config.routes.insert("r1".into(), (["c0".into()].into(), 1));
-        let actions = machine.handle(Event::Snapshot(snapshot(&config, 2)));
+        let actions = machine.handle(AdsEvent::Snapshot(snapshot(&config, 2)));
         assert_eq!(sends(&actions), [(XdsType::Listener, vec!["l1"])]);
         assert!(sends(&refuse(&mut machine, &actions, message)).is_empty(), "not at once");
         assert!(machine.refuses() && !machine.runs_all());
         assert_eq!(machine.wants_retry(), again);
         // Publish a snapshot in which a cluster has changed and the rejected listener is unchanged.
         config.clusters.insert("c0".into(), 2);
-        let actions = machine.handle(Event::Snapshot(snapshot(&config, 3)));
+        let actions = machine.handle(AdsEvent::Snapshot(snapshot(&config, 3)));
         assert!(!sends(&actions).iter().any(|(kind, _)| *kind == XdsType::Listener), "{actions:?}");
         let actions = acknowledge(&mut machine, actions);
         acknowledge(&mut machine, actions);
-        let actions = machine.handle(Event::Retry);
+        let actions = machine.handle(AdsEvent::Retry);
         let wanted: &[(XdsType, Vec<&str>)] = if again { &[(XdsType::Listener, vec!["l1"])] } else { &[] };
         assert_eq!(sends(&actions), wanted, "{message}");
         if !again {
@@ -401,7 +401,7 @@ fn listener_is_retried_after_a_bind_error_but_not_if_invalid() {
         assert!(machine.wants_retry() && machine.refuses());
         // Remove the listener `l0`. It may have held the socket that the rejected listener `l1` needs, so `l1` must be sent again.
         config.listeners.remove("l0");
-        let actions = machine.handle(Event::Snapshot(snapshot(&config, 4)));
+        let actions = machine.handle(AdsEvent::Snapshot(snapshot(&config, 4)));
         let tried = sends(&actions).contains(&(XdsType::Listener, vec!["l1"]));
         let later = acknowledge(&mut machine, actions);
         assert!(tried || sends(&later).contains(&(XdsType::Listener, vec!["l1"])), "{later:?}");
@@ -413,9 +413,9 @@ fn listener_is_retried_after_a_bind_error_but_not_if_invalid() {
 #[test]
 fn replacement_listener_is_sent_with_the_old_ones_removal() {
     let mut machine = settled_machine();
-    let actions = machine.handle(Event::Snapshot(snapshot(&with_listener("l1", 1), 2)));
+    let actions = machine.handle(AdsEvent::Snapshot(snapshot(&with_listener("l1", 1), 2)));
     let [
-        Action::Send {
+        AdsAction::Send {
             kind: XdsType::Listener,
             response,
             ..
@@ -434,14 +434,14 @@ fn clusters_stay_while_envoy_keeps_the_old_version_of_a_rejected_route() {
     let mut config = with_listener("l0", 1);
     (config.clusters, config.endpoints) = ([("c1".into(), 1)].into(), [("c1".into(), 1)].into());
     config.routes.insert("r0".into(), (["c1".into()].into(), 1));
-    let mut actions = machine.handle(Event::Snapshot(snapshot(&config, 2)));
+    let mut actions = machine.handle(AdsEvent::Snapshot(snapshot(&config, 2)));
     let mut subscribe = Envoy::request(XdsType::Endpoint);
     subscribe.resource_names_subscribe = vec!["c1".into()];
-    actions.extend(machine.handle(Event::Request(subscribe)));
+    actions.extend(machine.handle(AdsEvent::Request(subscribe)));
     let actions = acknowledge(&mut machine, actions);
     let [
         ..,
-        Action::Send {
+        AdsAction::Send {
             kind: XdsType::Route,
             response,
             ..
@@ -458,32 +458,32 @@ fn clusters_stay_while_envoy_keeps_the_old_version_of_a_rejected_route() {
         }),
         ..Envoy::request(XdsType::Route)
     };
-    let actions = machine.handle(Event::Request(refusal));
+    let actions = machine.handle(AdsEvent::Request(refusal));
     assert!(
-        !actions.iter().any(|a| matches!(a, Action::Send { .. })),
+        !actions.iter().any(|a| matches!(a, AdsAction::Send { .. })),
         "c0 is taken from under the older route: {actions:?}"
     );
     assert!(
         actions
             .iter()
-            .any(|a| matches!(a, Action::Report(Report::Settled { refused: true, .. }))),
+            .any(|a| matches!(a, AdsAction::Report(AdsReport::Settled { refused: true, .. }))),
         "{actions:?}"
     );
     // Once the rejected content is replaced, nothing counts as rejected, and the old cluster is removed.
     config.routes.insert("r0".into(), (BTreeSet::new(), 1));
-    let actions = machine.handle(Event::Snapshot(snapshot(&config, 3)));
+    let actions = machine.handle(AdsEvent::Snapshot(snapshot(&config, 3)));
     let actions = acknowledge(&mut machine, actions);
     assert!(
         actions
             .iter()
-            .any(|a| matches!(a, Action::Send { kind: XdsType::Cluster, response, .. } if response.head.removed_resources == ["c0"])),
+            .any(|a| matches!(a, AdsAction::Send { kind: XdsType::Cluster, response, .. } if response.head.removed_resources == ["c0"])),
         "{actions:?}"
     );
     let actions = acknowledge(&mut machine, actions);
     assert!(
         actions
             .iter()
-            .any(|a| matches!(a, Action::Report(Report::Settled { refused: false, .. }))),
+            .any(|a| matches!(a, AdsAction::Report(AdsReport::Settled { refused: false, .. }))),
         "{actions:?}"
     );
 }
@@ -495,15 +495,18 @@ fn cluster_that_changed_while_envoy_was_disconnected_gets_its_endpoints_again() 
         endpoints: [("c0".to_owned(), 1)].into(),
         ..Config::default()
     };
-    let (mut machine, snapshot) = (Machine::new(), snapshot(&config, 1));
-    machine.handle(Event::Snapshot(snapshot.clone()));
+    let (mut machine, snapshot) = (AdsStateMachine::new(), snapshot(&config, 1));
+    machine.handle(AdsEvent::Snapshot(snapshot.clone()));
     let unchanged = snapshot.of(XdsType::Endpoint)["c0"].version.to_string();
     for (wanted, version) in [(XdsType::Cluster, "older".to_owned()), (XdsType::Endpoint, unchanged)] {
-        let actions = machine.handle(Event::Request(DeltaDiscoveryRequest {
+        let actions = machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
             resource_names_subscribe: vec!["c0".to_owned()],
             initial_resource_versions: [("c0".to_owned(), version)].into(),
             ..Envoy::request(wanted)
         }));
-        assert!(matches!(actions[..], [Action::Send { kind, .. }] if kind == wanted), "{actions:?}");
+        assert!(
+            matches!(actions[..], [AdsAction::Send { kind, .. }] if kind == wanted),
+            "{actions:?}"
+        );
     }
 }

@@ -11,12 +11,12 @@ use serde::Serialize;
 
 /// An IP address (never a name: Envoy refuses names in these places) and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Socket {
+pub struct IpAndPort {
     pub ip: std::net::IpAddr,
     pub port: u16,
 }
 
-impl std::fmt::Display for Socket {
+impl std::fmt::Display for IpAndPort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         std::net::SocketAddr::new(self.ip, self.port).fmt(f)
     }
@@ -35,13 +35,13 @@ pub fn authority(host: &str, port: u32) -> String {
 /// share the relay's socket, but each of them can fail independently.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressKey {
-    pub socket: Socket,
+    pub socket: IpAndPort,
     /// The target zone, if the socket belongs to a relay and that zone is reachable only through the relay.
     pub hidden_zone: Option<Arc<str>>,
 }
 
-impl From<Socket> for IngressKey {
-    fn from(socket: Socket) -> Self {
+impl From<IpAndPort> for IngressKey {
+    fn from(socket: IpAndPort) -> Self {
         Self { socket, hidden_zone: None }
     }
 }
@@ -52,7 +52,7 @@ pub type UnreachableIngresses = BTreeSet<IngressKey>;
 /// The distance class of another zone, by round-trip time. There are only a few classes, because Envoy's clusters are replaced whenever a
 /// zone's class changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Distance {
+pub enum ZoneDistance {
     /// A round trip of up to 30 ms.
     #[default]
     Region,
@@ -62,7 +62,7 @@ pub enum Distance {
     World,
 }
 
-impl Distance {
+impl ZoneDistance {
     pub fn of(round_trip: Duration) -> Self {
         match round_trip.as_millis() {
             ..=30 => Self::Region,
@@ -72,8 +72,8 @@ impl Distance {
     }
 }
 
-/// The zones that are further away than [`Distance::Region`].
-pub type Distances = BTreeMap<Arc<str>, Distance>;
+/// The zones that are further away than [`ZoneDistance::Region`].
+pub type DistanceByZone = BTreeMap<Arc<str>, ZoneDistance>;
 
 /// Maximum number of IP addresses of one DNS name that are used as endpoints. Eight are enough, because the name of a cloud load balancer
 /// resolves to one address per availability zone, and to at most eight.
@@ -81,15 +81,15 @@ const MAX_ADDRESSES: usize = 8;
 
 /// The resolved IP addresses of DNS names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
-    found: BTreeMap<String, Addresses>,
+pub struct ResolvedNames {
+    found: BTreeMap<String, ResolvedAddresses>,
     /// Names of external servers whose last lookup failed.
     missing: BTreeSet<String>,
 }
 
 /// The resolved addresses of one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Addresses {
+pub struct ResolvedAddresses {
     /// The addresses of the preferred IP family. The list is never empty. IPv4 is preferred,
     /// because some networks have IPv6 addresses but no IPv6 connectivity.
     preferred: Vec<IpAddr>,
@@ -97,7 +97,7 @@ pub struct Addresses {
     others: Vec<IpAddr>,
 }
 
-impl Addresses {
+impl ResolvedAddresses {
     /// Sorts the addresses as text, and keeps the first few of each IP family. Returns `None` if no address is usable.
     pub fn choose(found: impl IntoIterator<Item = IpAddr>) -> Option<Self> {
         let mut all: Vec<IpAddr> = found.into_iter().filter(|ip| !ip.is_unspecified()).collect();
@@ -118,7 +118,7 @@ impl Addresses {
     }
 }
 
-impl Names {
+impl ResolvedNames {
     pub fn new() -> Self {
         Self::default()
     }
@@ -162,14 +162,14 @@ impl Names {
     pub fn insert(&mut self, name: String, address: IpAddr) {
         self.set(
             name,
-            Addresses {
+            ResolvedAddresses {
                 preferred: vec![address],
                 others: Vec::new(),
             },
         );
     }
 
-    pub fn set(&mut self, name: String, found: Addresses) {
+    pub fn set(&mut self, name: String, found: ResolvedAddresses) {
         self.found.insert(name, found);
     }
 }
@@ -181,8 +181,8 @@ mod tests {
     #[test]
     fn resolved_addresses_are_kept_and_paired_across_ip_families() {
         let choose = |all: &[&str]| {
-            let found = Addresses::choose(all.iter().map(|ip| ip.parse().unwrap()))?;
-            let mut names = Names::new();
+            let found = ResolvedAddresses::choose(all.iter().map(|ip| ip.parse().unwrap()))?;
+            let mut names = ResolvedNames::new();
             names.set("ingress".into(), found);
             let text = |(ip, other): (IpAddr, Option<IpAddr>)| other.map_or(ip.to_string(), |other| format!("{ip}+{other}"));
             Some(names.all("ingress").map(text).collect::<Vec<_>>().join(" "))

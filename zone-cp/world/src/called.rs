@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use ursa_model::{Kri, Resource, Timestamp, labels};
 use ursa_state::{
-    View,
+    StoreView,
     records::{self, RecordKind, StoredRecord},
 };
 
-use crate::changes::{Changes, Topic};
+use crate::changes::{DependencyTopic, MeshChanges};
 
 /// A service is forgotten after this many days without a call.
 pub const REMEMBERED_DAYS: u64 = 30;
@@ -24,10 +24,10 @@ pub const REMEMBERED_DAYS: u64 = 30;
 pub const MAX_REMEMBERED: usize = 500;
 
 /// A date, as the number of days since the Unix epoch. Repeated calls to one service are stored at most once a day.
-pub type Day = u64;
+pub type UnixDay = u64;
 
 /// Returns the day of a time.
-pub fn day(time: Timestamp) -> Day {
+pub fn day(time: Timestamp) -> UnixDay {
     time.0 / 86_400_000
 }
 
@@ -50,32 +50,32 @@ impl WorkloadId {
 
     /// The name of the workload's Config.
     pub fn config_name(&self) -> String {
-        Called::KIND.hashed(&self.mesh, &["/", &self.namespace, "/", &self.name])
+        CalledDestinations::KIND.hashed(&self.mesh, &["/", &self.namespace, "/", &self.name])
     }
 }
 
 /// The services and addresses that one workload has called, each with the day of the last call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Stored")]
-pub struct Called {
+pub struct CalledDestinations {
     pub workload: WorkloadId,
     /// The called services. Each key is a Kuma resource identifier (KRI) without the section (port) name.
-    pub services: BTreeMap<Kri, Day>,
+    pub services: BTreeMap<Kri, UnixDay>,
     /// Called cluster IPs that belong to no mesh service. They are remembered so that later calls
     /// need not wait for the control plane.
-    pub addresses: BTreeMap<IpAddr, Day>,
+    pub addresses: BTreeMap<IpAddr, UnixDay>,
 }
 
-/// The serialized form of a [`Called`], as it is stored in a Config resource.
+/// The serialized form of a [`CalledDestinations`], as it is stored in a Config resource.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     workload: WorkloadId,
-    services: BTreeMap<String, Day>,
+    services: BTreeMap<String, UnixDay>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    addresses: BTreeMap<IpAddr, Day>,
+    addresses: BTreeMap<IpAddr, UnixDay>,
 }
 
-impl From<Stored> for Called {
+impl From<Stored> for CalledDestinations {
     fn from(stored: Stored) -> Self {
         let services = stored.services.into_iter().filter_map(|(kri, day)| Some((kri.parse().ok()?, day)));
         Self {
@@ -86,11 +86,11 @@ impl From<Stored> for Called {
     }
 }
 
-impl StoredRecord for Called {
+impl StoredRecord for CalledDestinations {
     const KIND: RecordKind = RecordKind::Called;
 }
 
-impl Called {
+impl CalledDestinations {
     pub fn is_empty(&self) -> bool {
         self.services.is_empty() && self.addresses.is_empty()
     }
@@ -102,13 +102,13 @@ impl Called {
     }
 
     /// Forgets calls that are older than [`REMEMBERED_DAYS`], and those beyond [`MAX_REMEMBERED`].
-    pub fn forget(&mut self, today: Day) {
+    pub fn forget(&mut self, today: UnixDay) {
         forget(&mut self.services, today);
         forget(&mut self.addresses, today);
     }
 
     /// Whether [`Self::forget`] would find a call that is too old.
-    pub fn has_expired_calls(&self, today: Day) -> bool {
+    pub fn has_expired_calls(&self, today: UnixDay) -> bool {
         self.services
             .values()
             .chain(self.addresses.values())
@@ -131,11 +131,11 @@ impl Called {
 }
 
 /// Whether a call of this day is too old to be remembered.
-pub fn is_expired(day: Day, today: Day) -> bool {
+pub fn is_expired(day: UnixDay, today: UnixDay) -> bool {
     today.saturating_sub(day) > REMEMBERED_DAYS
 }
 
-fn forget<K: Ord>(calls: &mut BTreeMap<K, Day>, today: Day) {
+fn forget<K: Ord>(calls: &mut BTreeMap<K, UnixDay>, today: UnixDay) {
     calls.retain(|_, day| !is_expired(*day, today));
     if calls.len() > MAX_REMEMBERED {
         let mut all = Vec::from_iter(std::mem::take(calls));
@@ -146,32 +146,36 @@ fn forget<K: Ord>(calls: &mut BTreeMap<K, Day>, today: Day) {
 
 /// The remembered calls of all workloads, keyed by the name of the Config resource that stores them. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Memory {
-    calls: HashTrieMapSync<Arc<str>, Arc<Called>>,
+pub struct CalledDestinationsIndex {
+    calls: HashTrieMapSync<Arc<str>, Arc<CalledDestinations>>,
     /// The Configs that cannot be read, each with the day of its last change.
-    pub unreadable: HashTrieMapSync<Arc<str>, Day>,
+    pub unreadable: HashTrieMapSync<Arc<str>, UnixDay>,
 }
 
-impl Memory {
+impl CalledDestinationsIndex {
     /// Returns the calls in the Config of this name.
-    pub fn get(&self, config_name: &str) -> Option<&Called> {
+    pub fn get(&self, config_name: &str) -> Option<&CalledDestinations> {
         self.calls.get(config_name).map(Arc::as_ref)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Called> {
+    pub fn iter(&self) -> impl Iterator<Item = &CalledDestinations> {
         self.calls.values().map(Arc::as_ref)
     }
 
     /// Reloads the Configs named in `touched`, or all Configs if `touched` is `None`, and records the differences in `changes`. A new date
     /// for an already known call is not recorded, because it does not affect any proxy.
-    pub(crate) fn follow(&mut self, view: &View, touched: Option<Vec<Arc<str>>>, changes: &mut BTreeMap<Arc<str>, Changes>) {
+    pub(crate) fn follow(&mut self, view: &StoreView, touched: Option<Vec<Arc<str>>>, changes: &mut BTreeMap<Arc<str>, MeshChanges>) {
         let all = || {
-            let stored = Called::KIND.list(view).map(|config| config.name().into());
+            let stored = CalledDestinations::KIND.list(view).map(|config| config.name().into());
             stored.chain(self.calls.keys().chain(self.unreadable.keys()).cloned()).collect()
         };
-        for name in touched.unwrap_or_else(all).into_iter().filter(|name| Called::KIND.has_name(name)) {
+        for name in touched
+            .unwrap_or_else(all)
+            .into_iter()
+            .filter(|name| CalledDestinations::KIND.has_name(name))
+        {
             let stored = records::get(view, &name);
-            let after = stored.and_then(|stored| Called::parse(stored).ok()).map(Arc::new);
+            let after = stored.and_then(|stored| CalledDestinations::parse(stored).ok()).map(Arc::new);
             match stored.filter(|_| after.is_none()) {
                 Some(stored) => self.unreadable.insert_mut(name.clone(), day(stored.modified)),
                 None => drop(self.unreadable.remove_mut(&name)),
@@ -182,7 +186,7 @@ impl Memory {
                 .is_some_and(|(before, after)| before.has_same_targets(after));
             if let Some(called) = before.or(after.as_ref()).filter(|_| !is_same) {
                 let of_mesh = changes.entry(called.workload.mesh.as_str().into()).or_default();
-                of_mesh.topics.insert(Topic::Called(name.clone()));
+                of_mesh.topics.insert(DependencyTopic::Called(name.clone()));
             }
             match after {
                 Some(after) => self.calls.insert_mut(name, after),
@@ -199,7 +203,7 @@ mod tests {
     #[test]
     fn old_calls_are_forgotten_and_the_newest_fit_the_limit() {
         let kri = |number: u64| format!("kri_msvc_default_east__s{number}_").parse::<Kri>().unwrap();
-        let mut called = Called::default();
+        let mut called = CalledDestinations::default();
         called.services.extend([(kri(0), 69), (kri(1), 70)]);
         assert!(!called.has_expired_calls(99) && called.has_expired_calls(100));
         called.forget(100);

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Topic {
+pub enum DependencyTopic {
     /// The data that all proxies of the mesh depend on: identities, trust, ingress addresses and mesh-wide policies.
     Everything,
     /// Policies that apply to the proxies of one workload.
@@ -48,25 +48,25 @@ pub enum Topic {
 
 /// The changes in one mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
-    pub topics: BTreeSet<Topic>,
+pub struct MeshChanges {
+    pub topics: BTreeSet<DependencyTopic>,
     /// Names of this zone's services whose proxies or resources changed. These services may have to be derived again.
     pub services: BTreeSet<Arc<str>>,
     /// Whether a MeshIdentity, its CA or a MeshTrust changed.
     pub identities: bool,
 }
 
-impl Changes {
+impl MeshChanges {
     /// Returns the names of the Dataplanes that were created, changed or deleted.
     pub fn dataplanes(&self) -> impl Iterator<Item = &Arc<str>> {
         self.topics.iter().filter_map(|topic| match topic {
-            Topic::Dataplane(name) => Some(name),
+            DependencyTopic::Dataplane(name) => Some(name),
             _ => None,
         })
     }
 }
 
-impl Topic {
+impl DependencyTopic {
     /// Whether the topic is about the endpoints of services. Only endpoint resources and the tables of ingresses depend on such topics.
     pub fn is_of_endpoints(&self) -> bool {
         matches!(self, Self::Behind(_) | Self::AnyEndpoint)

@@ -10,14 +10,14 @@ use std::{
     net::IpAddr,
 };
 
-use ursa_model::{Kri, Resource, on_demand::Cause};
+use ursa_model::{Kri, Resource, on_demand::LoadCause};
 
 use crate::{
     called::{MAX_REMEMBERED, WorkloadId},
-    changes::Topic,
+    changes::DependencyTopic,
     proxy::ProxyId,
-    reads::Reads,
-    world::{MeshWorld, World},
+    reads::ConfigDependencies,
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 /// Maximum number of addresses in the Pods' ranges for which a sidecar asks the zone. Beyond it, the sidecar gets the exact addresses of all
@@ -26,7 +26,7 @@ pub const MAX_POD_LOOKUPS: usize = 2000;
 
 /// The addresses that one running Envoy has requested, and the services that it has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Demand {
+pub struct OnDemandState {
     /// The addresses that Envoy has requested because a connection to them was waiting.
     pub asked: BTreeSet<IpAddr>,
     /// The addresses in `asked` whose listeners Envoy may still lack.
@@ -60,9 +60,9 @@ pub struct OwnPorts {
 
 /// The services that a sidecar gets on demand.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Chosen {
+pub struct OnDemandServices {
     /// The chosen services, keyed by Kuma resource identifier (KRI) without the section (port) name. Only services that exist are listed.
-    pub services: BTreeMap<Kri, ChosenService>,
+    pub services: BTreeMap<Kri, OnDemandService>,
     /// Addresses that are known to have no service, so that connections to them need not wait.
     pub vacant: BTreeSet<IpAddr>,
     /// The addresses of the chosen services that are single Pods. Calls to other ports of such a
@@ -72,35 +72,41 @@ pub struct Chosen {
 
 /// One service that a sidecar gets on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChosenService {
-    pub cause: Cause,
+pub struct OnDemandService {
+    pub cause: LoadCause,
     /// The names under which Envoy's statistics count calls to this service. These can be cluster names of other services, because a route
     /// may redirect the calls there.
     pub counted_as: Vec<String>,
 }
 
-impl Demand {
+impl OnDemandState {
     /// Whether a first connection to the address waits only because a Pod may have it.
-    pub fn is_pod_lookup(&self, mesh: &MeshWorld, address: IpAddr) -> bool {
+    pub fn is_pod_lookup(&self, mesh: &MeshSnapshot, address: IpAddr) -> bool {
         let may_be_service =
             || mesh.directory.virtual_ips.contains(address) || mesh.cluster_ranges.iter().any(|range| range.contains(address));
         self.calls_pods && mesh.pods.covers(address) && !may_be_service()
     }
 
     /// Chooses the services for the proxy of a Dataplane, and records what the choice depends on.
-    pub fn choose(&self, world: &World, mesh: &MeshWorld, dataplane: &Resource, reads: &mut Reads) -> Chosen {
-        let mut chosen = Chosen::default();
-        let mut wanted: Vec<(Kri, Cause)> = Vec::new();
+    pub fn choose(
+        &self,
+        world: &ZoneSnapshot,
+        mesh: &MeshSnapshot,
+        dataplane: &Resource,
+        reads: &mut ConfigDependencies,
+    ) -> OnDemandServices {
+        let mut chosen = OnDemandServices::default();
+        let mut wanted: Vec<(Kri, LoadCause)> = Vec::new();
         let config = WorkloadId::of(dataplane).config_name();
         let called = world.memory.get(&config);
-        reads.add(&Topic::Called(config.into()));
+        reads.add(&DependencyTopic::Called(config.into()));
         if self.scans {
-            reads.add(&Topic::AnyDestination);
+            reads.add(&DependencyTopic::AnyDestination);
         }
         let remembered = called.into_iter().flat_map(|called| called.addresses.keys());
-        let asked = self.asked.iter().map(|address| (address, Cause::Called));
-        for (address, cause) in asked.chain(remembered.map(|address| (address, Cause::Remembered))) {
-            reads.add(&Topic::Address(*address));
+        let asked = self.asked.iter().map(|address| (address, LoadCause::Called));
+        for (address, cause) in asked.chain(remembered.map(|address| (address, LoadCause::Remembered))) {
+            reads.add(&DependencyTopic::Address(*address));
             match mesh.directory.at(*address) {
                 Some(kri) => wanted.push((kri.clone(), cause)),
                 None if self.scans || self.is_pod_lookup(mesh, *address) => {}
@@ -108,15 +114,15 @@ impl Demand {
             }
         }
         let remembered = called.into_iter().flat_map(|called| called.services.keys());
-        wanted.extend(remembered.map(|kri| (kri.clone(), Cause::Remembered)));
+        wanted.extend(remembered.map(|kri| (kri.clone(), LoadCause::Remembered)));
         if let Some(id) = world.spiffe_id(&ProxyId::new(dataplane.mesh(), dataplane.name())) {
             for target in mesh.permitted.of(&id).take(MAX_REMEMBERED) {
                 reads.looked_for(Some(&target.name));
-                wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, Cause::Permitted)));
+                wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, LoadCause::Permitted)));
             }
-            reads.add(&Topic::Permitted(id.into()));
+            reads.add(&DependencyTopic::Permitted(id.into()));
         }
-        wanted.extend(self.kept.iter().map(|kri| (kri.clone(), Cause::Kept)));
+        wanted.extend(self.kept.iter().map(|kri| (kri.clone(), LoadCause::Kept)));
         for (kri, cause) in wanted {
             if chosen.services.contains_key(&kri) {
                 continue;
@@ -125,13 +131,13 @@ impl Demand {
             for address in mesh.directory.addresses_of(&kri) {
                 if mesh.directory.is_of_pod(address) {
                     chosen.pods.insert(address);
-                    reads.add(&Topic::Address(address));
+                    reads.add(&DependencyTopic::Address(address));
                 }
                 // Envoy asks for an address only once, so it gets all services of that address.
                 for kri in mesh.directory.all_at(address) {
                     reads.looked_for(Some(&kri.name));
                     let counted_as = Vec::new();
-                    chosen.services.entry(kri.clone()).or_insert(ChosenService { cause, counted_as });
+                    chosen.services.entry(kri.clone()).or_insert(OnDemandService { cause, counted_as });
                 }
             }
         }

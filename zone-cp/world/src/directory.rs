@@ -20,17 +20,17 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use sha2::{Digest, Sha256};
 use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
-    Kind, Kri, Origin, Resource, Timestamp,
+    Kind, Kri, Resource, ResourceOrigin, Timestamp,
     kind::{
         hostname_generator::{self, HostnameGenerator},
         mesh_service::MeshServiceStatus,
     },
     labels,
 };
-use ursa_policy::{Destination, Parsed};
+use ursa_policy::{ParsedResource, ServiceDestination};
 
 use crate::{
-    ranges::{Range, VirtualIps},
+    ranges::{CidrRange, VirtualIpRanges},
     services::is_local,
 };
 
@@ -38,7 +38,7 @@ mod cover;
 mod records;
 pub mod status;
 
-pub use records::Records;
+pub use records::DnsRecords;
 
 /// Number of addresses at each end of a range that are never assigned. Programs connect to such an
 /// address to test whether their traffic is redirected.
@@ -52,15 +52,15 @@ pub(crate) const BUILT_IN: &str = "built-in";
 pub const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
 
 /// HostnameGenerators, sorted by priority. If two generators produce the same hostname, the earlier one wins.
-pub type Generators = Arc<[Arc<Parsed<HostnameGenerator>>]>;
+pub type HostnameGenerators = Arc<[Arc<ParsedResource<HostnameGenerator>>]>;
 
 /// Sorts HostnameGenerators by priority. Generators that were created in a zone come before global ones. Ties are broken by age, then by
 /// name.
-pub fn ordered(mut all: Vec<Arc<Parsed<HostnameGenerator>>>) -> Generators {
+pub fn ordered(mut all: Vec<Arc<ParsedResource<HostnameGenerator>>>) -> HostnameGenerators {
     all.sort_by_cached_key(|generator| {
         let resource = &generator.resource;
         (
-            resource.origin() != Some(Origin::Zone),
+            resource.origin() != Some(ResourceOrigin::Zone),
             resource.created,
             resource.name().to_owned(),
         )
@@ -90,11 +90,11 @@ impl Claim {
 
 /// The virtual IPs and hostnames of a mesh's destinations. Cloning is cheap, and so is a change of one destination.
 #[derive(Clone, Debug, Default)]
-pub struct Directory {
+pub struct VipDirectory {
     /// The zone in which names are resolved.
     zone: Arc<str>,
-    generators: Generators,
-    pub virtual_ips: VirtualIps,
+    generators: HostnameGenerators,
+    pub virtual_ips: VirtualIpRanges,
     addresses: RedBlackTreeMapSync<Kri, Ipv4Addr>,
     ipv6: RedBlackTreeMapSync<Kri, IpAddr>,
     /// The destinations at each address. A Pod's address has one for each of its headless Services.
@@ -109,13 +109,13 @@ pub struct Directory {
     /// Counts the changes of destinations that have a hostname outside of [`DOMAIN`].
     pub(crate) custom_changes: u64,
     /// Cache of the DNS records of all destinations. It is built on first use.
-    all: Arc<OnceLock<Arc<Records>>>,
+    all: Arc<OnceLock<Arc<DnsRecords>>>,
 }
 
-impl Directory {
+impl VipDirectory {
     /// Builds a new directory from `destinations`, which must be sorted oldest first. A service
     /// that already has an address keeps it.
-    pub fn next<'a>(&self, zone: &str, generators: Generators, destinations: impl Iterator<Item = &'a Destination>) -> Self {
+    pub fn next<'a>(&self, zone: &str, generators: HostnameGenerators, destinations: impl Iterator<Item = &'a ServiceDestination>) -> Self {
         let mut next = Self {
             zone: zone.into(),
             generators,
@@ -247,7 +247,7 @@ impl Directory {
 
     /// Returns the virtual IP for a new destination, or `None` if its range is full.
     fn free_virtual_ip(&self, kri: &Kri) -> Option<IpAddr> {
-        let Range {
+        let CidrRange {
             first: IpAddr::V4(first),
             bits,
         } = self.virtual_ips.of_kind(kri.kind()?)?
@@ -323,33 +323,33 @@ impl Directory {
     }
 
     /// Every hostname with its address.
-    pub fn all(&self) -> Arc<Records> {
+    pub fn all(&self) -> Arc<DnsRecords> {
         self.all.get_or_init(|| Arc::new(self.records(self.claims.keys(), false))).clone()
     }
 
     /// Returns the records of these destinations.
-    pub fn records_of<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> Records {
+    pub fn records_of<'a>(&self, destinations: impl Iterator<Item = &'a ServiceDestination>) -> DnsRecords {
         self.records(self.hostnames(destinations).iter(), false)
     }
 
     /// Returns a partial DNS table, for a resolver that asks the zone about unknown mesh names. The
     /// table includes all custom hostnames, because the resolver cannot tell them from internet
     /// names.
-    pub fn partial_records<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> Records {
+    pub fn partial_records<'a>(&self, destinations: impl Iterator<Item = &'a ServiceDestination>) -> DnsRecords {
         let mut hostnames = self.hostnames(destinations);
         hostnames.extend(self.custom.iter().cloned());
         self.records(hostnames.iter(), true)
     }
 
     /// Returns the hostnames that these destinations own.
-    fn hostnames<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> BTreeSet<Arc<str>> {
+    fn hostnames<'a>(&self, destinations: impl Iterator<Item = &'a ServiceDestination>) -> BTreeSet<Arc<str>> {
         let wanted = destinations.flat_map(|destination| self.wanted(destination.resource()));
         let owned = wanted.filter(|(hostname, claim)| self.owner(hostname).is_some_and(|owner| owner.kri == claim.kri));
         owned.map(|(hostname, _)| hostname.into()).collect()
     }
 
-    fn records<'a>(&self, sorted: impl Iterator<Item = &'a Arc<str>>, is_partial: bool) -> Records {
-        Records::new(
+    fn records<'a>(&self, sorted: impl Iterator<Item = &'a Arc<str>>, is_partial: bool) -> DnsRecords {
+        DnsRecords::new(
             sorted.filter_map(|hostname| Some((hostname.clone(), self.resolve(hostname)?))),
             is_partial,
         )

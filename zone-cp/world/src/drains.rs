@@ -2,32 +2,32 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ursa_model::drain::{DRAINED, Shift};
+use ursa_model::drain::{DRAINED, TrafficShift};
 use ursa_state::{
-    View,
+    StoreView,
     records::{self, StoredRecord},
 };
 
 /// The current step of each stored drain or undrain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Drains {
-    shifts: BTreeMap<String, Shift>,
+pub struct ZoneDrains {
+    shifts: BTreeMap<String, TrafficShift>,
     /// An error message for each stored drain that cannot be parsed. Such a drain stays at the last step that this process has read.
     /// Without such a step, its zone counts as drained: it then gets only the calls that no other zone can take.
     pub problems: Vec<String>,
 }
 
-impl Drains {
+impl ZoneDrains {
     /// Reads the zone drains in `view`. If nothing changed, returns a clone of the same `Arc`, so that callers can compare by pointer.
-    pub(crate) fn next(self: &Arc<Self>, view: &View) -> Arc<Self> {
+    pub(crate) fn next(self: &Arc<Self>, view: &StoreView) -> Arc<Self> {
         let mut next = Self::default();
-        for stored in Shift::KIND.list(view) {
+        for stored in TrafficShift::KIND.list(view) {
             let Some(zone) = records::drained_zone(stored) else { continue };
-            let shift = Shift::parse(stored).unwrap_or_else(|why| {
+            let shift = TrafficShift::parse(stored).unwrap_or_else(|why| {
                 next.problems.push(why.explained());
-                self.shifts.get(zone).cloned().unwrap_or_else(|| Shift {
+                self.shifts.get(zone).cloned().unwrap_or_else(|| TrafficShift {
                     percent: DRAINED,
-                    ..Shift::default()
+                    ..TrafficShift::default()
                 })
             });
             next.shifts.insert(zone.to_owned(), shift);
@@ -49,14 +49,14 @@ impl Drains {
 
 #[cfg(test)]
 mod tests {
-    use ursa_model::labels::Site;
-    use ursa_state::Op;
+    use ursa_model::labels::WritingControlPlane;
+    use ursa_state::WriteOp;
 
     use super::*;
 
     #[test]
     fn unreadable_record_sends_no_calls_back_to_a_drained_zone() {
-        let mut drains = Arc::<Drains>::default();
+        let mut drains = Arc::<ZoneDrains>::default();
         let (half, newer) = (r#"{"percent":50}"#, r#"{"percent":99.5}"#);
         for (texts, percents, problems) in [
             ([half, newer], [50, 100], 1),
@@ -64,9 +64,9 @@ mod tests {
             (["{}", half], [0, 50], 0),
             ([newer, half], [0, 50], 1),
         ] {
-            let put = |(zone, text)| records::put(Site::Global, &Shift::KIND.named(zone), text).map(Op::Put);
+            let put = |(zone, text)| records::put(WritingControlPlane::Global, &TrafficShift::KIND.named(zone), text).map(WriteOp::Put);
             let ops = ["east", "west"].into_iter().zip(texts).filter_map(put).collect();
-            drains = drains.next(&View::default().preview(ops).unwrap().0);
+            drains = drains.next(&StoreView::default().preview(ops).unwrap().0);
             assert_eq!(["east", "west"].map(|zone| drains.percent(zone)), percents);
             assert_eq!(drains.problems.len(), problems);
         }

@@ -10,12 +10,12 @@ use ursa_model::kind::common::{DataSourceKind, SecureDataSource};
 
 /// A file or an environment variable of this control plane.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub enum ExternalSource {
     File(String),
     Variable(String),
 }
 
-impl Source {
+impl ExternalSource {
     /// Returns the file or environment variable that a data source names. Returns `None` if the data is in a Secret or inline.
     pub fn of(source: &SecureDataSource) -> Option<Self> {
         match source.kind {
@@ -26,7 +26,7 @@ impl Source {
     }
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for ExternalSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => write!(f, "file {path}"),
@@ -36,7 +36,7 @@ impl fmt::Display for Source {
 }
 
 /// The content of each file or variable, or why it cannot be read.
-pub type ExternalData = BTreeMap<Source, Result<Arc<[u8]>, String>>;
+pub type ExternalData = BTreeMap<ExternalSource, Result<Arc<[u8]>, String>>;
 
 /// JSON Web Key Sets and issuers' discovery documents, by URL.
 pub type KeySets = BTreeMap<String, Arc<str>>;

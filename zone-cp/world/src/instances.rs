@@ -6,13 +6,13 @@ use std::{collections::BTreeMap, sync::Arc};
 use ursa_model::{
     Labels,
     instances::{MAX_DOWN_PORTS, MAX_LISTED, down_label, id, to_labels},
-    kind::dataplane::{Dataplane, Inbound},
+    kind::dataplane::{Dataplane, DataplaneInbound},
     proxy_faults::{self, PortFault},
     service_labels::withholds,
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
-use crate::world::MeshWorld;
+use crate::world::MeshSnapshot;
 
 /// Maximum number of attempts to find a free ID for an instance. The attempts can run out only in a service with tens of thousands of
 /// instances.
@@ -31,30 +31,30 @@ fn assign<'a, T>(named: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<String, 
 }
 
 /// The proxies behind a service of this zone, by id.
-pub fn by_id<'a>(mesh: &'a MeshWorld, service: &str) -> BTreeMap<String, &'a Arc<Parsed<Dataplane>>> {
+pub fn by_id<'a>(mesh: &'a MeshSnapshot, service: &str) -> BTreeMap<String, &'a Arc<ParsedResource<Dataplane>>> {
     let proxies = mesh.selection.behind(service).into_iter().flat_map(|list| list.iter());
     assign(proxies.map(|proxy| (proxy.resource.name(), proxy)))
 }
 
 /// Yields a proxy's ready inbounds whose application has no known fault.
-fn healthy_inbounds(proxy: &Parsed<Dataplane>) -> impl Iterator<Item = &Inbound> {
+fn healthy_inbounds(proxy: &ParsedResource<Dataplane>) -> impl Iterator<Item = &DataplaneInbound> {
     let inbounds = proxy.spec.networking.inbound.iter();
     inbounds.filter(|inbound| inbound.is_ready() && PortFault::of(&proxy.resource, inbound.port).is_none())
 }
 
 /// Whether a proxy has a ready inbound whose application has no known fault.
-pub fn takes_calls(proxy: &Parsed<Dataplane>) -> bool {
+pub fn takes_calls(proxy: &ParsedResource<Dataplane>) -> bool {
     healthy_inbounds(proxy).next().is_some()
 }
 
 /// Returns the labels that list the ready instances of a local service. A service with only one proxy needs none. The only ready one of
 /// several is listed, because callers may still be connected to another.
-pub fn labels(mesh: &MeshWorld, service: &str) -> Labels {
+pub fn labels(mesh: &MeshSnapshot, service: &str) -> Labels {
     let all = by_id(mesh, service);
     let Some(service) = mesh.services.get(service).filter(|_| all.len() > 1) else {
         return Labels::new();
     };
-    let is_ready = |proxy: &Parsed<Dataplane>| {
+    let is_ready = |proxy: &ParsedResource<Dataplane>| {
         takes_calls(proxy) && !proxy_faults::is_disconnected(&proxy.resource) && !withholds(&service.resource, &proxy.resource)
     };
     let (ids, ready): (Vec<_>, Vec<_>) = all.into_iter().filter(|(_, proxy)| is_ready(proxy)).unzip();
@@ -63,7 +63,7 @@ pub fn labels(mesh: &MeshWorld, service: &str) -> Labels {
     let ports = service.spec.ports.iter().filter(|port| port.is_http_like());
     let down = ports.filter_map(|port| {
         let target = port.target();
-        let is_down = |healthy: &Vec<&Inbound>| !healthy.iter().any(|inbound| inbound.serves(&target));
+        let is_down = |healthy: &Vec<&DataplaneInbound>| !healthy.iter().any(|inbound| inbound.serves(&target));
         down_label(port.port, inbounds.iter().map(is_down))
     });
     to_labels(&ids).chain(down.take(MAX_DOWN_PORTS)).collect()

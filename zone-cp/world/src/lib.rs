@@ -1,4 +1,4 @@
-//! Builds an immutable snapshot ([`World`]) for each revision of the store, and computes how it differs from the previous snapshot. A
+//! Builds an immutable snapshot ([`ZoneSnapshot`]) for each revision of the store, and computes how it differs from the previous snapshot. A
 //! snapshot holds everything that the configuration of a zone's proxies depends on. This crate uses no clock, I/O or connections.
 #![cfg_attr(
     test,

@@ -26,7 +26,7 @@
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use ursa_model::{Kind, Labels, Resource, proxy_faults, service_labels};
-use ursa_state::{Expect, Op, Put};
+use ursa_state::{PutOp, WriteOp, WritePrecondition};
 
 /// Label that stores the phase: `starting`, `draining` or `draining.<run>`. A Dataplane without this label is serving.
 pub const LABEL: &str = "ursa.io/phase";
@@ -40,7 +40,7 @@ const DRAINING: &str = "draining";
 
 /// The lifecycle phase of a proxy. Only a serving proxy gets new traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ProxyPhase {
     /// Envoy has no listeners yet, so it must get no traffic.
     Starting,
     Serving,
@@ -48,7 +48,7 @@ pub enum Phase {
     Draining,
 }
 
-impl Phase {
+impl ProxyPhase {
     /// The phase that a stored Dataplane is in.
     pub fn of(stored: &Resource) -> Self {
         match stored.label(LABEL) {
@@ -129,7 +129,7 @@ pub fn reset(stored: &Value) -> Value {
 pub fn is_drained_by(stored: &Resource, run: &str) -> bool {
     stored
         .label(LABEL)
-        .is_some_and(|label| Phase::Draining.value(Some(run)).as_deref() == Some(label))
+        .is_some_and(|label| ProxyPhase::Draining.value(Some(run)).as_deref() == Some(label))
 }
 
 /// Whether the proxy registered the Dataplane itself.
@@ -151,54 +151,54 @@ pub fn without(labels: &Labels) -> Labels {
 }
 
 /// Returns the store operation that sets the phase and spec of a stored Dataplane.
-pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> Op {
-    Op::Put(Put {
+pub fn mark(stored: &Resource, phase: ProxyPhase, run: Option<&str>, spec: Value) -> WriteOp {
+    WriteOp::Put(PutOp {
         key: stored.key.clone(),
         labels: phase.label(stored.labels.clone(), run),
         spec,
         status: stored.status_value(),
         owner: stored.owner.clone(),
-        expect: Expect::Version(stored.version),
+        expect: WritePrecondition::Version(stored.version),
     })
 }
 
 /// Returns the store operation that replaces the labels of a stored Dataplane, or `None` if it has these labels.
-pub fn relabel(stored: &Resource, labels: Labels) -> Option<Op> {
+pub fn relabel(stored: &Resource, labels: Labels) -> Option<WriteOp> {
     (labels != stored.labels).then(|| {
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key: stored.key.clone(),
             labels,
             spec: stored.spec.to_value(),
             status: stored.status_value(),
             owner: stored.owner.clone(),
-            expect: Expect::Version(stored.version),
+            expect: WritePrecondition::Version(stored.version),
         })
     })
 }
 
 /// Returns the store operation that puts a Dataplane into the phase Serving. `given` is the spec that the proxy sent, or `None` for a
 /// manually created Dataplane.
-pub fn serve(stored: &Resource, given: Option<&Value>) -> Op {
+pub fn serve(stored: &Resource, given: Option<&Value>) -> WriteOp {
     let spec = match given {
-        Some(given) => Phase::Serving.apply(given, false),
+        Some(given) => ProxyPhase::Serving.apply(given, false),
         None => reset(&stored.spec.value()),
     };
-    mark(stored, Phase::Serving, None, spec)
+    mark(stored, ProxyPhase::Serving, None, spec)
 }
 
 /// Returns the op that marks a stored Dataplane as draining, or `None` if it is marked already. `run` is the instance ID of the sidecar
 /// process that requests the drain.
-pub fn drain(stored: &Resource, run: Option<&str>) -> Option<Op> {
-    let is_noted = Phase::of(stored) == Phase::Draining;
+pub fn drain(stored: &Resource, run: Option<&str>) -> Option<WriteOp> {
+    let is_noted = ProxyPhase::of(stored) == ProxyPhase::Draining;
     if is_noted && run.is_none_or(|run| is_drained_by(stored, run)) {
         return None;
     }
     let spec = if is_noted {
         stored.spec.to_value()
     } else {
-        Phase::Draining.apply(&stored.spec.value(), !is_by_proxy(stored))
+        ProxyPhase::Draining.apply(&stored.spec.value(), !is_by_proxy(stored))
     };
-    Some(mark(stored, Phase::Draining, run, spec))
+    Some(mark(stored, ProxyPhase::Draining, run, spec))
 }
 
 /// Returns the objects in the array `networking.<list>` of a Dataplane spec, such as its inbounds.
@@ -235,8 +235,8 @@ mod tests {
         )
     }
 
-    fn after(stored: &Resource, op: Op) -> Resource {
-        let Op::Put(put) = op else { panic!("{op:?}") };
+    fn after(stored: &Resource, op: WriteOp) -> Resource {
+        let WriteOp::Put(put) = op else { panic!("{op:?}") };
         Resource {
             labels: put.labels,
             spec: put.spec.into(),
@@ -279,13 +279,13 @@ mod tests {
     #[test]
     fn phase_round_trips_and_ignores_operator_set_readiness() {
         let before = stored(any_readiness(), &BROUGHT);
-        assert_eq!(Phase::of(&before), Phase::Serving);
-        for phase in [Phase::Starting, Phase::Serving, Phase::Draining] {
+        assert_eq!(ProxyPhase::of(&before), ProxyPhase::Serving);
+        for phase in [ProxyPhase::Starting, ProxyPhase::Serving, ProxyPhase::Draining] {
             let marked = after(&before, mark(&before, phase, Some("run"), phase.apply(&before.spec, false)));
-            assert_eq!(Phase::of(&marked), phase);
+            assert_eq!(ProxyPhase::of(&marked), phase);
             assert!(marked.labels.values().all(|v| is_label_value(v)), "{:?}", marked.labels);
             assert_eq!(shown(&marked), before.labels);
-            if phase != Phase::Serving {
+            if phase != ProxyPhase::Serving {
                 assert!(parse(&marked).networking.inbound.iter().all(|i| !i.is_ready()));
             }
             let again = after(&marked, serve(&marked, Some(&before.spec)));
@@ -303,11 +303,11 @@ mod tests {
     fn undrain_restores_a_manual_dataplanes_original_readiness() {
         let before = stored(any_readiness(), &[]);
         let drained = after(&before, drain(&before, None).unwrap());
-        assert_eq!(Phase::of(&drained), Phase::Draining);
+        assert_eq!(ProxyPhase::of(&drained), ProxyPhase::Draining);
         assert!(parse(&drained).networking.inbound.iter().all(|i| !i.is_ready()));
         assert_eq!(drain(&drained, None), None, "asking again changes nothing");
         let again = after(&drained, serve(&drained, None));
-        assert_eq!(Phase::of(&again), Phase::Serving);
+        assert_eq!(ProxyPhase::of(&again), ProxyPhase::Serving);
         assert_eq!(ready(&parse(&again)), ready(&parse(&before)));
         assert_eq!(parse(&again).networking.listeners, parse(&before).networking.listeners);
     }

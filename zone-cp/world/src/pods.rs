@@ -10,40 +10,40 @@ use ursa_model::{
     kind::dataplane::Dataplane,
     service_labels::{POD_PHASE, TERMINATING, is_pod, second_address},
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use crate::{
-    changes::{Changes, Topic},
-    ranges::Range,
+    changes::{DependencyTopic, MeshChanges},
+    ranges::CidrRange,
 };
 
-type Pod = Arc<Parsed<Dataplane>>;
+type Pod = Arc<ParsedResource<Dataplane>>;
 
 /// Returns a proxy's IP addresses: one, or two for a Pod with both IP families.
-pub fn addresses(proxy: &Parsed<Dataplane>) -> impl Iterator<Item = IpAddr> + use<> {
+pub fn addresses(proxy: &ParsedResource<Dataplane>) -> impl Iterator<Item = IpAddr> + use<> {
     let first = proxy.spec.networking.address.parse::<IpAddr>().ok();
     first.into_iter().chain(second_address(&proxy.resource))
 }
 
 /// Returns the addresses at which sidecars can call a proxy directly. Only a Pod with inbounds has some.
-pub(crate) fn called_at(proxy: &Parsed<Dataplane>) -> impl Iterator<Item = IpAddr> + use<> {
+pub(crate) fn called_at(proxy: &ParsedResource<Dataplane>) -> impl Iterator<Item = IpAddr> + use<> {
     let is_called = is_pod(&proxy.resource) && !proxy.spec.networking.inbound.is_empty();
     is_called.then(|| addresses(proxy)).into_iter().flatten()
 }
 
-fn range(address: IpAddr) -> Range {
-    Range::around(address, if address.is_ipv4() { 16 } else { 48 })
+fn range(address: IpAddr) -> CidrRange {
+    CidrRange::around(address, if address.is_ipv4() { 16 } else { 48 })
 }
 
 /// The Pods of one mesh, by address. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Pods {
+pub struct PodIndex {
     /// An address has two Pods if the cluster reuses it before the zone has seen the first one end.
     by_address: RedBlackTreeMapSync<IpAddr, Vec<Pod>>,
-    ranges: RedBlackTreeSetSync<Range>,
+    ranges: RedBlackTreeSetSync<CidrRange>,
 }
 
-impl Pods {
+impl PodIndex {
     /// Returns the Pod that has the address now.
     pub fn at(&self, address: IpAddr) -> Option<&Pod> {
         let all = self.by_address.get(&address)?.iter();
@@ -54,7 +54,7 @@ impl Pods {
         self.by_address.keys().copied()
     }
 
-    pub fn ranges(&self) -> impl Iterator<Item = Range> {
+    pub fn ranges(&self) -> impl Iterator<Item = CidrRange> {
         self.ranges.iter().copied()
     }
 
@@ -64,7 +64,7 @@ impl Pods {
     }
 
     /// Applies the creation, change or deletion of a proxy.
-    pub(crate) fn change(&mut self, before: Option<&Pod>, after: Option<&Pod>, changes: &mut Changes) {
+    pub(crate) fn change(&mut self, before: Option<&Pod>, after: Option<&Pod>, changes: &mut MeshChanges) {
         for (pod, exists) in [(before, false), (after, true)] {
             let Some(pod) = pod else { continue };
             for address in called_at(pod) {
@@ -75,10 +75,10 @@ impl Pods {
                     true => drop(self.by_address.remove_mut(&address)),
                     false => self.by_address.insert_mut(address, all),
                 }
-                changes.topics.extend([Topic::Pod(address), Topic::AnyPod]);
+                changes.topics.extend([DependencyTopic::Pod(address), DependencyTopic::AnyPod]);
                 if !self.covers(address) {
                     self.ranges.insert_mut(range(address));
-                    changes.topics.insert(Topic::PodRanges);
+                    changes.topics.insert(DependencyTopic::PodRanges);
                 }
             }
         }

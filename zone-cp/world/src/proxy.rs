@@ -49,7 +49,7 @@ pub struct IssuedSvid {
     /// The serial number in hexadecimal. Use it to compare certificates without reading their keys.
     pub serial: String,
     /// Fingerprint of the issuing CA.
-    pub ca: ursa_pki::trust::Fingerprint,
+    pub ca: ursa_pki::trust::CertFingerprint,
     /// The start of the validity period, in seconds since the Unix epoch.
     pub not_before: i64,
     pub not_after: i64,
@@ -62,11 +62,11 @@ impl fmt::Debug for IssuedSvid {
 }
 
 /// Certificates of this zone's proxies, by proxy.
-pub type Svids = RedBlackTreeMapSync<ProxyId, Arc<IssuedSvid>>;
+pub type SvidsByProxy = RedBlackTreeMapSync<ProxyId, Arc<IssuedSvid>>;
 
 /// The public address that a connected ingress advertises in its bootstrap metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Advertised {
+pub struct AdvertisedAddress {
     pub address: String,
     pub port: u32,
 }
@@ -119,7 +119,7 @@ impl fmt::Display for ProxyProcess {
 
 /// Files that an Envoy shares with its sidecar process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct SidecarFiles {
     /// The directory for the Unix sockets of Envoy and the sidecar.
     pub workdir: String,
     /// The certificate and key for the listener that serves metrics to Prometheus.
@@ -128,14 +128,14 @@ pub struct Files {
 
 /// The resources with which an Envoy started. `None` means that a limit is not known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Capacity {
+pub struct ProxyCapacity {
     /// The memory limit, in bytes.
     pub memory: Option<u64>,
     /// The limit of open files. Envoy crashes if it cannot open a socket.
     pub open_files: Option<u64>,
 }
 
-impl Capacity {
+impl ProxyCapacity {
     /// Returns how many connections the proxy may accept. Each can need a second file, for its upstream.
     pub fn connections(self) -> Option<u64> {
         self.open_files.map(|files| (files / 3).max(1))
@@ -153,7 +153,7 @@ impl Capacity {
 pub struct NewStream {
     pub peer: ProxyProcess,
     /// The public address, if the proxy is a zone ingress.
-    pub advertised: Option<Advertised>,
+    pub advertised: Option<AdvertisedAddress>,
     /// The workload that the proxy's token is bound to. `None` if the token is valid for any workload.
     pub workload: Option<Arc<str>>,
     /// The keys and values of the labels that the proxy's token allows. `None` if all labels count, as for a Pod.
@@ -161,16 +161,16 @@ pub struct NewStream {
     /// Envoy already has a configuration from an earlier stream.
     pub warm: bool,
     /// The spec of the Dataplane as the proxy sent it. `None` if the Dataplane was created separately.
-    pub given: Option<GivenSpec>,
+    pub given: Option<SubmittedDataplaneSpec>,
     /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
     /// The socket of the SPIRE agent, if the proxy names one.
     pub spire_socket: Option<Arc<str>>,
-    pub files: Option<Arc<Files>>,
+    pub files: Option<Arc<SidecarFiles>>,
     /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
     /// The proxy's resources. `None` if a control plane of 0.5 or older started its Envoy.
-    pub capacity: Option<Capacity>,
+    pub capacity: Option<ProxyCapacity>,
     /// Whether the proxy's listeners get the defaults for their kind of peer. They need a bootstrap that matches them, and a changed listener
     /// closes its connections. So this value is fixed when Envoy starts.
     pub has_peer_defaults: bool,
@@ -196,21 +196,21 @@ pub struct NewStream {
 
 /// A stream of a proxy that is connected.
 #[derive(Clone, Debug)]
-pub struct Stream {
+pub struct ProxyStream {
     /// An increasing number that tells the streams of one proxy apart.
     pub number: u64,
     pub new: Arc<NewStream>,
 }
 
 /// The streams of all connected proxies. A copy is cheap.
-pub type Streams = Arc<RedBlackTreeMapSync<ProxyId, Stream>>;
+pub type ProxyStreams = Arc<RedBlackTreeMapSync<ProxyId, ProxyStream>>;
 
 /// The spec of a Dataplane as its proxy sent it. It is stored as text, because that takes a tenth
 /// of the memory and the spec is rarely read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GivenSpec(Arc<str>);
+pub struct SubmittedDataplaneSpec(Arc<str>);
 
-impl GivenSpec {
+impl SubmittedDataplaneSpec {
     pub fn new(spec: &Value) -> Self {
         Self(spec.to_string().into())
     }

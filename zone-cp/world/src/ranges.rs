@@ -23,13 +23,13 @@ const UNUSABLE: [([u8; 4], u32); 5] = [
 /// A CIDR range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Range {
+pub struct CidrRange {
     pub first: IpAddr,
     /// The length of the prefix.
     pub bits: u32,
 }
 
-impl Range {
+impl CidrRange {
     /// Returns the range with a prefix of at most `bits` that holds the address.
     pub fn around(address: IpAddr, bits: u32) -> Self {
         let first = match address {
@@ -54,19 +54,19 @@ impl Range {
     }
 }
 
-impl fmt::Display for Range {
+impl fmt::Display for CidrRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.first, self.bits)
     }
 }
 
-impl From<Range> for String {
-    fn from(range: Range) -> Self {
+impl From<CidrRange> for String {
+    fn from(range: CidrRange) -> Self {
         range.to_string()
     }
 }
 
-impl TryFrom<String> for Range {
+impl TryFrom<String> for CidrRange {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -83,15 +83,15 @@ impl TryFrom<String> for Range {
 /// The range of virtual IPs for each kind of destination. Source of the defaults: Kuma, `ipam` in `pkg/config/app/kuma-cp/config.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct VirtualIps {
-    pub mesh_service: Range,
-    pub mesh_external_service: Range,
-    pub mesh_multi_zone_service: Range,
+pub struct VirtualIpRanges {
+    pub mesh_service: CidrRange,
+    pub mesh_external_service: CidrRange,
+    pub mesh_multi_zone_service: CidrRange,
 }
 
-impl Default for VirtualIps {
+impl Default for VirtualIpRanges {
     fn default() -> Self {
-        let range = |octet: u8| Range::around([octet, 0, 0, 0].into(), 8);
+        let range = |octet: u8| CidrRange::around([octet, 0, 0, 0].into(), 8);
         Self {
             mesh_service: range(241),
             mesh_external_service: range(242),
@@ -100,8 +100,8 @@ impl Default for VirtualIps {
     }
 }
 
-impl VirtualIps {
-    pub fn all(&self) -> [Range; 3] {
+impl VirtualIpRanges {
+    pub fn all(&self) -> [CidrRange; 3] {
         [self.mesh_service, self.mesh_external_service, self.mesh_multi_zone_service]
     }
 
@@ -109,7 +109,7 @@ impl VirtualIps {
         self.all().iter().any(|range| range.contains(address))
     }
 
-    pub(crate) fn of_kind(&self, kind: Kind) -> Option<Range> {
+    pub(crate) fn of_kind(&self, kind: Kind) -> Option<CidrRange> {
         match kind {
             Kind::MeshService => Some(self.mesh_service),
             Kind::MeshExternalService => Some(self.mesh_external_service),
@@ -125,13 +125,13 @@ impl VirtualIps {
 
     /// Returns a message for each range that cannot be used.
     pub fn problems(&self) -> Vec<String> {
-        let problem = |(index, range): (usize, Range)| {
+        let problem = |(index, range): (usize, CidrRange)| {
             if !range.first.is_ipv4() || !VIRTUAL_BITS.contains(&range.bits) {
                 return Some(format!(
                     "virtual_ips: {range} must be an IPv4 range with a prefix length from 8 to 16"
                 ));
             }
-            let unusable = UNUSABLE.map(|(first, bits)| Range::around(first.into(), bits));
+            let unusable = UNUSABLE.map(|(first, bits)| CidrRange::around(first.into(), bits));
             let other = self
                 .all()
                 .into_iter()
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn virtual_ip_range_is_validated_and_applied() {
-        let read = |range: &str| serde_json::from_value::<VirtualIps>(serde_json::json!({"mesh_service": range}));
+        let read = |range: &str| serde_json::from_value::<VirtualIpRanges>(serde_json::json!({"mesh_service": range}));
         for (range, words) in [
             ("198.18.0.1/16", "first address"),
             ("198.18.0.0", "first address"),
@@ -167,6 +167,6 @@ mod tests {
         let moved = read("198.18.0.0/16").unwrap();
         assert!(moved.problems().is_empty() && moved.contains([198, 18, 255, 1].into()) && !moved.contains([241, 0, 1, 1].into()));
         assert_eq!(moved.flag().unwrap(), "--virtual-ips=198.18.0.0/16,242.0.0.0/8,243.0.0.0/8");
-        assert_eq!(VirtualIps::default().flag(), None);
+        assert_eq!(VirtualIpRanges::default().flag(), None);
     }
 }

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use ursa_model::{Resource, labels};
 
-use crate::changes::{Changes, Topic};
+use crate::changes::{DependencyTopic, MeshChanges};
 
 /// The parts of the mesh (topics) that were read to build one proxy's configuration. The set always includes the topics that every proxy
 /// depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reads(BTreeSet<Topic>);
+pub struct ConfigDependencies(BTreeSet<DependencyTopic>);
 
-impl Reads {
+impl ConfigDependencies {
     pub fn of(dataplane: &Resource) -> Self {
         let workload = dataplane.label(labels::WORKLOAD).unwrap_or_default();
         let own = [
-            Topic::Everything,
-            Topic::Dataplane(dataplane.name().into()),
-            Topic::Policies(workload.into()),
+            DependencyTopic::Everything,
+            DependencyTopic::Dataplane(dataplane.name().into()),
+            DependencyTopic::Policies(workload.into()),
         ];
         Self(own.into())
     }
@@ -24,7 +24,7 @@ impl Reads {
     /// Records that the build read all destinations and all endpoints. Later reads of a single destination or of one service's endpoints
     /// then need no entry of their own.
     pub fn everything(&mut self) {
-        self.0.extend([Topic::AnyDestination, Topic::AnyEndpoint]);
+        self.0.extend([DependencyTopic::AnyDestination, DependencyTopic::AnyEndpoint]);
     }
 
     /// Adds all dependencies that are recorded in `other`.
@@ -34,10 +34,10 @@ impl Reads {
 
     /// Records that the build read `topic`. Does nothing if a broader topic that includes it, such as `AnyDestination`, is already
     /// recorded.
-    pub fn add(&mut self, topic: &Topic) {
+    pub fn add(&mut self, topic: &DependencyTopic) {
         let is_covered = match topic {
-            Topic::Destination(_) | Topic::Address(_) => self.0.contains(&Topic::AnyDestination),
-            Topic::Behind(_) => self.0.contains(&Topic::AnyEndpoint),
+            DependencyTopic::Destination(_) | DependencyTopic::Address(_) => self.0.contains(&DependencyTopic::AnyDestination),
+            DependencyTopic::Behind(_) => self.0.contains(&DependencyTopic::AnyEndpoint),
             _ => false,
         };
         if !is_covered {
@@ -46,43 +46,43 @@ impl Reads {
     }
 
     pub fn destination(&mut self, resource: &Resource) {
-        if !self.0.contains(&Topic::AnyDestination) {
-            self.0.insert(Topic::Destination(resource.display_name().into()));
+        if !self.0.contains(&DependencyTopic::AnyDestination) {
+            self.0.insert(DependencyTopic::Destination(resource.display_name().into()));
         }
     }
 
     /// Records a lookup of destinations by display name. Pass `None` for a lookup by other labels,
     /// which depends on all destinations.
     pub fn looked_for(&mut self, name: Option<&str>) {
-        if !self.0.contains(&Topic::AnyDestination) {
+        if !self.0.contains(&DependencyTopic::AnyDestination) {
             self.0
-                .insert(name.map_or(Topic::AnyDestination, |name| Topic::Destination(name.into())));
+                .insert(name.map_or(DependencyTopic::AnyDestination, |name| DependencyTopic::Destination(name.into())));
         }
     }
 
     /// Records a read of this zone's egresses and their identities.
     pub fn egresses(&mut self) {
-        self.0.insert(Topic::Egresses);
+        self.0.insert(DependencyTopic::Egresses);
     }
 
     /// Records a read of which ingresses of another zone are reachable.
     pub fn ingresses(&mut self, zone: &str) {
-        self.0.insert(Topic::Ingresses(zone.into()));
+        self.0.insert(DependencyTopic::Ingresses(zone.into()));
     }
 
     /// Records a read of the proxies that a service of this zone selects.
     pub fn behind(&mut self, service: &Resource) {
-        if !self.0.contains(&Topic::AnyEndpoint) {
-            self.0.insert(Topic::Behind(service.name().into()));
+        if !self.0.contains(&DependencyTopic::AnyEndpoint) {
+            self.0.insert(DependencyTopic::Behind(service.name().into()));
         }
     }
 
-    pub fn into_topics(self) -> BTreeSet<Topic> {
+    pub fn into_topics(self) -> BTreeSet<DependencyTopic> {
         self.0
     }
 
     /// Whether these changes can affect the result of the build.
-    pub fn is_concerned(&self, changes: &Changes) -> bool {
+    pub fn is_concerned(&self, changes: &MeshChanges) -> bool {
         !self.0.is_disjoint(&changes.topics)
     }
 }

@@ -8,7 +8,7 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Destination, Parsed};
+use ursa_policy::{ParsedResource, ServiceDestination};
 
 /// Label on a Kubernetes Service. It names the Deployment to scale up from zero when a request arrives.
 pub const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
@@ -21,18 +21,18 @@ pub fn scaled_deployment(service: &Resource) -> Option<&str> {
 
 /// Whether the destination scales from zero, so that requests are held while it has no ready Pod. This is the only case in which a proxy's
 /// configuration depends on the `state` of a service.
-pub fn scales_from_zero(destination: &Destination) -> bool {
+pub fn scales_from_zero(destination: &ServiceDestination) -> bool {
     let mut members = destination.members().iter();
     members.any(|service| scaled_deployment(&service.resource).is_some())
 }
 
 /// Whether a service belongs to this zone. It does unless its origin label is `global`.
 pub fn is_local(resource: &Resource) -> bool {
-    !matches!(resource.origin(), Some(ursa_model::Origin::Global))
+    !matches!(resource.origin(), Some(ursa_model::ResourceOrigin::Global))
 }
 
 /// Whether a service selects a proxy. A service with an empty selector selects none.
-pub fn selects(service: &MeshService, dataplane: &Parsed<Dataplane>) -> bool {
+pub fn selects(service: &MeshService, dataplane: &ParsedResource<Dataplane>) -> bool {
     if let Some(named) = &service.selector.dataplane_ref {
         return !named.name.is_empty() && (named.name == dataplane.resource.name() || named.name == dataplane.resource.display_name());
     }
@@ -42,7 +42,7 @@ pub fn selects(service: &MeshService, dataplane: &Parsed<Dataplane>) -> bool {
 
 /// Whether a service's proxies accept TLS. A service in another zone always does, because that
 /// zone's ingress routes only by SNI. A local service does when all its proxies have an identity.
-pub fn takes_tls(service: &Parsed<MeshService>) -> bool {
+pub fn takes_tls(service: &ParsedResource<MeshService>) -> bool {
     let is_ready = || {
         let status = service.resource.status::<MeshServiceStatus>();
         status.is_ok_and(|s| s.tls.status == Some(TlsReadiness::Ready))

@@ -3,29 +3,29 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::kind::mesh_trust::MeshTrust;
-use ursa_pki::{Bundle, trust};
-use ursa_policy::Parsed;
+use ursa_pki::{TrustBundle, trust};
+use ursa_policy::ParsedResource;
 
 /// The CAs that a mesh trusts. Invalid certificates are filtered out here, because Envoy rejects a
 /// whole bundle if one entry is bad.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trusted {
+pub struct MeshTrustRoots {
     /// The PEM bundle of each trust domain. No bundle is empty.
     pub domains: BTreeMap<String, String>,
     /// The parsed certificates by trust domain.
-    pub bundles: BTreeMap<String, Bundle>,
+    pub bundles: BTreeMap<String, TrustBundle>,
     /// Messages about omitted certificates and about trust domains that cannot be trusted.
     pub problems: Vec<String>,
 }
 
-impl Trusted {
-    pub(crate) fn of(trusts: &[Arc<Parsed<MeshTrust>>]) -> Self {
-        let mut bundles: BTreeMap<&str, Bundle> = BTreeMap::new();
+impl MeshTrustRoots {
+    pub(crate) fn of(trusts: &[Arc<ParsedResource<MeshTrust>>]) -> Self {
+        let mut bundles: BTreeMap<&str, TrustBundle> = BTreeMap::new();
         let mut problems = Vec::new();
         for trust in trusts {
             let domain = trust.spec.trust_domain.as_str();
             for pem in trust.spec.pems() {
-                let merged = Bundle::parse(pem).and_then(|parsed| match bundles.get_mut(domain) {
+                let merged = TrustBundle::parse(pem).and_then(|parsed| match bundles.get_mut(domain) {
                     Some(all) => all.merge(&parsed).map(drop),
                     None => {
                         bundles.insert(domain, parsed);

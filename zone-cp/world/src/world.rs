@@ -1,31 +1,31 @@
-//! Defines `World`, an immutable snapshot of everything that proxy configuration depends on, at one
-//! revision of the zone. [`World::next`] builds it from a [`View`] and reads only what changed. It
+//! Defines `ZoneSnapshot`, an immutable snapshot of everything that proxy configuration depends on, at one
+//! revision of the zone. [`ZoneSnapshot::next`] builds it from a [`StoreView`] and reads only what changed. It
 //! uses no clock and no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Kind, Origin, Resource, ResourceKey, ZoneName,
+    Kind, Resource, ResourceKey, ResourceOrigin, ZoneName,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{Destinations, OFFLINE_ZONES, OfflineZones, binds_labels, closes_guards, is_closed},
+        mesh::{DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, binds_labels, closes_guards, is_closed},
         mesh_identity::MeshIdentity,
     },
     labels,
 };
-use ursa_policy::Parsed;
-use ursa_state::{GlobalRevision, HistoryId, View, records::RecordKind};
+use ursa_policy::ParsedResource;
+use ursa_state::{GlobalRevision, HistoryId, StoreView, records::RecordKind};
 
 use crate::{
-    addresses::{Distances, Names, UnreachableIngresses},
-    called::Memory,
-    changes::{Changes, Topic},
-    directory::{self, Generators},
-    drains::Drains,
+    addresses::{DistanceByZone, ResolvedNames, UnreachableIngresses},
+    called::CalledDestinationsIndex,
+    changes::{DependencyTopic, MeshChanges},
+    directory::{self, HostnameGenerators},
+    drains::ZoneDrains,
     external_sources::{ExternalData, IdTokens, KeySets},
     identity,
-    proxy::{ProxyId, Stream, Streams, Svids},
-    ranges::VirtualIps,
+    proxy::{ProxyId, ProxyStream, ProxyStreams, SvidsByProxy},
+    ranges::VirtualIpRanges,
 };
 
 mod credentials;
@@ -41,29 +41,29 @@ mod selection;
 mod sockets;
 mod stamps;
 
-pub use credentials::{Credentials, ServiceAccount};
-pub use egress::{Egresses, egress_zone, ids_of_other_zone, is_egress};
+pub use credentials::{CloudCredentials, ServiceAccount};
+pub use egress::{ZoneEgresses, egress_zone, ids_of_other_zone, is_egress};
 pub use endpoint_log::EndpointLog;
 pub use gateway_secrets::GatewaySecrets;
-pub use material::{Material, Materials};
-pub use mesh::{ByName, List, MeshWorld};
+pub use material::{ExternalServiceSecrets, SecretsByService};
+pub use mesh::{MeshSnapshot, ResourcesByName, SortedResources};
 use mesh::{NOTHING, Touched};
-pub use permitted::Permitted;
-pub use relays::{FORWARD_PORTS, Relays, uses_proxy};
-pub use selection::Selection;
-pub use stamps::{Stamp, Stamps};
+pub use permitted::PermittedTargets;
+pub use relays::{FORWARD_PORTS, RelayIndex, uses_proxy};
+pub use selection::ServiceMembership;
+pub use stamps::{VersionStamp, VersionStamps};
 
-/// The inputs of a `World` snapshot that do not come from the store.
+/// The inputs of a `ZoneSnapshot` that do not come from the store.
 #[derive(Clone, Debug, Default)]
-pub struct Inputs {
+pub struct SnapshotInputs {
     /// The xDS streams whose proxies the certificate issuer has already processed. Do not send configuration from this snapshot on any
     /// other stream. The proxy on such a stream may have no certificate yet, and the configuration would close its inbounds.
-    pub seen: Streams,
+    pub seen: ProxyStreams,
     /// The resolved IP addresses of the DNS names that proxies and ingresses use as addresses.
-    pub names: Arc<Names>,
+    pub names: Arc<ResolvedNames>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<UnreachableIngresses>,
-    pub distances: Arc<Distances>,
+    pub distances: Arc<DistanceByZone>,
     /// The contents of the files and environment variables that identities name.
     pub given: Arc<ExternalData>,
     /// Keys of the issuers that MeshJWT policies name.
@@ -73,12 +73,12 @@ pub struct Inputs {
     pub unsigned: BTreeMap<ResourceKey, String>,
 }
 
-/// An immutable snapshot of everything that the zone's proxies are configured from. [`World::next`] builds its successor.
+/// An immutable snapshot of everything that the zone's proxies are configured from. [`ZoneSnapshot::next`] builds its successor.
 #[derive(Clone, Debug)]
-pub struct World {
+pub struct ZoneSnapshot {
     pub zone: ZoneName,
-    /// The zone's ranges of virtual IPs. Set them before the first call of [`World::next`].
-    pub virtual_ips: VirtualIps,
+    /// The zone's ranges of virtual IPs. Set them before the first call of [`ZoneSnapshot::next`].
+    pub virtual_ips: VirtualIpRanges,
     /// Sequence number of this snapshot within this process. Several snapshots may have the same store revision, because some inputs do not
     /// come from the store.
     pub number: u64,
@@ -86,25 +86,25 @@ pub struct World {
     /// The ID of the store's history. Revisions can be compared only within one history.
     pub history: HistoryId,
     pub global: Option<GlobalRevision>,
-    pub meshes: BTreeMap<Arc<str>, Arc<MeshWorld>>,
+    pub meshes: BTreeMap<Arc<str>, Arc<MeshSnapshot>>,
     /// The changes since the previous snapshot, by mesh.
-    pub changes: BTreeMap<Arc<str>, Changes>,
-    pub svids: Arc<Svids>,
-    pub inputs: Inputs,
+    pub changes: BTreeMap<Arc<str>, MeshChanges>,
+    pub svids: Arc<SvidsByProxy>,
+    pub inputs: SnapshotInputs,
     /// The generators that give destinations their hostnames.
-    pub generators: Generators,
+    pub generators: HostnameGenerators,
     /// The services and addresses that each workload has called.
-    pub memory: Memory,
+    pub memory: CalledDestinationsIndex,
     /// The drained zones. Some or all calls to these zones are moved to other zones.
-    pub drains: Arc<Drains>,
+    pub drains: Arc<ZoneDrains>,
 }
 
-impl World {
+impl ZoneSnapshot {
     /// Creates a snapshot without any meshes or resources.
     pub fn empty(zone: ZoneName) -> Self {
         Self {
             zone,
-            virtual_ips: VirtualIps::default(),
+            virtual_ips: VirtualIpRanges::default(),
             number: 0,
             zone_revision: 0,
             history: HistoryId::default(),
@@ -112,16 +112,16 @@ impl World {
             meshes: BTreeMap::new(),
             changes: BTreeMap::new(),
             svids: Arc::default(),
-            inputs: Inputs::default(),
+            inputs: SnapshotInputs::default(),
             generators: Arc::new([]),
-            memory: Memory::default(),
+            memory: CalledDestinationsIndex::default(),
             drains: Arc::default(),
         }
     }
 
     /// Builds the world at `view`, a later view of the same store, and reuses everything that did not change. A resource that cannot be parsed is
     /// left out and reported, so that it does not affect the others.
-    pub fn next(&self, view: &View, inputs: Inputs, svids: Arc<Svids>, problems: &mut Vec<String>) -> Self {
+    pub fn next(&self, view: &StoreView, inputs: SnapshotInputs, svids: Arc<SvidsByProxy>, problems: &mut Vec<String>) -> Self {
         let touched = self.touched(view);
         let (mut meshes, mut changes) = (BTreeMap::new(), BTreeMap::new());
         let of_none = touched.as_ref().map(|touched| touched.get("").unwrap_or(&NOTHING));
@@ -144,41 +144,41 @@ impl World {
             let of_mesh = touched.as_ref().map(|touched| touched.get(mesh.name()).unwrap_or(&NOTHING));
             // An unknown value of the Mesh label for offline zones is only reported, because a newer global control plane may have written
             // the value.
-            let offline = OfflineZones::of(&mesh.labels).unwrap_or_else(|why| {
+            let offline = OfflineZonesMode::of(&mesh.labels).unwrap_or_else(|why| {
                 problems.push(format!(
                     "{}: the label {OFFLINE_ZONES} {why}; deprioritize applies until then",
                     mesh.key
                 ));
-                OfflineZones::default()
+                OfflineZonesMode::default()
             });
-            let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
+            let is_on_demand = DestinationsMode::of(&mesh.labels) == Ok(DestinationsMode::OnDemand);
             let settings = (
                 offline,
                 is_closed(&mesh.labels),
                 closes_guards(&mesh.labels),
                 binds_labels(&mesh.labels),
             );
-            let settings_of = |mesh: &MeshWorld| (mesh.offline, mesh.is_closed, mesh.closes_guards, mesh.binds_labels);
-            let has_same_labels = |old: &MeshWorld| settings_of(old) == settings && old.is_on_demand == is_on_demand;
-            let has_same_inputs = |old: &MeshWorld| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
+            let settings_of = |mesh: &MeshSnapshot| (mesh.offline, mesh.is_closed, mesh.closes_guards, mesh.binds_labels);
+            let has_same_labels = |old: &MeshSnapshot| settings_of(old) == settings && old.is_on_demand == is_on_demand;
+            let has_same_inputs = |old: &MeshSnapshot| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
             let next = match (old, of_mesh) {
                 (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && has_same_inputs(old) => old.clone(),
                 _ => {
-                    let mut next = old.map_or_else(MeshWorld::default, |old| old.as_ref().clone());
+                    let mut next = old.map_or_else(MeshSnapshot::default, |old| old.as_ref().clone());
                     next.mesh = name.clone();
                     next.directory.virtual_ips = self.virtual_ips;
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if settings_of(&next) != settings {
                         (next.offline, next.is_closed, next.closes_guards, next.binds_labels) = settings;
-                        found.topics.insert(Topic::Everything);
+                        found.topics.insert(DependencyTopic::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {
-                        found.topics.insert(Topic::Everything);
+                        found.topics.insert(DependencyTopic::Everything);
                     }
                     next.follow_demand(is_on_demand, old.map(Arc::as_ref), &mut found);
                     next.differs(&found);
-                    if found != Changes::default() {
+                    if found != MeshChanges::default() {
                         changes.insert(name.clone(), found);
                     }
                     Arc::new(next)
@@ -212,7 +212,7 @@ impl World {
 
     /// Returns the resources that changed between this snapshot and `view`, by mesh and kind. Returns `None` if the changes are unknown or
     /// this is the first snapshot.
-    fn touched(&self, view: &View) -> Option<BTreeMap<String, Touched>> {
+    fn touched(&self, view: &StoreView) -> Option<BTreeMap<String, Touched>> {
         if self.zone_revision == 0 || self.history != view.history_id() || view.revision() < self.zone_revision {
             return None;
         }
@@ -224,12 +224,12 @@ impl World {
         Some(touched)
     }
 
-    pub fn mesh(&self, mesh: &str) -> Option<&Arc<MeshWorld>> {
+    pub fn mesh(&self, mesh: &str) -> Option<&Arc<MeshSnapshot>> {
         self.meshes.get(mesh)
     }
 
     /// Returns the proxy's xDS stream, if the proxy was connected when the certificates for this snapshot were issued.
-    pub fn stream(&self, proxy: &ProxyId) -> Option<&Stream> {
+    pub fn stream(&self, proxy: &ProxyId) -> Option<&ProxyStream> {
         self.inputs.seen.get(proxy)
     }
 
@@ -293,16 +293,16 @@ impl World {
 /// Returns the HostnameGenerators of this zone and of the global control plane. The default
 /// generators are added if none with a default name is stored, as on a control plane that was set
 /// up without them.
-fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
+fn generators(view: &StoreView, problems: &mut Vec<String>) -> HostnameGenerators {
     let read = |resource: &Arc<Resource>| {
-        let generator = Parsed::parse(resource.clone());
+        let generator = ParsedResource::parse(resource.clone());
         generator
             .map_err(|why| problems.push(format!("{} is left out: {why}", resource.key)))
             .ok()
     };
     let mut all: Vec<_> = view.list(Kind::HostnameGenerator).filter_map(read).map(Arc::new).collect();
-    for origin in [Origin::Global, Origin::Zone] {
-        let defaults = hostname_generator::defaults(origin == Origin::Global);
+    for origin in [ResourceOrigin::Global, ResourceOrigin::Zone] {
+        let defaults = hostname_generator::defaults(origin == ResourceOrigin::Global);
         let is_default = |name: &str| defaults.iter().any(|(default, _)| *default == name);
         if !all.iter().any(|generator| is_default(generator.resource.display_name())) {
             all.extend(
@@ -323,11 +323,11 @@ fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
 }
 
 /// Builds a default HostnameGenerator that exists only in memory, not in the store. It gets the given label.
-fn implied(name: &str, (label, value): (&str, &str), spec: serde_json::Value) -> Option<Parsed<HostnameGenerator>> {
+fn implied(name: &str, (label, value): (&str, &str), spec: serde_json::Value) -> Option<ParsedResource<HostnameGenerator>> {
     let resource = Resource::unstored(
         ResourceKey::new(Kind::HostnameGenerator, "", name).ok()?,
         [(label.to_owned(), value.to_owned())].into(),
         spec,
     );
-    Parsed::parse(Arc::new(resource)).ok()
+    ParsedResource::parse(Arc::new(resource)).ok()
 }

@@ -14,7 +14,7 @@ const MAX_TEXT: usize = 1024 * 1024;
 
 /// Matches callers by SPIFFE ID, and by SNI and request if those are set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Caller {
+pub struct CallerMatcher {
     pub id: String,
     /// Whether every ID that begins with `id` matches.
     #[serde(rename = "prefix", default, skip_serializing_if = "std::ops::Not::not")]
@@ -26,7 +26,7 @@ pub struct Caller {
     pub request: Option<String>,
 }
 
-impl Caller {
+impl CallerMatcher {
     /// Returns the match for all IDs that begin with `prefix`.
     pub fn under(prefix: &str) -> Self {
         Self {
@@ -40,10 +40,10 @@ impl Caller {
 
 /// A set of callers, as a sorted list of matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Callers(Vec<Caller>);
+pub struct CallerSet(Vec<CallerMatcher>);
 
-impl FromIterator<Caller> for Callers {
-    fn from_iter<I: IntoIterator<Item = Caller>>(matches: I) -> Self {
+impl FromIterator<CallerMatcher> for CallerSet {
+    fn from_iter<I: IntoIterator<Item = CallerMatcher>>(matches: I) -> Self {
         let mut matches = Vec::from_iter(matches);
         matches.sort_unstable();
         matches.dedup();
@@ -51,44 +51,44 @@ impl FromIterator<Caller> for Callers {
     }
 }
 
-impl Callers {
+impl CallerSet {
     /// Yields the matches whose ID begins with `prefix`, in order.
-    pub fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Caller> {
+    pub fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a CallerMatcher> {
         let first = self.0.partition_point(|known| known.id.as_str() < prefix);
         self.0.iter().skip(first).take_while(move |known| known.id.starts_with(prefix))
     }
 
     /// Yields the matches that accept every ID of `caller`. SNIs and requests are ignored.
-    pub fn around<'a>(&'a self, caller: &'a Caller) -> impl Iterator<Item = &'a Caller> {
+    pub fn around<'a>(&'a self, caller: &'a CallerMatcher) -> impl Iterator<Item = &'a CallerMatcher> {
         let prefixes = (0..=caller.id.len()).filter_map(|end| caller.id.get(..end));
         let found = prefixes.flat_map(|prefix| self.below(prefix).take_while(move |known| known.id == prefix));
         found.filter(|known| known.is_prefix || (known.id == caller.id && !caller.is_prefix))
     }
 
     /// Whether one match accepts everybody that `caller` matches.
-    fn covers(&self, caller: &Caller) -> bool {
+    fn covers(&self, caller: &CallerMatcher) -> bool {
         let includes = |known: &Option<String>, other: &Option<String>| known.is_none() || known == other;
         self.around(caller)
             .any(|known| includes(&known.sni, &caller.sni) && includes(&known.request, &caller.request))
     }
 
     /// Whether some ID is in this set and matches `caller` too.
-    pub fn overlaps(&self, caller: &Caller) -> bool {
+    pub fn overlaps(&self, caller: &CallerMatcher) -> bool {
         self.around(caller).next().is_some() || (caller.is_prefix && self.below(&caller.id).next().is_some())
     }
 }
 
 /// The callers that may have connections at a filter chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct AdmittedCallers {
     /// The callers that get through, unless they are denied.
-    pub allowed: Callers,
-    pub denied: Callers,
+    pub allowed: CallerSet,
+    pub denied: CallerSet,
     /// Callers whose connections may stay open as far as this guard is concerned, because the routes of the HTTP port refuse them.
-    pub tolerated: Callers,
+    pub tolerated: CallerSet,
 }
 
-impl Admission {
+impl AdmittedCallers {
     /// Returns the text that follows a hash and a space in the version of a guard. `guards` is the number of the proxy's guards, which
     /// share a limit of length. Above it the text is empty, so that any change of the guard closes connections.
     pub fn list(&self, guards: usize) -> String {
@@ -97,8 +97,8 @@ impl Admission {
     }
 
     fn loses_callers(&self, next: &Self) -> bool {
-        let is_kept = |caller: &Caller| next.allowed.covers(caller) || next.tolerated.covers(caller) || self.denied.covers(caller);
-        let is_new_denial = |caller: &Caller| !self.denied.covers(caller) && self.allowed.overlaps(caller);
+        let is_kept = |caller: &CallerMatcher| next.allowed.covers(caller) || next.tolerated.covers(caller) || self.denied.covers(caller);
+        let is_new_denial = |caller: &CallerMatcher| !self.denied.covers(caller) && self.allowed.overlaps(caller);
         !self.allowed.0.iter().all(is_kept) || next.denied.0.iter().any(is_new_denial)
     }
 }
@@ -115,7 +115,7 @@ pub fn loses_callers(before: &str, after: &str) -> bool {
     if before == after || matches!(lists, [Some(before), Some(after)] if before == after) {
         return false;
     }
-    match lists.map(|list| serde_json::from_str::<Admission>(list?).ok()) {
+    match lists.map(|list| serde_json::from_str::<AdmittedCallers>(list?).ok()) {
         [Some(before), Some(after)] => before.loses_callers(&after),
         _ => true,
     }
@@ -128,13 +128,13 @@ mod tests {
     use super::*;
 
     /// Parses matches such as `a/x`, `a/*`, `a/x@sni` and `a/x#request`.
-    fn callers(text: &str) -> Callers {
+    fn callers(text: &str) -> CallerSet {
         let caller = |word: &str| {
             let (word, request) = word
                 .split_once('#')
                 .map_or((word, None), |(word, request)| (word, Some(request.to_owned())));
             let (id, sni) = word.split_once('@').map_or((word, None), |(id, sni)| (id, Some(sni.to_owned())));
-            Caller {
+            CallerMatcher {
                 id: id.trim_end_matches('*').into(),
                 is_prefix: id.ends_with('*'),
                 sni,
@@ -144,17 +144,17 @@ mod tests {
         text.split_whitespace().map(caller).collect()
     }
 
-    impl Admission {
+    impl AdmittedCallers {
         fn version(&self, hash: &str, guards: usize) -> String {
             format!("{hash} {}", self.list(guards))
         }
     }
 
-    fn admission(allowed: &str, denied: &str) -> Admission {
-        Admission {
+    fn admission(allowed: &str, denied: &str) -> AdmittedCallers {
+        AdmittedCallers {
             allowed: callers(allowed),
             denied: callers(denied),
-            ..Admission::default()
+            ..AdmittedCallers::default()
         }
     }
 
@@ -207,13 +207,13 @@ mod tests {
         assert!(!loses_callers(&closed, &admission("a/x a/y", "").version("2", 1)));
     }
 
-    fn any_admission() -> impl Strategy<Value = Admission> {
+    fn any_admission() -> impl Strategy<Value = AdmittedCallers> {
         let list = || vec(r"[ab]{0,2}\*?(@[st])?", 0..3).prop_map(|words| words.join(" "));
         (list(), list()).prop_map(|(allowed, denied)| admission(&allowed, &denied))
     }
 
-    fn admits(admission: &Admission, id: &str, sni: &str) -> bool {
-        let matches = |known: &Caller| {
+    fn admits(admission: &AdmittedCallers, id: &str, sni: &str) -> bool {
+        let matches = |known: &CallerMatcher| {
             (known.id == id || (known.is_prefix && id.starts_with(&known.id))) && known.sni.as_ref().is_none_or(|known| known == sni)
         };
         admission.allowed.0.iter().any(matches) && !admission.denied.0.iter().any(matches)

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    response::Sent,
-    snapshot::{Name, ProxySnapshot, XdsResource, XdsType},
+    response::SentVersions,
+    snapshot::{ProxySnapshot, XdsName, XdsResource, XdsType},
 };
 
 /// Text that Envoy's NACK contains if a listener's socket is in use, as in `cannot bind '127.0.0.1:80': Address already in use`. Only such
@@ -21,12 +21,12 @@ impl Refusals {
     /// The cause of other types is found by sending them again. That does not work for filters: Envoy 1.40 remembers a filter that it has
     /// rejected, and accepts the same content next time without running it. So the filters that contain the file that Envoy's `message`
     /// quotes get their fallbacks, or else all filters do. Source: Envoy, `onConfigUpdate` in `source/common/filter/config_discovery_impl.cc`.
-    pub(super) fn note_response(&mut self, newest: &ProxySnapshot, kind: XdsType, sent: &Sent, message: &str) -> bool {
+    pub(super) fn note_response(&mut self, newest: &ProxySnapshot, kind: XdsType, sent: &SentVersions, message: &str) -> bool {
         if kind != XdsType::Filter && sent.iter().filter(|(_, version)| version.is_some()).nth(1).is_some() {
             return false;
         }
         let quoted = message.split('\'').nth(1).filter(|quoted| !quoted.is_empty());
-        let is_named = |(name, _): &(&Name, &Arc<str>)| {
+        let is_named = |(name, _): &(&XdsName, &Arc<str>)| {
             let both = newest.of(kind).get(name).zip(quoted);
             both.is_some_and(|(resource, quoted)| resource.bytes.windows(quoted.len()).any(|part| part == quoted.as_bytes()))
         };
@@ -109,9 +109,9 @@ mod tests {
             fallbacks: ["a", "b"].map(|name| ((kind, name.to_owned()), vec![filter(name, "2")])).into(),
             ..ProxySnapshot::default()
         });
-        let sent = Sent {
+        let sent = SentVersions {
             others: ["a", "b"].map(|name| (name.into(), Some("1".into()))).into(),
-            ..Sent::default()
+            ..SentVersions::default()
         };
         for (message, versions) in [("unable to open file '/logs/b': no such file", "12"), ("invalid", "22")] {
             let mut refusals = Refusals::default();
@@ -133,9 +133,9 @@ mod tests {
             ..ProxySnapshot::default()
         });
         for (version, message, is_closed) in [("1", "invalid", true), ("1 marked", "invalid", true), ("1", CANNOT_BIND, false)] {
-            let sent = Sent {
+            let sent = SentVersions {
                 others: vec![("a".into(), Some(version.into())), ("removed".into(), None)],
-                ..Sent::default()
+                ..SentVersions::default()
             };
             let mut refusals = Refusals::default();
             refusals.note_response(&snapshot, kind, &sent, message);

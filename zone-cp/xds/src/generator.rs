@@ -2,13 +2,13 @@
 //! policy code does not recompile the server.
 
 use ursa_model::kind::dataplane::Dataplane;
-use ursa_policy::Shadow;
-use ursa_zone_world::{demand::Demand, proxy::ProxyId, reads::Reads, world::World};
+use ursa_policy::ShadowPolicies;
+use ursa_zone_world::{demand::OnDemandState, proxy::ProxyId, reads::ConfigDependencies, world::ZoneSnapshot};
 
 use crate::snapshot::ProxySnapshot;
 
-/// Builds the configurations of proxies. Equal `World` snapshots give equal resource versions.
-pub trait Generator: Send + Sync + 'static {
+/// Builds the configurations of proxies. Equal `ZoneSnapshot`s give equal resource versions.
+pub trait ProxyConfigGenerator: Send + Sync + 'static {
     /// Builds a proxy's configuration, and returns it with the parts of the mesh that it depends on. Returns `None` if `world` has no such
     /// proxy.
     ///
@@ -16,18 +16,18 @@ pub trait Generator: Send + Sync + 'static {
     /// the proxy gets every service that it may call.
     fn generate(
         &self,
-        world: &World,
+        world: &ZoneSnapshot,
         proxy: &ProxyId,
-        demand: Option<&Demand>,
+        demand: Option<&OnDemandState>,
         before: Option<&ProxySnapshot>,
-    ) -> Option<(ProxySnapshot, Reads)>;
+    ) -> Option<(ProxySnapshot, ConfigDependencies)>;
 
     /// Builds a configuration for inspection, with every service that the proxy may call. `shadow`
     /// selects whether shadow policies apply. Nothing is cached.
-    fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot>;
+    fn preview(&self, world: &ZoneSnapshot, proxy: &ProxyId, shadow: ShadowPolicies) -> Option<ProxySnapshot>;
 
-    /// Returns a generator with empty caches. Use it for a `World` snapshot that is not served to proxies.
-    fn scratch(&self) -> Box<dyn Generator>;
+    /// Returns a generator with empty caches. Use it for a `ZoneSnapshot` that is not served to proxies.
+    fn scratch(&self) -> Box<dyn ProxyConfigGenerator>;
 
     /// Adds the listener from which a stock `kuma-dp` reads its hostnames and metrics settings.
     /// `workdir` is the working directory of `kuma-dp`.

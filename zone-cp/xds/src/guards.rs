@@ -17,7 +17,7 @@ use prost::{Message, Name as _};
 use crate::{
     admission::loses_callers,
     names::{self, is_guard},
-    snapshot::{Name, ProxySnapshot, XdsResource, XdsType},
+    snapshot::{ProxySnapshot, XdsName, XdsResource, XdsType},
 };
 
 /// The resource types that can be guards.
@@ -25,7 +25,7 @@ pub(crate) const GUARD_TYPES: [XdsType; 2] = [XdsType::Filter, XdsType::Route];
 
 /// The version of each guard of one proxy.
 #[derive(Debug, Default)]
-pub struct GuardVersions(BTreeMap<(XdsType, Name), Arc<str>>);
+pub struct GuardVersions(BTreeMap<(XdsType, XdsName), Arc<str>>);
 
 impl GuardVersions {
     pub fn of(snapshot: &ProxySnapshot) -> Self {
@@ -60,7 +60,7 @@ impl GuardVersions {
                 continue;
             }
             // Several listeners may use these routes. `NarrowedChains::indexes` finds out which ones do.
-            let checks_callers = |listener: &&Name| [names::INBOUND, names::ZONE_EGRESS].iter().any(|start| listener.starts_with(start));
+            let checks_callers = |listener: &&XdsName| [names::INBOUND, names::ZONE_EGRESS].iter().any(|start| listener.starts_with(start));
             for listener in next.of(XdsType::Listener).keys().filter(checks_callers) {
                 narrowed.add(listener, name);
             }
@@ -70,7 +70,7 @@ impl GuardVersions {
 
 /// The filter chains that have lost a caller, by listener. A chain is named by its routes, or as by [`names::chain_of`].
 #[derive(Debug, Default)]
-pub struct NarrowedChains(pub(crate) BTreeMap<Name, BTreeSet<Name>>);
+pub struct NarrowedChains(pub(crate) BTreeMap<XdsName, BTreeSet<XdsName>>);
 
 impl NarrowedChains {
     fn add(&mut self, listener: &str, chain: &str) {

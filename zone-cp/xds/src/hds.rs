@@ -14,15 +14,14 @@ use envoy_types::pb::{
             endpoint::v3::Endpoint,
         },
         service::health::v3::{
-            ClusterHealthCheck, EndpointHealthResponse, HealthCheckSpecifier, LocalityEndpoints,
-            health_check_request_or_endpoint_health_response::RequestType,
+            ClusterHealthCheck, EndpointHealthResponse, LocalityEndpoints, health_check_request_or_endpoint_health_response::RequestType,
         },
     },
     google::protobuf::{Duration, UInt32Value, value::Kind},
 };
 
 pub use envoy_types::pb::envoy::service::health::v3::{
-    HealthCheckRequestOrEndpointHealthResponse as Message, HealthCheckSpecifier as Specifier,
+    HealthCheckRequestOrEndpointHealthResponse as HdsRequest, HealthCheckSpecifier,
     health_discovery_service_server::{HealthDiscoveryService, HealthDiscoveryServiceServer},
 };
 
@@ -35,21 +34,21 @@ const TIMEOUT_S: i64 = 2;
 
 /// The content of the first message that Envoy sends on a health discovery (HDS) stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hello {
+pub struct HdsHello {
     pub node_id: String,
     /// Path of Envoy's admin socket.
     pub admin_socket: String,
 }
 
 /// Reads the first message. Returns `None` if it is not a health check request, or names no node or socket.
-pub fn hello(message: &Message) -> Option<Hello> {
+pub fn hello(message: &HdsRequest) -> Option<HdsHello> {
     let Some(RequestType::HealthCheckRequest(request)) = &message.request_type else {
         return None;
     };
     let node: &Node = request.node.as_ref()?;
     let value = node.metadata.as_ref()?.fields.get("dataplane.admin.socketPath")?;
     match &value.kind {
-        Some(Kind::StringValue(path)) if !path.is_empty() => Some(Hello {
+        Some(Kind::StringValue(path)) if !path.is_empty() => Some(HdsHello {
             node_id: node.id.clone(),
             admin_socket: path.clone(),
         }),
@@ -58,7 +57,7 @@ pub fn hello(message: &Message) -> Option<Hello> {
 }
 
 /// Whether a report says that Envoy is live. Returns `None` if the report is inconclusive, for example after a timeout.
-pub fn is_live(message: &Message) -> Option<bool> {
+pub fn is_live(message: &HdsRequest) -> Option<bool> {
     let Some(RequestType::EndpointHealthResponse(EndpointHealthResponse {
         cluster_endpoints_health, ..
     })) = &message.request_type
@@ -75,7 +74,7 @@ pub fn is_live(message: &Message) -> Option<bool> {
 }
 
 /// Builds the message that makes Envoy check its own admin socket.
-pub fn specifier(admin_socket: &str) -> Specifier {
+pub fn specifier(admin_socket: &str) -> HealthCheckSpecifier {
     let seconds = |seconds| Some(Duration { seconds, nanos: 0 });
     let once = Some(UInt32Value { value: 1 });
     let check = HealthCheck {

@@ -8,7 +8,7 @@ use envoy_types::pb::google::rpc::Status;
 use serde::Serialize;
 
 pub use envoy_types::pb::envoy::service::auth::v3::{
-    CheckRequest as Question, CheckResponse as Answer,
+    CheckRequest, CheckResponse,
     authorization_server::{Authorization as HoldService, AuthorizationServer as HoldServer},
 };
 
@@ -20,19 +20,19 @@ const SERVICES: &str = "services";
 
 /// The services that must be scaled up from zero before Envoy may forward the waiting requests of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Hold {
+pub struct ScaleFromZeroHold {
     pub mesh: String,
     /// Names of MeshServices.
     pub services: Vec<String>,
 }
 
-impl Hold {
+impl ScaleFromZeroHold {
     /// Returns the context that a route adds to each authorization request.
     pub fn context(&self) -> HashMap<String, String> {
         [(MESH.into(), self.mesh.clone()), (SERVICES.into(), self.services.join(" "))].into()
     }
 
-    pub fn of(question: &Question) -> Option<Self> {
+    pub fn of(question: &CheckRequest) -> Option<Self> {
         let context = &question.attributes.as_ref()?.context_extensions;
         Some(Self {
             mesh: context.get(MESH)?.clone(),
@@ -42,9 +42,9 @@ impl Hold {
 }
 
 /// Returns the answer that lets a held request continue.
-pub fn release() -> Answer {
-    Answer {
+pub fn release() -> CheckResponse {
+    CheckResponse {
         status: Some(Status::default()),
-        ..Answer::default()
+        ..CheckResponse::default()
     }
 }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
 use ursa_zone_world::demand::OwnPorts;
 
-use crate::rate_limits::{self, Answer};
+use crate::rate_limits::{self, RateLimitResponse};
 
 /// Keys of the question's entries: the ingress' name, the instance id of its process, and the connection's SNI.
 pub const KEYS: [&str; 3] = ["ingress", "instance", "sni"];
@@ -43,7 +43,7 @@ pub fn lanes(port: &str) -> String {
 }
 
 /// Builds the answer. Without a cluster, the connection goes to an address from the table.
-pub fn answer(cluster: Option<String>) -> Answer {
+pub fn answer(cluster: Option<String>) -> RateLimitResponse {
     let metadata = |cluster| Struct {
         fields: [(
             CLUSTER.to_owned(),
@@ -53,7 +53,7 @@ pub fn answer(cluster: Option<String>) -> Answer {
         )]
         .into(),
     };
-    Answer {
+    RateLimitResponse {
         dynamic_metadata: cluster.map(metadata),
         ..rate_limits::answer(1, false, [])
     }

@@ -1,5 +1,5 @@
 //! Delivers configurations to Envoy. The crate contains delta ADS as a state [`machine`] without I/O, the ADS wire messages, and the
-//! messages of Envoy's other services. A [`Generator`] builds each [`snapshot::ProxySnapshot`]. The crate `zone-cp/envoy` decides what a
+//! messages of Envoy's other services. A [`ProxyConfigGenerator`] builds each [`snapshot::ProxySnapshot`]. The crate `zone-cp/envoy` decides what a
 //! snapshot contains.
 
 pub mod admission;
@@ -19,4 +19,4 @@ pub mod response;
 pub mod server;
 pub mod snapshot;
 
-pub use generator::Generator;
+pub use generator::ProxyConfigGenerator;

@@ -5,14 +5,14 @@
 use envoy_types::pb::{envoy::config::endpoint::v3::UpstreamLocalityStats, google::protobuf::Duration};
 
 pub use envoy_types::pb::envoy::service::load_stats::v3::{
-    LoadStatsRequest as Message, LoadStatsResponse as Interval,
+    LoadStatsRequest, LoadStatsResponse,
     load_reporting_service_server::{LoadReportingService, LoadReportingServiceServer},
 };
 
 /// Envoy's request counts for the endpoints of one cluster in one zone. Each retry counts as a
 /// request. A TCP connection counts as a request without a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load<'a> {
+pub struct LocalityLoadStats<'a> {
     pub zone: &'a str,
     pub begun: u64,
     /// Requests that got a status below 500.
@@ -24,14 +24,14 @@ pub struct Load<'a> {
 }
 
 /// Returns the Envoy node ID of the proxy that sent a load report.
-pub fn node_id(message: &Message) -> Option<&str> {
+pub fn node_id(message: &LoadStatsRequest) -> Option<&str> {
     message.node.as_ref().map(|node| node.id.as_str())
 }
 
 /// Yields the name and the request counts of each cluster that had requests in a load report.
-pub fn loads(message: &Message) -> impl Iterator<Item = (&str, Vec<Load<'_>>)> {
-    fn load(stats: &UpstreamLocalityStats) -> Load<'_> {
-        Load {
+pub fn loads(message: &LoadStatsRequest) -> impl Iterator<Item = (&str, Vec<LocalityLoadStats<'_>>)> {
+    fn load(stats: &UpstreamLocalityStats) -> LocalityLoadStats<'_> {
+        LocalityLoadStats {
             zone: stats.locality.as_ref().map_or("", |locality| &locality.zone),
             begun: stats.total_issued_requests,
             succeeded: stats.total_successful_requests,
@@ -52,13 +52,13 @@ pub fn loads(message: &Message) -> impl Iterator<Item = (&str, Vec<Load<'_>>)> {
 }
 
 /// Returns the message that asks Envoy to report all clusters at an interval of `seconds`.
-pub fn every(seconds: u64) -> Interval {
-    Interval {
+pub fn every(seconds: u64) -> LoadStatsResponse {
+    LoadStatsResponse {
         send_all_clusters: true,
         load_reporting_interval: Some(Duration {
             seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
             nanos: 0,
         }),
-        ..Interval::default()
+        ..LoadStatsResponse::default()
     }
 }

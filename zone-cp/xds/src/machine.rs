@@ -9,7 +9,7 @@
 //! - one invalid resource does not block the others. The resources of a NACKed response are resent in smaller and smaller groups, until the
 //!   invalid resource is the only one in its response. Each resource version is therefore NACKed at most a logarithmic number of times;
 //! - a resource that was NACKed as the only resource in a response is not sent again until its content changes. The exception is a listener
-//!   whose socket is in use. Such a listener is sent again on [`Event::Retry`]. It is also sent again when the proxy's other listeners
+//!   whose socket is in use. Such a listener is sent again on [`AdsEvent::Retry`]. It is also sent again when the proxy's other listeners
 //!   change, because one of them may have held the socket;
 //! - if a resource is NACKed as the only resource in a response, its fallback versions are sent instead, one at a time until the client
 //!   accepts one ([`ProxySnapshot::fallbacks`]). Filters get their fallbacks without that search;
@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::GlobalRevision;
 
-pub use self::pending::Pending;
+pub use self::pending::PendingReason;
 use self::{
     closing::Closing,
     state::{InFlight, TypeState},
@@ -31,9 +31,9 @@ use self::{
 use super::{
     fallbacks::{CANNOT_BIND, Refusals},
     guards::GUARD_TYPES,
-    response::{Response, Sent},
+    response::{AdsResponse, SentVersions},
 };
-use crate::snapshot::{Name, ProxySnapshot, XdsType};
+use crate::snapshot::{ProxySnapshot, XdsName, XdsType};
 
 mod closing;
 mod pending;
@@ -56,7 +56,7 @@ const OF_LISTENERS: [XdsType; 3] = [XdsType::Listener, XdsType::Filter, XdsType:
 /// An input of the machine.
 #[allow(clippy::large_enum_variant, reason = "events are handled at once and never kept")]
 #[derive(Debug)]
-pub enum Event {
+pub enum AdsEvent {
     Request(DeltaDiscoveryRequest),
     Snapshot(Arc<ProxySnapshot>),
     /// It is time to retry the listeners whose sockets were in use.
@@ -65,22 +65,22 @@ pub enum Event {
 
 /// An output of the machine, which the caller must carry out.
 #[derive(Debug)]
-pub enum Action {
+pub enum AdsAction {
     Send {
         kind: XdsType,
-        response: Box<Response>,
+        response: Box<AdsResponse>,
         /// Number of resources in the response that the client already had in the same version.
         /// This happens for the endpoints of a changed cluster.
         unchanged: usize,
     },
-    Report(Report),
+    Report(AdsReport),
     /// Close the stream, because the client violated the protocol.
     Close(tonic::Status),
 }
 
 /// A fact about the proxy, for insights and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum AdsReport {
     Acked(XdsType),
     Nacked {
         kind: XdsType,
@@ -96,9 +96,9 @@ pub enum Report {
     },
 }
 
-/// The state of one delta ADS stream. Feed it [`Event`]s, and carry out the [`Action`]s that it returns.
+/// The state of one delta ADS stream. Feed it [`AdsEvent`]s, and carry out the [`AdsAction`]s that it returns.
 #[derive(Debug, Default)]
-pub struct Machine {
+pub struct AdsStateMachine {
     types: BTreeMap<XdsType, Box<TypeState>>,
     /// The snapshot that the client should run: the newest one, with fallbacks in place of rejected resources, and with the marks of
     /// `closing`.
@@ -121,7 +121,7 @@ enum Standing {
     Refuses,
 }
 
-impl Machine {
+impl AdsStateMachine {
     pub fn new() -> Self {
         Self {
             types: XdsType::ALL.into_iter().map(|t| (t, Box::default())).collect(),
@@ -158,7 +158,7 @@ impl Machine {
         is_told(XdsType::Filter) && is_told(XdsType::Route)
     }
 
-    /// Whether a listener was rejected only because its socket is in use. The caller should then send [`Event::Retry`], with back-off.
+    /// Whether a listener was rejected only because its socket is in use. The caller should then send [`AdsEvent::Retry`], with back-off.
     pub fn wants_retry(&self) -> bool {
         let listeners = &self.types[&XdsType::Listener];
         listeners.in_flight.is_none() && !listeners.unbound.is_empty()
@@ -175,22 +175,22 @@ impl Machine {
         }
     }
 
-    pub fn handle(&mut self, event: Event) -> Vec<Action> {
+    pub fn handle(&mut self, event: AdsEvent) -> Vec<AdsAction> {
         let mut actions = Vec::new();
         match event {
-            Event::Snapshot(newest) => {
+            AdsEvent::Snapshot(newest) => {
                 self.closing.compare(&newest);
                 self.newest = Some(newest);
                 self.changes += u64::from(self.serve());
             }
-            Event::Retry => self.retry(),
-            Event::Request(request) => {
+            AdsEvent::Retry => self.retry(),
+            AdsEvent::Request(request) => {
                 // Envoy subscribes to each filter in a request of its own, before it answers the listeners. Nothing can be sent for them yet.
                 let is_early = request.type_url == XdsType::Filter.type_url()
                     && request.response_nonce.is_empty()
                     && self.types[&XdsType::Listener].in_flight.is_some();
                 if let Err(status) = self.request(request, &mut actions) {
-                    actions.push(Action::Close(status));
+                    actions.push(AdsAction::Close(status));
                     return actions;
                 }
                 if is_early {
@@ -224,7 +224,7 @@ impl Machine {
         differs
     }
 
-    fn request(&mut self, request: DeltaDiscoveryRequest, actions: &mut Vec<Action>) -> Result<(), tonic::Status> {
+    fn request(&mut self, request: DeltaDiscoveryRequest, actions: &mut Vec<AdsAction>) -> Result<(), tonic::Status> {
         let Some(kind) = XdsType::by_type_url(&request.type_url) else {
             // Ignore a type that this control plane does not serve, as the protocol allows. A newer Envoy may ask for more types.
             return if request.type_url.is_empty() {
@@ -294,7 +294,7 @@ impl Machine {
                         state.unbound.remove(name);
                     }
                 }
-                actions.push(Action::Report(Report::Acked(kind)));
+                actions.push(AdsAction::Report(AdsReport::Acked(kind)));
             }
             Some(error) => {
                 let names = answered.sent.iter().map(|(name, _)| name.to_string()).collect();
@@ -306,7 +306,7 @@ impl Machine {
                 }
                 state.refuse(kind, &answered.sent, &message);
                 let message = ursa_model::envoy::without_dumps(&error.message).chars().take(MAX_MESSAGE).collect();
-                actions.push(Action::Report(Report::Nacked { kind, names, message }));
+                actions.push(AdsAction::Report(AdsReport::Nacked { kind, names, message }));
             }
         }
         Ok(())
@@ -314,7 +314,7 @@ impl Machine {
 
     /// For each resource type, sends the resources that the client lacks, in make-before-break order. Emits a `Settled` report when the
     /// client has responded to everything and nothing is left to send.
-    fn respond(&mut self, actions: &mut Vec<Action>) {
+    fn respond(&mut self, actions: &mut Vec<AdsAction>) {
         let Some(snapshot) = self.snapshot.clone() else { return };
         for (kind, state) in &mut self.types {
             state.compare(snapshot.of(*kind));
@@ -353,7 +353,7 @@ impl Machine {
         self.standing = done.then_some(if refused { Standing::Refuses } else { Standing::RunsAll });
         if done && self.settled != Some(at) {
             self.settled = Some(at);
-            actions.push(Action::Report(Report::Settled {
+            actions.push(AdsAction::Report(AdsReport::Settled {
                 zone_revision: at.0,
                 global: at.1,
                 refused,
@@ -366,11 +366,11 @@ impl Machine {
     /// same holds for a patched cluster, which may be gone or may no longer use EDS.
     fn foundations_in_place(&self, snapshot: &ProxySnapshot) -> bool {
         let (clusters, endpoints) = (&self.types[&XdsType::Cluster], &self.types[&XdsType::Endpoint]);
-        let refused = |name: &Name| {
+        let refused = |name: &XdsName| {
             let newest = snapshot.of(XdsType::Cluster).get(name).map(|r| &r.version);
             newest.is_some() && clusters.refused.get(name) == newest
         };
-        let is_patched = |name: &Name| snapshot.fallbacks.contains_key(&(XdsType::Cluster, name.to_string()));
+        let is_patched = |name: &XdsName| snapshot.fallbacks.contains_key(&(XdsType::Cluster, name.to_string()));
         self.is_settled(XdsType::Cluster, snapshot)
             && self.is_settled(XdsType::Endpoint, snapshot)
             && endpoints
@@ -402,7 +402,7 @@ impl Machine {
         !state.subscribed || (!owes && state.lacking(snapshot.of(kind)).next().is_none())
     }
 
-    fn send_missing(&mut self, kind: XdsType, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
+    fn send_missing(&mut self, kind: XdsType, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<AdsAction>) {
         let Some(state) = self.types.get_mut(&kind) else { return };
         if !state.subscribed || state.in_flight.is_some() {
             return;
@@ -449,12 +449,12 @@ impl Machine {
                 endpoints.send_again(before.names());
             }
         }
-        self.send(kind, snapshot, Sent { batch, others: sent }, unchanged, actions);
+        self.send(kind, snapshot, SentVersions { batch, others: sent }, unchanged, actions);
     }
 
     /// Sends the removals of clusters and listeners that the snapshot no longer has. A cluster is removed only after the client has
     /// accepted the snapshot's listeners and routes. A listener is not removed before the snapshot's new listeners are sent.
-    fn send_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
+    fn send_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<AdsAction>) {
         for kind in [XdsType::Listener, XdsType::Cluster] {
             let state = &self.types[&kind];
             if !state.subscribed
@@ -474,15 +474,15 @@ impl Machine {
                 // resource again with the rejected content, that content must not be sent again.
                 state.known.remove(name);
             }
-            let sent = Sent {
+            let sent = SentVersions {
                 others: gone.into_iter().map(|name| (name, None)).collect(),
-                ..Sent::default()
+                ..SentVersions::default()
             };
             self.send(kind, snapshot, sent, 0, actions);
         }
     }
 
-    fn send(&mut self, kind: XdsType, snapshot: &Arc<ProxySnapshot>, sent: Sent, unchanged: usize, actions: &mut Vec<Action>) {
+    fn send(&mut self, kind: XdsType, snapshot: &Arc<ProxySnapshot>, sent: SentVersions, unchanged: usize, actions: &mut Vec<AdsAction>) {
         self.nonce += 1;
         let nonce = self.nonce.to_string();
         let removed = sent.iter().filter(|(_, version)| version.is_none());
@@ -497,13 +497,13 @@ impl Machine {
         if let Some(state) = self.types.get_mut(&kind) {
             state.in_flight = Some(InFlight { nonce, sent: sent.clone() });
         }
-        let response = Box::new(Response {
+        let response = Box::new(AdsResponse {
             head,
             kind,
             snapshot: snapshot.clone(),
             sent,
         });
-        actions.push(Action::Send { kind, response, unchanged });
+        actions.push(AdsAction::Send { kind, response, unchanged });
     }
 }
 

@@ -7,12 +7,12 @@ use envoy_types::pb::envoy::{
 };
 
 pub use envoy_types::pb::envoy::service::ratelimit::v3::{
-    RateLimitRequest as Question, RateLimitResponse as Answer,
+    RateLimitRequest, RateLimitResponse,
     rate_limit_service_server::{RateLimitService, RateLimitServiceServer},
 };
 
 /// Returns the value of this key in each descriptor of a request, or `None` if a descriptor lacks it.
-pub fn told<'a>(question: &'a Question, key: &str) -> Option<Vec<&'a str>> {
+pub fn told<'a>(question: &'a RateLimitRequest, key: &str) -> Option<Vec<&'a str>> {
     let of_limits = question.descriptors.iter().map(|limit| {
         let entry = limit.entries.iter().find(|entry| entry.key == key)?;
         Some(entry.value.as_str())
@@ -21,7 +21,7 @@ pub fn told<'a>(question: &'a Question, key: &str) -> Option<Vec<&'a str>> {
 }
 
 /// Builds the response that allows or refuses a request. Envoy expects one status for each limit.
-pub fn answer(limits: usize, is_refused: bool, headers: impl IntoIterator<Item = (String, String)>) -> Answer {
+pub fn answer(limits: usize, is_refused: bool, headers: impl IntoIterator<Item = (String, String)>) -> RateLimitResponse {
     let code = if is_refused { Code::OverLimit } else { Code::Ok };
     let status = DescriptorStatus {
         code: code.into(),
@@ -32,10 +32,10 @@ pub fn answer(limits: usize, is_refused: bool, headers: impl IntoIterator<Item =
         value,
         ..HeaderValue::default()
     };
-    Answer {
+    RateLimitResponse {
         overall_code: code.into(),
         statuses: vec![status; limits],
         response_headers_to_add: headers.into_iter().map(header).collect(),
-        ..Answer::default()
+        ..RateLimitResponse::default()
     }
 }

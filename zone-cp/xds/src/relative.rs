@@ -6,21 +6,21 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use crate::snapshot::{Changes, Common, Name, XdsResource};
+use crate::snapshot::{SharedResourceDiff, SharedXdsResources, XdsName, XdsResource};
 
 /// A value type for a [`Relative`] map. The trait defines the default value that the map has for each resource in its shared base set.
 pub(super) trait SharedValue: Clone + PartialEq {
     fn of(resource: &XdsResource) -> Self;
 
     /// Yields the names of the resources whose value may have changed.
-    fn changed(changes: &Changes) -> impl Iterator<Item = &Name>;
+    fn changed(changes: &SharedResourceDiff) -> impl Iterator<Item = &XdsName>;
 }
 
 /// A map with `()` values acts as a set: it holds the names that the client has subscribed to.
 impl SharedValue for () {
     fn of(_: &XdsResource) -> Self {}
 
-    fn changed(changes: &Changes) -> impl Iterator<Item = &Name> {
+    fn changed(changes: &SharedResourceDiff) -> impl Iterator<Item = &XdsName> {
         changes.came.iter().chain(&changes.gone)
     }
 }
@@ -31,7 +31,7 @@ impl SharedValue for Option<Arc<str>> {
         Some(resource.version.clone())
     }
 
-    fn changed(changes: &Changes) -> impl Iterator<Item = &Name> {
+    fn changed(changes: &SharedResourceDiff) -> impl Iterator<Item = &XdsName> {
         changes.newer.names().chain(&changes.gone)
     }
 }
@@ -39,10 +39,10 @@ impl SharedValue for Option<Arc<str>> {
 /// A map by resource name, stored as its difference from a set of shared resources.
 #[derive(Clone, Debug)]
 pub(super) struct Relative<V> {
-    common: Arc<Common>,
+    common: Arc<SharedXdsResources>,
     /// The entries that differ from the shared resources on which this map is based. A value of `None` means that the name is absent from
     /// this map.
-    own: BTreeMap<Name, Option<V>>,
+    own: BTreeMap<XdsName, Option<V>>,
 }
 
 impl<V> Default for Relative<V> {
@@ -86,7 +86,7 @@ impl<V: SharedValue> Relative<V> {
         self.common.len() + self.own.len()
     }
 
-    pub(super) fn insert(&mut self, name: Name, value: V) {
+    pub(super) fn insert(&mut self, name: XdsName, value: V) {
         if self.common.get(&name).map(V::of).as_ref() == Some(&value) {
             self.own.remove(&name);
         } else {
@@ -103,17 +103,17 @@ impl<V: SharedValue> Relative<V> {
     }
 
     /// Returns the shared resources that are the base of the map.
-    pub(super) fn common(&self) -> &Arc<Common> {
+    pub(super) fn common(&self) -> &Arc<SharedXdsResources> {
         &self.common
     }
 
     /// Yields each name at which the map differs from its base, and whether the map contains that name.
-    pub(super) fn differing(&self) -> impl Iterator<Item = (&Name, bool)> {
+    pub(super) fn differing(&self) -> impl Iterator<Item = (&XdsName, bool)> {
         self.own.iter().map(|(name, own)| (name, own.is_some()))
     }
 
     /// Makes `common` the shared set against which the map stores its differences. The map's keys and values stay the same.
-    pub(super) fn rebase(&mut self, common: &Arc<Common>) {
+    pub(super) fn rebase(&mut self, common: &Arc<SharedXdsResources>) {
         let changes = common.since(&self.common);
         let before = mem::replace(&mut self.common, common.clone());
         if changes.is_empty() {
@@ -127,14 +127,14 @@ impl<V: SharedValue> Relative<V> {
 
     /// Makes `common` the shared set against which the map stores its differences. Unlike `rebase`, this updates the map: each new or
     /// changed resource in `changes` gets its value from `common`.
-    pub(super) fn catch_up(&mut self, common: &Arc<Common>, changes: &Changes) {
+    pub(super) fn catch_up(&mut self, common: &Arc<SharedXdsResources>, changes: &SharedResourceDiff) {
         self.own.retain(|name, _| !changes.newer.contains(name));
         self.common = common.clone();
     }
 }
 
-impl<V: SharedValue> FromIterator<(Name, V)> for Relative<V> {
-    fn from_iter<I: IntoIterator<Item = (Name, V)>>(all: I) -> Self {
+impl<V: SharedValue> FromIterator<(XdsName, V)> for Relative<V> {
+    fn from_iter<I: IntoIterator<Item = (XdsName, V)>>(all: I) -> Self {
         Self {
             common: Arc::default(),
             own: all.into_iter().map(|(name, value)| (name, Some(value))).collect(),

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use ursa_proto::discovery::DeltaDiscoveryResponse;
 
 use super::server;
-use crate::snapshot::{Batch, Name, ProxySnapshot, XdsResource, XdsType};
+use crate::snapshot::{ProxySnapshot, XdsName, XdsResource, XdsResourceBatch, XdsType};
 
 /// The names and versions of the resources in a response.
 #[derive(Debug, Default)]
-pub struct Sent {
+pub struct SentVersions {
     /// The resources in the response that many proxies share.
-    pub(super) batch: Arc<Batch>,
+    pub(super) batch: Arc<XdsResourceBatch>,
     /// The resources that are not in `batch`, with their versions. The names of removed resources come last, and have no version.
-    pub(super) others: Vec<(Name, Option<Arc<str>>)>,
+    pub(super) others: Vec<(XdsName, Option<Arc<str>>)>,
 }
 
-impl Sent {
+impl SentVersions {
     /// Yields each name with the version sent, or `None` for a removal. Removals come last.
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, Option<&Arc<str>>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&XdsName, Option<&Arc<str>>)> {
         let batch = self.batch.iter().map(|(name, resource)| (name, Some(&resource.version)));
         batch.chain(self.others.iter().map(|(name, version)| (name, version.as_ref())))
     }
@@ -27,15 +27,15 @@ impl Sent {
 
 /// A delta ADS response. It holds names and versions, and reads the content from the shared snapshot.
 #[derive(Debug)]
-pub struct Response {
+pub struct AdsResponse {
     /// The response message without its resources.
     pub head: DeltaDiscoveryResponse,
     pub(super) kind: XdsType,
     pub(super) snapshot: Arc<ProxySnapshot>,
-    pub sent: Arc<Sent>,
+    pub sent: Arc<SentVersions>,
 }
 
-impl server::Response for Response {
+impl server::LazyResponse for AdsResponse {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }

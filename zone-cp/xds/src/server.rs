@@ -37,16 +37,16 @@ const DELTA: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/Delt
 
 /// The handler of delta ADS streams.
 pub trait DeltaAds: Send + Sync + 'static {
-    type Response: Response;
+    type Response: LazyResponse;
     type Responses: Stream<Item = Result<Self::Response, Status>> + Send + 'static;
 
     /// Handles a new ADS stream, and returns the stream of responses to it.
-    fn serve(&self, request: Request<Requests>) -> Result<Self::Responses, Status>;
+    fn serve(&self, request: Request<AdsRequestStream>) -> Result<Self::Responses, Status>;
 }
 
 /// A response that is encoded only while it is sent. This saves memory, because a change that affects all proxies causes thousands of
 /// responses with thousands of resources each.
-pub trait Response: Send + 'static {
+pub trait LazyResponse: Send + 'static {
     /// Returns the response without its resources.
     fn head(&self) -> &DeltaDiscoveryResponse;
 
@@ -56,7 +56,7 @@ pub trait Response: Send + 'static {
 }
 
 /// Responses are boxed in the stream's channel to save memory, because a channel allocates room for 32 messages at once.
-impl<R: Response> Response for Box<R> {
+impl<R: LazyResponse> LazyResponse for Box<R> {
     fn head(&self) -> &DeltaDiscoveryResponse {
         R::head(self)
     }
@@ -68,7 +68,7 @@ impl<R: Response> Response for Box<R> {
 
 /// The requests of one stream.
 #[derive(Debug)]
-pub struct Requests {
+pub struct AdsRequestStream {
     body: Body,
     /// Bytes that were received and not parsed yet.
     received: BytesMut,
@@ -76,7 +76,7 @@ pub struct Requests {
     limit: usize,
 }
 
-impl Requests {
+impl AdsRequestStream {
     /// Returns the next request, or `None` when the client has ended the stream. Cancel-safe.
     pub async fn message(&mut self) -> Result<Option<DeltaDiscoveryRequest>, Status> {
         loop {
@@ -125,25 +125,25 @@ impl Requests {
 
 /// The gRPC service that serves a [`DeltaAds`] handler.
 #[derive(Debug)]
-pub struct Server<T>(Arc<T>);
+pub struct AdsGrpcService<T>(Arc<T>);
 
-impl<T> Server<T> {
+impl<T> AdsGrpcService<T> {
     pub fn new(service: T) -> Self {
         Self(Arc::new(service))
     }
 }
 
-impl<T> Clone for Server<T> {
+impl<T> Clone for AdsGrpcService<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> NamedService for Server<T> {
+impl<T> NamedService for AdsGrpcService<T> {
     const NAME: &'static str = "envoy.service.discovery.v3.AggregatedDiscoveryService";
 }
 
-impl<T: DeltaAds> Service<http::Request<Body>> for Server<T> {
+impl<T: DeltaAds> Service<http::Request<Body>> for AdsGrpcService<T> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = future::Ready<Result<Self::Response, Infallible>>;
@@ -156,7 +156,7 @@ impl<T: DeltaAds> Service<http::Request<Body>> for Server<T> {
         if request.uri().path() != DELTA {
             return future::ready(Ok(refusal(&Status::unimplemented("only delta ADS is served here"))));
         }
-        let requests = request.map(|body| Requests {
+        let requests = request.map(|body| AdsRequestStream {
             body,
             received: BytesMut::new(),
             limit: MAX_FIRST_REQUEST,
@@ -177,7 +177,7 @@ impl<T: DeltaAds> Service<http::Request<Body>> for Server<T> {
 fn frames<S, R>(responses: S) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>>
 where
     S: Stream<Item = Result<R, Status>> + Unpin,
-    R: Response,
+    R: LazyResponse,
 {
     stream::unfold(Some((responses, None)), |state| async move {
         let (mut responses, mut under_way) = state?;
@@ -215,7 +215,7 @@ struct Pieces<R> {
     left: usize,
 }
 
-impl<R: Response> Pieces<R> {
+impl<R: LazyResponse> Pieces<R> {
     fn of(response: R) -> Self {
         let head = response.head();
         let lengths = (0..).map_while(|at| Some(response.resource(at)?.len()));

@@ -1,4 +1,4 @@
-//! The complete, encoded configuration of one proxy. A [`crate::Generator`] builds it, and the xDS
+//! The complete, encoded configuration of one proxy. A [`crate::ProxyConfigGenerator`] builds it, and the xDS
 //! state machine serves it.
 //!
 //! A resource's version is a hash of Ursa's own description of the resource. The encoded protobuf is not hashed, because protobuf maps have
@@ -12,9 +12,9 @@ use std::{
 
 use ursa_state::GlobalRevision;
 use ursa_zone_world::{
-    demand::Chosen,
-    directory::Records,
-    world::{MeshWorld, World},
+    demand::OnDemandServices,
+    directory::DnsRecords,
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use crate::ingress::IngressPorts;
@@ -24,10 +24,10 @@ mod resource;
 mod resources;
 mod settings;
 
-pub use common::{Batch, Changes, Common};
-pub use resource::{Encoded, XdsResource};
-pub use resources::Resources;
-pub use settings::Settings;
+pub use common::{SharedResourceDiff, SharedXdsResources, XdsResourceBatch};
+pub use resource::{EncodedXdsContent, XdsResource};
+pub use resources::XdsResourceSet;
+pub use settings::SidecarSettings;
 
 /// The xDS resource types in make-before-break order. Each type comes before the types that refer to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -97,16 +97,16 @@ impl XdsType {
 }
 
 /// The name of a resource. Clones share the string, because streams keep many names.
-pub type Name = Arc<str>;
+pub type XdsName = Arc<str>;
 
 /// By type and name, the replacements to try in order if an Envoy rejects a resource.
-pub type Fallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
+pub type ResourceFallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
 
 /// Rebuilds only the endpoints of one proxy.
 pub trait EndpointSource: Send + Sync {
     /// Gives `snapshot` the endpoints of a newer version of the mesh. Returns `None` if other parts of the configuration changed too, such
     /// as its warnings.
-    fn update(&self, mesh: &MeshWorld, snapshot: &mut ProxySnapshot) -> Option<()>;
+    fn update(&self, mesh: &MeshSnapshot, snapshot: &mut ProxySnapshot) -> Option<()>;
 }
 
 impl fmt::Debug for dyn EndpointSource {
@@ -123,20 +123,20 @@ pub struct ProxySnapshot {
     pub zone_revision: u64,
     /// The newest global revision that the snapshot includes.
     pub global: Option<GlobalRevision>,
-    pub resources: BTreeMap<XdsType, Resources>,
+    pub resources: BTreeMap<XdsType, XdsResourceSet>,
     /// Replacements for resources that an Envoy might reject. Every cluster that a MeshProxyPatch adds, changes or removes has an entry,
     /// which may be empty.
-    pub fallbacks: Fallbacks,
+    pub fallbacks: ResourceFallbacks,
     /// The DNS records for the sidecar's resolver. It is `None` if the application's connections are not redirected.
-    pub names: Option<Arc<Records>>,
+    pub names: Option<Arc<DnsRecords>>,
     /// The services that the proxy gets on demand. If it is `None`, the proxy has every service that it may call.
-    pub chosen: Option<Arc<Chosen>>,
+    pub chosen: Option<Arc<OnDemandServices>>,
     /// The ports of a zone ingress that may use tables.
     pub ingress: Option<Arc<IngressPorts>>,
     /// The metrics settings for the sidecar process.
-    pub metrics: Arc<Settings>,
+    pub metrics: Arc<SidecarSettings>,
     /// The relay tunnel settings, if the proxy is a zone ingress.
-    pub tunnels: Arc<Settings>,
+    pub tunnels: Arc<SidecarSettings>,
     /// A message for each part of the configuration that could not be built. The messages appear in the proxy's DataplaneInsight and in the
     /// log.
     pub warnings: Vec<String>,
@@ -153,9 +153,9 @@ impl ProxySnapshot {
         clusters.contains_key(name) || self.of(XdsType::Listener).contains_key(name) || has_pods(true) || has_pods(false)
     }
 
-    /// Returns a copy of this configuration with the endpoints from a newer `World` snapshot, or `None` if a full build is needed. The
+    /// Returns a copy of this configuration with the endpoints from a newer `ZoneSnapshot`, or `None` if a full build is needed. The
     /// caller must ensure that only endpoints have changed.
-    pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {
+    pub fn with_endpoints_of(&self, world: &ZoneSnapshot, mesh: &MeshSnapshot) -> Option<Self> {
         let source = self.endpoint_source.as_ref()?;
         let mut next = Self {
             zone_revision: world.zone_revision,
@@ -167,8 +167,8 @@ impl ProxySnapshot {
     }
 
     /// The resources of a type; empty where there are none.
-    pub fn of(&self, kind: XdsType) -> &Resources {
-        static EMPTY: LazyLock<Resources> = LazyLock::new(Resources::default);
+    pub fn of(&self, kind: XdsType) -> &XdsResourceSet {
+        static EMPTY: LazyLock<XdsResourceSet> = LazyLock::new(XdsResourceSet::default);
         self.resources.get(&kind).unwrap_or(&EMPTY)
     }
 }

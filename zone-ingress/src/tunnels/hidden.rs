@@ -21,7 +21,7 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio_util::sync::DropGuard;
 use tracing::{debug, info, warn};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
@@ -111,7 +111,7 @@ impl Dialer {
                     backoff.reset();
                 }
                 Err(error) => {
-                    let error = Chain(&error).to_string();
+                    let error = ErrorChain(&error).to_string();
                     match warn_from.has_passed().then(|| self.context.log_limit.pass(&error)).flatten() {
                         Some(repeated) => warn!(error, repeated, "cannot open a tunnel to the relay"),
                         None => debug!(error, "cannot open a tunnel to the relay"),
@@ -222,7 +222,7 @@ impl Tunnel {
             // Wait for the connection to close, because the last bytes of calls may arrive after the control stream has ended.
             let _ = within(MAX_SILENCE, std::future::poll_fn(|cx| self.connection.poll_closed(cx))).await;
         } else {
-            warn!(relay = self.address, error = %Chain(&error), "a tunnel to the relay is lost; opening another");
+            warn!(relay = self.address, error = %ErrorChain(&error), "a tunnel to the relay is lost; opening another");
             needs_successor.cancel();
         }
     }

@@ -20,13 +20,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
-use ursa_proxy::program::{Companion, CompanionContext, Error as StartError};
-use ursa_proxy::readiness::Phase;
-use ursa_runtime::error::Chain;
+use ursa_proxy::program::{CompanionContext, CompanionTasks, Error as StartError};
+use ursa_proxy::readiness::SupervisorPhase;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
-use ursa_runtime::outbound::Connector;
-use ursa_runtime::throttle::Throttle;
-use ursa_runtime::{Backoff, CancellationToken, OnExit, Tasks};
+use ursa_runtime::outbound::TcpConnector;
+use ursa_runtime::throttle::LogThrottle;
+use ursa_runtime::{Backoff, CancellationToken, OnExit, TaskGroup};
 
 mod backlog;
 mod control;
@@ -80,8 +80,8 @@ enum Error {
     Refused(Refusal),
 }
 
-impl From<ursa_runtime::lease::Expired> for Error {
-    fn from(_: ursa_runtime::lease::Expired) -> Self {
+impl From<ursa_runtime::lease::DeadlineExpired> for Error {
+    fn from(_: ursa_runtime::lease::DeadlineExpired) -> Self {
         Self::Timeout
     }
 }
@@ -114,15 +114,15 @@ impl Refusal {
 
 /// The state that all tunnels and calls of this process share.
 struct Context {
-    tasks: Tasks,
+    tasks: TaskGroup,
     /// The tunnel settings. They are `None` until the control plane has sent them.
     settings: watch::Receiver<Option<Arc<Settings>>>,
     /// Cancelled when this ingress begins to drain.
     stopping: CancellationToken,
     backlog: Backlog,
     metrics: Metrics,
-    connector: Connector,
-    log_limit: Throttle,
+    connector: TcpConnector,
+    log_limit: LogThrottle,
 }
 
 impl Context {
@@ -130,7 +130,7 @@ impl Context {
     /// logged only at debug level.
     fn report(&self, what: &str, error: &Error) {
         let Error::Refused(refusal) = error else {
-            return debug!(what, error = %Chain(error), "a connection has ended");
+            return debug!(what, error = %ErrorChain(error), "a connection has ended");
         };
         self.metrics.refused(*refusal);
         // These two rejections need no warning: any client can send an unknown SNI, and an ingress that is shutting down rejects tunnels on
@@ -144,7 +144,7 @@ impl Context {
 
 /// Returns the tunnel service, which runs alongside Envoy. `hidden` is the listen address of this ingress if its zone is reachable only
 /// through a relay, and `None` otherwise.
-pub(crate) fn companion(hidden: Option<SocketAddr>) -> Companion {
+pub(crate) fn companion(hidden: Option<SocketAddr>) -> CompanionTasks {
     Box::new(move |beside| Box::pin(async move { start(beside, hidden) }))
 }
 
@@ -170,12 +170,12 @@ fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), Sta
         stopping: CancellationToken::new(),
         backlog: Backlog::new(metrics.buffered.clone()),
         metrics,
-        connector: Connector::from_environment(),
-        log_limit: Throttle::default(),
+        connector: TcpConnector::from_environment(),
+        log_limit: LogThrottle::default(),
     });
     let (mut phases, stopping) = (beside.phases.clone(), context.stopping.clone());
     spawn(&tasks, "tunnels-drain", async move {
-        if phases.wait_for(|phase| matches!(phase, Phase::Terminating)).await.is_ok() {
+        if phases.wait_for(|phase| matches!(phase, SupervisorPhase::Terminating)).await.is_ok() {
             stopping.cancel();
         }
     });
@@ -183,7 +183,7 @@ fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), Sta
     spawn(&tasks, "tunnel-settings", async move {
         // Wait for Envoy to start before requesting the tunnel settings. The control plane knows a proxy only after the proxy's Envoy has
         // connected.
-        if phases.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() {
+        if phases.wait_for(|phase| !matches!(phase, SupervisorPhase::Starting)).await.is_ok() {
             let changed = |settings: Settings| drop(newest.send_replace(Some(Arc::new(settings))));
             names.follow_tunnels(changed, &CancellationToken::new()).await;
         }
@@ -196,7 +196,7 @@ fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), Sta
 }
 
 /// Runs `work` as a task until it ends or Envoy has exited.
-fn spawn(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+fn spawn(tasks: &TaskGroup, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
     let work = Box::pin(work);
     tasks.spawn(name, OnExit::Contain, |cancel| async move {
         cancel.run_until_cancelled(work).await;
@@ -263,7 +263,7 @@ async fn serve(mut socket: UnixStream, relay: &Relay) {
 async fn forward(context: &Context, address: &str, mut socket: UnixStream) -> Result<(), Error> {
     let mut remote = connect_out(context, address, 0).await.inspect_err(|error| {
         if let Some(repeated) = context.log_limit.pass(address) {
-            warn!(address, repeated, error = %Chain(error), "cannot reach the ingress of another zone");
+            warn!(address, repeated, error = %ErrorChain(error), "cannot reach the ingress of another zone");
         }
     })?;
     tokio::io::copy_bidirectional(&mut socket, &mut remote).await?;

@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tracing::info;
 use ursa_runtime::CancellationToken;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 
 use super::backlog::TUNNEL_WINDOW;
@@ -149,7 +149,7 @@ impl Relay {
         let ended = self.supervise(control, registration).await;
         match &ended {
             Ok(()) => info!(zone, "a tunnel is handed over"),
-            Err(error) => info!(zone, error = %Chain(error), "a tunnel has ended"),
+            Err(error) => info!(zone, error = %ErrorChain(error), "a tunnel has ended"),
         }
         ended
     }

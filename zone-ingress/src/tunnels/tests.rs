@@ -13,13 +13,13 @@ const MIB: usize = 1024 * 1024;
 fn context(settings: Settings) -> Arc<Context> {
     let metrics = Metrics::default();
     Arc::new(Context {
-        tasks: Tasks::new(),
+        tasks: TaskGroup::new(),
         settings: watch::channel(Some(Arc::new(settings))).1,
         stopping: CancellationToken::new(),
         backlog: Backlog::new(metrics.buffered.clone()),
         metrics,
-        connector: Connector::from_environment(),
-        log_limit: Throttle::default(),
+        connector: TcpConnector::from_environment(),
+        log_limit: LogThrottle::default(),
     })
 }
 

@@ -32,7 +32,7 @@ use ursa_proto::kds::ZoneHealthCheckRequest;
 use ursa_proto::kds::global_kds_service_client::GlobalKdsServiceClient;
 use ursa_proto::kds::kds_sync_service_client::KdsSyncServiceClient;
 use ursa_runtime::Backoff;
-use ursa_sync::peer::{Features, INSTANCE_HEADER, Identity, RESUME_HEADER, SESSION_HEADER};
+use ursa_sync::peer::{INSTANCE_HEADER, LocalNodeInfo, PeerFeatures, RESUME_HEADER, SESSION_HEADER};
 use ursa_sync::{MAX_DECODED_BYTES, PROGRESS_TYPE_URL};
 
 use super::grpc;
@@ -207,7 +207,7 @@ impl Zone {
 
     /// Runs the stream on which the global control plane sends resources to the zone.
     async fn down(&self, channel: Channel, session: u64) -> anyhow::Result<()> {
-        let me = Identity {
+        let me = LocalNodeInfo {
             zone: self.name.clone(),
             instance: format!("{}-1", self.name),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -280,7 +280,7 @@ impl Zone {
             (SESSION_HEADER, session.as_str()),
             ("authorization", bearer.as_str()),
         ];
-        let features = Features::OURS_IN_METADATA.names().map(|name| ("features", name));
+        let features = PeerFeatures::OURS_IN_METADATA.names().map(|name| ("features", name));
         for (key, value) in fixed.into_iter().chain(features) {
             metadata.append(key, MetadataValue::try_from(value)?);
         }

@@ -17,9 +17,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_runtime::tasks::{OnExit, Tasks};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_runtime::{serve, tls};
-use ursa_state::{Changeset, Expect, Op, Put, RequestId};
+use ursa_state::{Changeset, PutOp, RequestId, WriteOp, WritePrecondition};
 use ursa_store::disk::RealDisk;
 use ursa_store::{ClusterConfig, NodeTls, Store, StoreConfig};
 
@@ -84,7 +84,7 @@ pub async fn run(config: &Path) -> anyhow::Result<()> {
     let members = config.members.iter().map(|(id, address)| (*id, address.to_string())).collect();
     let mut settings = StoreConfig::new(&config.data_dir, config.id);
     settings.cluster = Some(ClusterConfig::new(members, certificates));
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let store = Store::open(settings, Arc::new(RealDisk), &tasks).await?;
     store.serve_peers(peers, Router::new(), &tasks);
     let routes = Router::new()
@@ -94,7 +94,7 @@ pub async fn run(config: &Path) -> anyhow::Result<()> {
         .with_state(store.clone());
     let owner = tasks.clone();
     tasks.spawn("control", OnExit::Shutdown, |cancel| {
-        serve::http(control, routes, serve::Limits::default(), owner, cancel)
+        serve::http(control, routes, serve::ListenerLimits::default(), owner, cancel)
     });
     let ended = tasks.run(GRACE).await;
     store.shutdown().await?;
@@ -155,13 +155,13 @@ fn secret(name: &str) -> anyhow::Result<ResourceKey> {
 }
 
 async fn propose(store: &Store, key: ResourceKey, spec: serde_json::Value, owner: Option<ResourceKey>) -> anyhow::Result<()> {
-    let put = Op::Put(Put {
+    let put = WriteOp::Put(PutOp {
         key,
         labels: ursa_model::Labels::new(),
         spec,
         status: None,
         owner,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     });
     let id = RequestId(uuid::Uuid::new_v4().as_u128());
     store.propose(Changeset::atomic(id, Timestamp::now(), vec![put])).await?;

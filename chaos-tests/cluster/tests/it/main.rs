@@ -5,9 +5,9 @@
 //! | module | when |
 //! |---|---|
 //! | `installation` | before and after all others |
-//! | `disruptive` | one at a time, after the others; its tests use `Cluster::exclusive` |
+//! | `disruptive` | one at a time, after the others; its tests use `KubeTestCluster::exclusive` |
 //! | `nightly` | only if `TEST` names it |
-//! | any other | side by side; its tests use `Cluster::shared` |
+//! | any other | side by side; its tests use `KubeTestCluster::shared` |
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests may")]
 
 mod admission;

@@ -1,8 +1,8 @@
 //! Fuzz targets for REST API bodies, and for the resources that control planes send each other.
 use serde_json::Value;
 use ursa_fuzz::{Answer, Checked, Parser};
-use ursa_model::kind::Encoding;
-use ursa_model::{Kind, Labels, Scope, wire};
+use ursa_model::kind::SpecEncoding;
+use ursa_model::{Kind, KindScope, Labels, wire};
 use ursa_runtime::{document, text};
 
 use super::{of_text, same};
@@ -74,7 +74,7 @@ pub fn resources() -> Parser {
             Ok(kind) => kind,
             Err(why) => return Ok(Answer::refused(why)),
         };
-        let is_json = matches!(kind.descriptor().encoding, Encoding::Json);
+        let is_json = matches!(kind.descriptor().encoding, SpecEncoding::Json);
         let spec = if is_json { &document["spec"] } else { &document };
         let written = match kind.written(spec) {
             Ok(written) => written.spec,
@@ -87,7 +87,11 @@ pub fn resources() -> Parser {
         let canonical =
             (kind.descriptor().canonical)(written.clone()).map_err(|why| format!("what is stored cannot be read: {why:?}\n{written}"))?;
         same("stored and read", &written, &canonical)?;
-        let mesh = if kind.descriptor().scope == Scope::Mesh { "default" } else { "" };
+        let mesh = if kind.descriptor().scope == KindScope::Mesh {
+            "default"
+        } else {
+            ""
+        };
         let sent = wire::encode(kind, mesh, "a", &Labels::default(), &written, None)
             .map_err(|why| format!("it cannot be sent: {why}\n{written}"))?;
         let got = wire::decode(kind, wire::RESOURCE_TYPE_URL, &sent)

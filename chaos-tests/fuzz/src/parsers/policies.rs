@@ -1,9 +1,9 @@
 //! Fuzz targets for policy texts that Envoy receives (regular expressions, log and header formats, templates), and for application metrics.
 use ursa_fuzz::{Answer, Checked, Parser};
-use ursa_model::header_format::{self, Reading};
-use ursa_model::log_format::{self, Part};
-use ursa_model::re2::{self, Invalid};
-use ursa_model::{Violations, template};
+use ursa_model::header_format::{self, HeaderValueSyntax};
+use ursa_model::log_format::{self, LogFormatPart};
+use ursa_model::re2::{self, InvalidRegex};
+use ursa_model::{FieldViolations, template};
 
 use super::{of_text, same, texts};
 
@@ -23,7 +23,7 @@ pub fn patterns() -> Parser {
             return Ok(Answer::Accepted);
         }
         match re2::check(&format!("(?:{pattern})")) {
-            Ok(()) | Err(Invalid::Size | Invalid::Nesting) => Ok(Answer::Accepted),
+            Ok(()) | Err(InvalidRegex::Size | InvalidRegex::Nesting) => Ok(Answer::Accepted),
             Err(why) => Err(format!("{pattern:?} is accepted, in a group it is refused: {why}")),
         }
     };
@@ -44,18 +44,18 @@ pub fn patterns() -> Parser {
 pub fn log_formats() -> Parser {
     let check = |format: &str| -> Checked {
         let texts = log_format::parts(format).into_iter().filter_map(|part| match part {
-            Part::Text(text) => Some(text.len()),
-            Part::Placeholder(_) => None,
+            LogFormatPart::Text(text) => Some(text.len()),
+            LogFormatPart::Placeholder(_) => None,
         });
         if texts.sum::<usize>() > format.len() {
             return Err(format!("the parts of {format:?} are longer than it"));
         }
         let escaped = header_format::escaped(format);
         same("what is escaped is escaped again", &escaped, &header_format::escaped(&escaped))?;
-        if header_format::read(&escaped) != Reading::Formatted {
+        if header_format::read(&escaped) != HeaderValueSyntax::Formatted {
             return Err(format!("{format:?} is escaped as {escaped:?}, which Envoy would not take"));
         }
-        let mut found = Violations::default();
+        let mut found = FieldViolations::default();
         log_format::validate("format", format, &mut found);
         Ok(match found.is_empty() {
             true => Answer::Accepted,
@@ -94,10 +94,10 @@ pub fn metrics() -> Parser {
             Ok(families) => families,
             Err(why) => return Ok(Answer::refused(why)),
         };
-        let part = |families| exposition::Part {
+        let part = |families| exposition::SourceScrape {
             families,
             labels: vec![("kuma.io/mesh".to_owned(), "a\"\\\n".to_owned())],
-            ..exposition::Part::default()
+            ..exposition::SourceScrape::default()
         };
         let written = exposition::write(&[part(families)]);
         let again = exposition::parse(&written).map_err(|error| format!("what was written is refused: {error}\n{written}"))?;

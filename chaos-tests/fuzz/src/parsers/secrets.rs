@@ -5,8 +5,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use time::OffsetDateTime;
 use ursa_fuzz::{Answer, Checked, Parser};
-use ursa_pki::age::{Identity, Reader, Recipient};
-use ursa_pki::token::{self, Claims, DataplaneClaims, KeySet, Revocations, SigningKey, UnverifiedClaims, UserClaims, ZoneClaims, provider};
+use ursa_pki::age::{AgeIdentity, AgeRecipient, DecryptingReader};
+use ursa_pki::token::{
+    self, DataplaneClaims, KeySet, Revocations, SigningKey, TokenClaims, UnverifiedClaims, UserClaims, ZoneClaims, provider,
+};
 use ursa_runtime::text as tokens_in;
 
 use super::{of_text, read_and_shown, text};
@@ -18,7 +20,7 @@ const NOW: i64 = 1_800_000_000;
 const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
 
 /// Validates a token and returns its claims as text.
-fn claims<C: Claims + std::fmt::Debug>(token: &str, keys: &KeySet, now: OffsetDateTime) -> Result<String, String> {
+fn claims<C: TokenClaims + std::fmt::Debug>(token: &str, keys: &KeySet, now: OffsetDateTime) -> Result<String, String> {
     let valid = token::validate::<C>(token, keys, &Revocations::new(), now);
     valid.map(|valid| format!("{:?}", valid.claims)).map_err(|why| why.to_string())
 }
@@ -69,7 +71,7 @@ pub fn tokens() -> anyhow::Result<Parser> {
                 false => Answer::Refused(format!("{faults:?}")),
             });
         }
-        let _keys = provider::Keys::read(text.as_bytes());
+        let _keys = provider::ProviderKeys::read(text.as_bytes());
         let _found = tokens_in::jwt(text);
         let read = [
             claims::<UserClaims>(text, &keys, now),
@@ -95,14 +97,14 @@ pub fn tokens() -> anyhow::Result<Parser> {
 
 pub fn age() -> anyhow::Result<Parser> {
     let secret = include_str!("../../../../shared/pki/src/age/tests/identity.txt");
-    let identities = Identity::read_all(secret)?;
+    let identities = AgeIdentity::read_all(secret)?;
     let recipient = identities
         .first()
         .map(|identity| identity.recipient().to_string())
         .unwrap_or_default();
     let check = move |input: &[u8]| -> Checked {
         let mut content = Vec::new();
-        let file = Reader::new(&identities, input).map_err(std::io::Error::from);
+        let file = DecryptingReader::new(&identities, input).map_err(std::io::Error::from);
         let mut refusals = match file.and_then(|mut file| file.read_to_end(&mut content)) {
             Ok(_) if [&b"hello"[..], b""].contains(&&*content) => return Ok(Answer::Accepted),
             Ok(_) => {
@@ -117,11 +119,11 @@ pub fn age() -> anyhow::Result<Parser> {
             Ok(text) => text,
             Err(_) => return Ok(Answer::Refused(refusals)),
         };
-        match Identity::read_all(text) {
+        match AgeIdentity::read_all(text) {
             Ok(_) => return Ok(Answer::Accepted),
             Err(why) => refusals += &why.to_string(),
         }
-        match read_and_shown::<Recipient>(text)? {
+        match read_and_shown::<AgeRecipient>(text)? {
             Answer::Accepted => Ok(Answer::Accepted),
             Answer::Refused(why) => Ok(Answer::Refused(refusals + &why)),
         }

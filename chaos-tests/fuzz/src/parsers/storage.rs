@@ -1,9 +1,9 @@
 //! Fuzz targets for a control plane's files: the log, its entries, and snapshots.
 use serde_json::{Value, json};
 use ursa_fuzz::{Answer, Checked, Parser};
-use ursa_state::{Command, State};
-use ursa_store::codec::Payload;
-use ursa_store::log::{EntryId, Vote};
+use ursa_state::{StoreCommand, StoreState};
+use ursa_store::codec::EntryPayload;
+use ursa_store::log::{EntryId, PersistedVote};
 
 use super::same;
 use super::store::record::{self, Content};
@@ -13,7 +13,7 @@ const SEGMENT: u64 = 3;
 const ID: EntryId = EntryId { term: 3, index: 7 };
 
 fn records() -> [Content<'static>; 7] {
-    let vote = Vote {
+    let vote = PersistedVote {
         term: 5,
         node_id: 2,
         committed: true,
@@ -115,15 +115,15 @@ fn commands() -> Vec<Value> {
 }
 
 /// Returns the state after applying [`commands`].
-fn state() -> anyhow::Result<State> {
-    let mut state = State::default();
+fn state() -> anyhow::Result<StoreState> {
+    let mut state = StoreState::default();
     for (index, command) in (1..).zip(commands()) {
-        state.apply(index, &serde_json::from_value::<Command>(command)?);
+        state.apply(index, &serde_json::from_value::<StoreCommand>(command)?);
     }
     Ok(state)
 }
 
-fn written(state: &State) -> Result<Vec<u8>, String> {
+fn written(state: &StoreState) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     state
         .write_snapshot(&mut bytes)
@@ -132,9 +132,9 @@ fn written(state: &State) -> Result<Vec<u8>, String> {
 }
 
 /// Checks that a state survives a round trip through a snapshot.
-fn is_whole(state: &State) -> Result<(), String> {
+fn is_whole(state: &StoreState) -> Result<(), String> {
     let bytes = written(state)?;
-    let again = State::read_snapshot(bytes.as_slice()).map_err(|error| format!("a state that was written is refused: {error}"))?;
+    let again = StoreState::read_snapshot(bytes.as_slice()).map_err(|error| format!("a state that was written is refused: {error}"))?;
     same(
         "the state",
         &bytes.escape_ascii().to_string(),
@@ -151,15 +151,15 @@ pub fn entries() -> anyhow::Result<Parser> {
         // Decode the input in three ways: as a command, as a member list, and as a whole log entry. The first two ways add the two-byte
         // prefix of that entry type.
         for content in [[&[1, 1], input].concat(), [&[1, 2], input].concat(), input.to_vec()] {
-            let payload = match Payload::decode(&content) {
+            let payload = match EntryPayload::decode(&content) {
                 Ok(payload) => payload,
                 Err(why) => {
                     refusals += &why;
                     continue;
                 }
             };
-            same("an entry", &Ok(&payload), &Payload::decode(&payload.encode()).as_ref())?;
-            if let Payload::Command(proposal) = &payload
+            same("an entry", &Ok(&payload), &EntryPayload::decode(&payload.encode()).as_ref())?;
+            if let EntryPayload::Command(proposal) = &payload
                 && let Ok(command) = proposal.command()
             {
                 let (mut one, mut other) = (state.clone(), state.clone());
@@ -195,10 +195,10 @@ pub fn snapshots() -> anyhow::Result<Parser> {
     let mut document = document.unwrap_or(Ok(Value::Null))?;
     document["format"] = json!(1);
     let check = |input: &[u8]| -> Checked {
-        match State::read_snapshot(input) {
+        match StoreState::read_snapshot(input) {
             // A damaged snapshot may give an inconsistent state. So check only that the state can be written and read again, and do not
             // compare the two states.
-            Ok(state) => State::read_snapshot(written(&state)?.as_slice())
+            Ok(state) => StoreState::read_snapshot(written(&state)?.as_slice())
                 .map(|_again| Answer::Accepted)
                 .map_err(|why| format!("a state that was written is refused: {why}")),
             Err(why) => Ok(Answer::refused(why)),

@@ -1,18 +1,18 @@
 //! Two private parsers of the store: for log records, and for messages between nodes. They are compiled again here, so that they need not be public
 //! for a test. This module also has the items that they import. `main.rs` makes `log` and `defects` available at the paths that they expect.
-pub use ursa_store::Refusal;
+pub use ursa_store::PeerRefusal;
 
 pub mod log {
-    pub use ursa_store::log::{EntryId, Vote};
+    pub use ursa_store::log::{EntryId, PersistedVote};
 }
 
 /// A stub of the store's seeded defects, with all of them off.
 pub mod defects {
-    pub enum Defect {
+    pub enum InjectedDefect {
         TornRecordIgnored,
     }
 
-    pub const fn on(_: Defect) -> bool {
+    pub const fn on(_: InjectedDefect) -> bool {
         false
     }
 }

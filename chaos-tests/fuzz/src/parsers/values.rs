@@ -5,7 +5,7 @@ use ursa_model::{Kri, ZoneName};
 use ursa_pki::node::ClusterName;
 use ursa_pki::{SpiffeId, TrustDomain};
 use ursa_redirect::Config;
-use ursa_redirect::values::{Addresses, Exclusion, Interface, Network, Ports, User, Users};
+use ursa_redirect::values::{AddressRange, InterfaceName, IpNetwork, PortExclusion, PortRange, UidRange, UnixUser};
 use ursa_runtime::document;
 
 use super::{of_text, read_and_shown, same, texts};
@@ -71,13 +71,13 @@ fn settings(text: &str) -> Checked {
 
 pub fn redirection() -> Parser {
     const TYPES: [fn(&str) -> Checked; 8] = [
-        read_and_shown::<Ports>,
-        read_and_shown::<Users>,
-        read_and_shown::<Network>,
-        read_and_shown::<Addresses>,
-        read_and_shown::<Exclusion>,
-        read_and_shown::<Interface>,
-        read_and_shown::<User>,
+        read_and_shown::<PortRange>,
+        read_and_shown::<UidRange>,
+        read_and_shown::<IpNetwork>,
+        read_and_shown::<AddressRange>,
+        read_and_shown::<PortExclusion>,
+        read_and_shown::<InterfaceName>,
+        read_and_shown::<UnixUser>,
         settings,
     ];
     Parser {
@@ -94,10 +94,10 @@ pub fn redirection() -> Parser {
         words: "tcp udp :: 65535 65536 4294967295 lo inbound_ports capture_all other_sidecars users",
         check: of_text(|text| {
             let shown = |shown: Option<String>| is_one_element(text, shown);
-            shown(text.parse::<Ports>().ok().map(|value| value.to_string()))?;
-            shown(text.parse::<Network>().ok().map(|value| value.to_string()))?;
-            shown(text.parse::<Addresses>().ok().map(|value| value.to_string()))?;
-            shown(text.parse::<Interface>().ok().map(|value| value.to_string()))?;
+            shown(text.parse::<PortRange>().ok().map(|value| value.to_string()))?;
+            shown(text.parse::<IpNetwork>().ok().map(|value| value.to_string()))?;
+            shown(text.parse::<AddressRange>().ok().map(|value| value.to_string()))?;
+            shown(text.parse::<InterfaceName>().ok().map(|value| value.to_string()))?;
             any_of(text, &TYPES)
         }),
     }

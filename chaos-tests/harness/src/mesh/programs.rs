@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ursa_model::{Kind, Scope};
+use ursa_model::{Kind, KindScope};
 
 use super::topology::{Global, Proxy, Topology, Zone, port};
 use crate::builder::{self, ControlPlane, MeshBuilder, RaftGroup};
@@ -284,8 +284,8 @@ pub fn path_of(resource: &Value) -> anyhow::Result<String> {
     let kind: Kind = field("type")?.parse()?;
     let collection = kind.descriptor().path;
     match kind.descriptor().scope {
-        Scope::Global => Ok(format!("/{collection}/{}", field("name")?)),
-        Scope::Mesh => Ok(format!("/meshes/{}/{collection}/{}", field("mesh")?, field("name")?)),
+        KindScope::Global => Ok(format!("/{collection}/{}", field("name")?)),
+        KindScope::Mesh => Ok(format!("/meshes/{}/{collection}/{}", field("mesh")?, field("name")?)),
     }
 }
 

@@ -60,7 +60,7 @@ impl Client {
                     pause(ms(self.rng.random_range(BEHIND))).await;
                     let name = self.any_key();
                     let own_view = self.own_view(&running, &name).await;
-                    let Some(own_view) = own_view.filter(|own| matches!(own.basis, ursa_state::Basis::Leader { .. })) else {
+                    let Some(own_view) = own_view.filter(|own| matches!(own.basis, ursa_state::CommitCondition::Leader { .. })) else {
                         continue;
                     };
                     let again = async {

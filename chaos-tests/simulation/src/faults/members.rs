@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use ursa_runtime::lease::Deadline;
-use ursa_store::{MemberChange, MemberDone, MemberError, Objection};
+use ursa_store::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError};
 
 use super::any_node;
 use crate::world::{World, address};
@@ -27,7 +27,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// Outcome of a membership change.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    Done(MemberDone),
+    Done(MemberChangeOutcome),
     Refused,
     /// The outcome is unknown: the change may still take effect.
     Unknown,
@@ -47,7 +47,7 @@ pub(super) async fn change(world: &World, rng: &mut StdRng, wanted: &MemberChang
                 }
                 // Treat a rejection as final only if no earlier attempt has an unknown outcome. Such an attempt could still make the
                 // change.
-                Some(Err(MemberError::Refused(objection))) if !doubt && objection != Objection::UnderWay => {
+                Some(Err(MemberError::Refused(objection))) if !doubt && objection != MemberChangeRefusal::UnderWay => {
                     note!(world.trace, "refused: {objection}");
                     return Outcome::Refused;
                 }
@@ -69,7 +69,7 @@ pub(super) async fn arrive(world: &World, rng: &mut StdRng) -> Option<u64> {
         address: address(new),
         valid_ms: HOUR_MS,
     };
-    let Outcome::Done(MemberDone::Invited { token, .. }) = change(world, rng, &invite).await else {
+    let Outcome::Done(MemberChangeOutcome::Invited { token, .. }) = change(world, rng, &invite).await else {
         return None;
     };
     world.add(new, token);

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ursa_state::{Change, HistoryId, Revision, RevisionChanges, View};
+use ursa_state::{HistoryId, ResourceChange, Revision, RevisionChanges, StoreView};
 
 use super::conditions::Step;
 use crate::judge::Judge;
@@ -43,7 +43,7 @@ fn hash_of(value: &impl serde::Serialize) -> u64 {
     hasher.finish()
 }
 
-fn step(change: &Change) -> Step {
+fn step(change: &ResourceChange) -> Step {
     Step {
         key: change.key.clone(),
         before: change.before.as_ref().map(|resource| resource.version),
@@ -52,7 +52,7 @@ fn step(change: &Change) -> Step {
 }
 
 /// Hash of all resources in a view.
-pub fn state_hash(view: &View) -> u64 {
+pub fn state_hash(view: &StoreView) -> u64 {
     let resources: Vec<_> = view.iter().map(|resource| resource.as_ref()).collect();
     hash_of(&(view.revision(), view.time(), resources))
 }
@@ -66,7 +66,7 @@ impl Agreement {
     }
 
     /// Checks a view of the state that `node` has published.
-    pub fn showed(&self, node: u64, view: &View) {
+    pub fn showed(&self, node: u64, view: &StoreView) {
         if view.revision() == 0 {
             return;
         }
@@ -116,15 +116,15 @@ impl Agreement {
 #[cfg(test)]
 mod tests {
     use ursa_model::{ResourceKey, Timestamp};
-    use ursa_state::{Changeset, Command, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp};
 
     use super::*;
     use crate::trace::Trace;
 
-    fn state(values: &[u64]) -> State {
-        let mut state = State::default();
+    fn state(values: &[u64]) -> StoreState {
+        let mut state = StoreState::default();
         for (n, value) in values.iter().enumerate() {
-            let put = Put {
+            let put = PutOp {
                 key: ResourceKey::mesh_itself("a").unwrap(),
                 labels: Default::default(),
                 spec: serde_json::json!({ "n": value }),
@@ -132,8 +132,8 @@ mod tests {
                 owner: None,
                 expect: Default::default(),
             };
-            let set = Changeset::atomic(RequestId(n as u128 + 1), Timestamp(1), vec![Op::Put(put)]);
-            state.apply(n as u64 + 1, &Command::Change(set));
+            let set = Changeset::atomic(RequestId(n as u128 + 1), Timestamp(1), vec![WriteOp::Put(put)]);
+            state.apply(n as u64 + 1, &StoreCommand::Change(set));
         }
         state
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use ursa_model::ResourceKey;
-use ursa_state::{Expect, Revision};
+use ursa_state::{Revision, WritePrecondition};
 
 use super::agreement::Entry;
 use super::writes::WriteOutcome;
@@ -16,7 +16,7 @@ use crate::judge::Judge;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
     pub key: ResourceKey,
-    pub expect: Expect,
+    pub expect: WritePrecondition,
 }
 
 /// Version of a resource; `None` if it does not exist.
@@ -60,7 +60,7 @@ pub fn judge(
             WriteOutcome::Done(_) | WriteOutcome::Refused | WriteOutcome::Nothing => continue,
         };
         let fitted = match order.stored(&condition.key, at) {
-            _ if condition.expect == Expect::Any => true,
+            _ if condition.expect == WritePrecondition::Any => true,
             Some(stored) => fits(condition.expect, stored),
             None => continue,
         };
@@ -70,12 +70,12 @@ pub fn judge(
     }
 }
 
-fn fits(expect: Expect, stored: StoredVersion) -> bool {
+fn fits(expect: WritePrecondition, stored: StoredVersion) -> bool {
     match expect {
-        Expect::Any => true,
-        Expect::Absent => stored.is_none(),
-        Expect::Present => stored.is_some(),
-        Expect::Version(wanted) => stored == Some(wanted),
+        WritePrecondition::Any => true,
+        WritePrecondition::Absent => stored.is_none(),
+        WritePrecondition::Present => stored.is_some(),
+        WritePrecondition::Version(wanted) => stored == Some(wanted),
     }
 }
 
@@ -130,7 +130,7 @@ impl<'a> Order<'a> {
 #[cfg(test)]
 mod tests {
     use ursa_model::Timestamp;
-    use ursa_state::{Changeset, Command, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp};
 
     use super::super::agreement::Agreement;
     use super::*;
@@ -140,26 +140,26 @@ mod tests {
         ResourceKey::mesh_itself("a").unwrap()
     }
 
-    fn put(n: u64) -> Op {
-        Op::Put(Put {
+    fn put(n: u64) -> WriteOp {
+        WriteOp::Put(PutOp {
             key: key(),
             labels: Default::default(),
             spec: serde_json::json!({ "n": n }),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })
     }
 
-    /// Applies four writes to one key of a real `State`, and returns the resulting changes. The key is created at revision 1, updated at 2,
+    /// Applies four writes to one key of a real `StoreState`, and returns the resulting changes. The key is created at revision 1, updated at 2,
     /// deleted at 3, and created again at 4. The writes have the IDs `w1` to `w4`.
     fn revisions(judge: &Judge) -> BTreeMap<Revision, Entry> {
-        let (mut state, agreement) = (State::default(), Agreement::new(judge.clone()));
-        let ops = [put(1), put(2), Op::delete(key()), put(4)];
+        let (mut state, agreement) = (StoreState::default(), Agreement::new(judge.clone()));
+        let ops = [put(1), put(2), WriteOp::delete(key()), put(4)];
         for (op, index) in ops.into_iter().zip(1_u64..) {
             let mut set = Changeset::atomic(RequestId(index.into()), Timestamp(index), vec![op]);
             set.actor = format!("w{index}");
-            state.apply(index, &Command::Change(set));
+            state.apply(index, &StoreCommand::Change(set));
         }
         state
             .view()
@@ -171,7 +171,7 @@ mod tests {
     }
 
     /// Returns the number of findings if the write `id` has the precondition `expect`, and its client got the response `told`.
-    fn findings(id: &str, expect: Expect, told: WriteOutcome, kept_from: Revision) -> usize {
+    fn findings(id: &str, expect: WritePrecondition, told: WriteOutcome, kept_from: Revision) -> usize {
         let found = Judge::new(Trace::new(9));
         let conditions = BTreeMap::from([(id.to_owned(), Condition { key: key(), expect })]);
         let writes = BTreeMap::from([(id.to_owned(), told)]);
@@ -182,14 +182,26 @@ mod tests {
     #[tokio::test]
     async fn committed_write_must_have_met_its_precondition() {
         let done = |id, expect| findings(id, expect, WriteOutcome::Nothing, 0);
-        assert_eq!((done("w1", Expect::Absent), done("w1", Expect::Present)), (0, 1));
-        assert_eq!((done("w2", Expect::Version(1)), done("w2", Expect::Version(2))), (0, 1));
-        assert_eq!((done("w3", Expect::Present), done("w3", Expect::Absent)), (0, 1));
-        assert_eq!((done("w4", Expect::Absent), done("w4", Expect::Version(2))), (0, 1));
-        assert_eq!(done("w4", Expect::Any), 0);
+        assert_eq!(
+            (done("w1", WritePrecondition::Absent), done("w1", WritePrecondition::Present)),
+            (0, 1)
+        );
+        assert_eq!(
+            (done("w2", WritePrecondition::Version(1)), done("w2", WritePrecondition::Version(2))),
+            (0, 1)
+        );
+        assert_eq!(
+            (done("w3", WritePrecondition::Present), done("w3", WritePrecondition::Absent)),
+            (0, 1)
+        );
+        assert_eq!(
+            (done("w4", WritePrecondition::Absent), done("w4", WritePrecondition::Version(2))),
+            (0, 1)
+        );
+        assert_eq!(done("w4", WritePrecondition::Any), 0);
         // Compacted revisions cannot be checked. The first retained revision can, because it records the key's previous version.
-        assert_eq!(findings("w1", Expect::Present, WriteOutcome::Nothing, 3), 0);
-        assert_eq!(findings("w4", Expect::Present, WriteOutcome::Nothing, 3), 1);
+        assert_eq!(findings("w1", WritePrecondition::Present, WriteOutcome::Nothing, 3), 0);
+        assert_eq!(findings("w4", WritePrecondition::Present, WriteOutcome::Nothing, 3), 1);
     }
 
     #[tokio::test]
@@ -197,34 +209,42 @@ mod tests {
         let told = |expect, told| findings("w9", expect, told, 0);
         assert_eq!(
             (
-                told(Expect::Absent, WriteOutcome::Rejected(2)),
-                told(Expect::Absent, WriteOutcome::Rejected(3))
+                told(WritePrecondition::Absent, WriteOutcome::Rejected(2)),
+                told(WritePrecondition::Absent, WriteOutcome::Rejected(3))
             ),
             (0, 1)
         );
         assert_eq!(
             (
-                told(Expect::Version(1), WriteOutcome::Rejected(2)),
-                told(Expect::Version(2), WriteOutcome::Rejected(2))
+                told(WritePrecondition::Version(1), WriteOutcome::Rejected(2)),
+                told(WritePrecondition::Version(2), WriteOutcome::Rejected(2))
             ),
             (0, 1)
         );
         assert_eq!(
             (
-                told(Expect::Present, WriteOutcome::Rejected(0)),
-                told(Expect::Present, WriteOutcome::Rejected(4))
+                told(WritePrecondition::Present, WriteOutcome::Rejected(0)),
+                told(WritePrecondition::Present, WriteOutcome::Rejected(4))
             ),
             (0, 1)
         );
-        assert_eq!(told(Expect::Any, WriteOutcome::Rejected(2)), 1, "nothing to reject it for");
+        assert_eq!(
+            told(WritePrecondition::Any, WriteOutcome::Rejected(2)),
+            1,
+            "nothing to reject it for"
+        );
         assert_eq!(
             (
-                told(Expect::Absent, WriteOutcome::Unchanged(3)),
-                told(Expect::Absent, WriteOutcome::Unchanged(4))
+                told(WritePrecondition::Absent, WriteOutcome::Unchanged(3)),
+                told(WritePrecondition::Absent, WriteOutcome::Unchanged(4))
             ),
             (0, 1)
         );
-        assert_eq!(findings("w9", Expect::Absent, WriteOutcome::Rejected(1), 2), 0, "forgotten");
+        assert_eq!(
+            findings("w9", WritePrecondition::Absent, WriteOutcome::Rejected(1), 2),
+            0,
+            "forgotten"
+        );
     }
 
     #[tokio::test]

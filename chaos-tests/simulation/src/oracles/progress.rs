@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use ursa_store::{Role, Timings};
+use ursa_store::{RaftRole, RaftTimings};
 
 use crate::note;
 use crate::world::{Running, World};
@@ -132,7 +132,7 @@ impl Rules {
     /// Whether this node may still receive a pre-vote that was granted before the leader's first heartbeat arrived. That is possible for
     /// one round trip, which is shorter than the lease. A node that hears from the leader gives up its pre-vote.
     fn may_have_pre_vote(&self, node: u64, now: Instant) -> bool {
-        let lease = Timings::default().election_max * self.scale;
+        let lease = RaftTimings::default().election_max * self.scale;
         let is_new = self.leading.is_some_and(|(_, _, led)| now.saturating_duration_since(led) < lease);
         is_new && self.leaderless.contains(&node)
     }
@@ -220,7 +220,7 @@ fn sample(world: &World, running: &Running) -> Sample {
     Sample {
         process: running.process.number,
         term: status.term,
-        leads: status.role == Role::Leader && status.quorum,
+        leads: status.role == RaftRole::Leader && status.quorum,
         knows_leader: status.leader.is_some(),
         admitted: status.admitted,
         ill: !world.is_disk_well(running.process.node),
@@ -229,7 +229,7 @@ fn sample(world: &World, running: &Running) -> Sample {
 }
 
 fn scale(running: &Running) -> u32 {
-    let factor = running.store.timings().heartbeat.as_millis() / Timings::default().heartbeat.as_millis();
+    let factor = running.store.timings().heartbeat.as_millis() / RaftTimings::default().heartbeat.as_millis();
     u32::try_from(factor).unwrap_or(u32::MAX)
 }
 

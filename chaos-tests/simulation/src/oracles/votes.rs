@@ -13,7 +13,7 @@ use serde::Deserialize;
 use ursa_proto::peer::answer::Result as AnswerResult;
 use ursa_proto::peer::{Answer, Call};
 use ursa_store::StoreStatus;
-use ursa_store::log::Vote;
+use ursa_store::log::PersistedVote;
 
 use crate::judge::Judge;
 
@@ -39,13 +39,13 @@ struct VoteRecords {
 /// The fields of a vote response that this oracle needs. `net/wire.rs` of the store has the full format.
 #[derive(Deserialize)]
 struct Voted {
-    vote: Vote,
+    vote: PersistedVote,
     granted: bool,
 }
 
 #[derive(Deserialize)]
 struct Headed {
-    vote: Vote,
+    vote: PersistedVote,
 }
 
 /// Parses a message that consists of a version byte followed by JSON.

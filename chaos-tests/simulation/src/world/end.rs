@@ -49,7 +49,7 @@ fn content(disk: &SimDisk) -> BTreeMap<(&'static str, String), Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use ursa_store::disk::Disk;
+    use ursa_store::disk::FileSystem;
 
     use super::*;
 

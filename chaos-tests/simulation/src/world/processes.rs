@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ursa_runtime::CancellationToken;
-use ursa_runtime::config::Secret;
-use ursa_runtime::error::Chain;
-use ursa_runtime::tasks::{OnExit, Tasks};
+use ursa_runtime::config::RedactedValue;
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_store::testing::SimDisk;
-use ursa_store::{ClusterConfig, FirstStart, Role, Store, StoreConfig};
+use ursa_store::{ClusterConfig, FirstStart, RaftRole, Store, StoreConfig};
 
 use super::{End, NodeState, Running, StartOptions, World};
 use crate::disk::NodeDisk;
@@ -54,9 +54,9 @@ impl World {
         }
     }
 
-    fn begin(&self, id: u64) -> (Process, Tasks) {
+    fn begin(&self, id: u64) -> (Process, TaskGroup) {
         let mut nodes = self.nodes.lock();
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let (number, disk) = match nodes.get_mut(&id) {
             Some(node) => {
                 node.processes += 1;
@@ -82,7 +82,7 @@ impl World {
         (process, tasks)
     }
 
-    async fn open(&self, process: &Process, tasks: &Tasks) -> Result<Store, String> {
+    async fn open(&self, process: &Process, tasks: &TaskGroup) -> Result<Store, String> {
         let id = process.node;
         let transport = self.network.plug(process, tasks);
         let start_options = self.nodes.lock().get(&id).map(|node| node.start_options.clone());
@@ -91,7 +91,7 @@ impl World {
         let mut config = StoreConfig::new("/node", id);
         let mut cluster = ClusterConfig::new(members, tls);
         if let Some(token) = token {
-            cluster.join = Some(Secret::new(token));
+            cluster.join = Some(RedactedValue::new(token));
             config.first_start = FirstStart::WaitToBeAdded;
         }
         config.cluster = Some(cluster);
@@ -104,7 +104,7 @@ impl World {
         let opened = Store::open(config, Arc::new(disk), tasks).await;
         // Let the Raft core start, because the store's status is not correct before that.
         pause(Duration::from_millis(1)).await;
-        opened.map_err(|error| Chain(&error).to_string())
+        opened.map_err(|error| ErrorChain(&error).to_string())
     }
 
     fn up(&self, process: &Process, store: Store) {
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// Handles a store that stopped by itself.
-    async fn stopped(&self, process: &Process, tasks: &Tasks) {
+    async fn stopped(&self, process: &Process, tasks: &TaskGroup) {
         if process.is_over() {
             // The machine is off. The fault that cut the power will end the process.
             process.ended.cancelled().await;
@@ -173,7 +173,7 @@ impl World {
         tasks.spawn("stays-out", OnExit::Contain, |cancel| async move {
             while !process.is_over() && !cancel.is_cancelled() {
                 let status = store.status();
-                if status.admitted || status.role == Role::Leader {
+                if status.admitted || status.role == RaftRole::Leader {
                     let text = format!("node {} takes part again without what it had promised: {status:?}", process.node);
                     return world.judge.report("wiped", text);
                 }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::Value;
 use time::OffsetDateTime;
-use ursa_pki::token::{DataplaneClaims, SigningKey, Summary, UserClaims, ZoneClaims, issue};
+use ursa_pki::token::{DataplaneClaims, SigningKey, TokenSummary, UserClaims, ZoneClaims, issue};
 
 pub const INVITATION: &str = "ursa1.";
 pub const PEM: &str = "-----BEGIN ";
@@ -72,7 +72,7 @@ pub fn sign_with(pem: &str, known: &BTreeSet<String>) -> Vec<String> {
         groups: vec!["mesh-system:admin".into()],
     };
     let mut ids = BTreeSet::from(["1", "2"].map(str::to_owned));
-    ids.extend(known.iter().filter_map(|token| Some(Summary::of(token)?.key_id)));
+    ids.extend(known.iter().filter_map(|token| Some(TokenSummary::of(token)?.key_id)));
     let tokens = ids.iter().flat_map(|id| {
         [
             issue(&key, id, &proxy, life, now),

@@ -9,7 +9,7 @@ use ursa_harness::builder::{Issuer, MeshBuilder, Paths, port};
 use ursa_harness::client::{Api, Target};
 use ursa_harness::processes::wait::until;
 use ursa_harness::processes::{Fleet, Spec};
-use ursa_migrate::Migration;
+use ursa_migrate::MigrationResult;
 use ursa_model::{Kind, kuma_tags, labels};
 use ursa_test_kit::patience::deadline;
 
@@ -140,7 +140,7 @@ pub struct Ursa {
 
 impl Ursa {
     /// Starts the control planes, applies the converted resources, and starts a sidecar for each Dataplane.
-    pub async fn start(bin: &Path, envoy: &Path, migration: &Migration) -> anyhow::Result<Self> {
+    pub async fn start(bin: &Path, envoy: &Path, migration: &MigrationResult) -> anyhow::Result<Self> {
         let data = tempfile::tempdir()?;
         let fleet = Fleet::new(data.path())?;
         let builder = MeshBuilder::new(Paths {

@@ -8,7 +8,7 @@ use ursa_harness::builder::{MeshBuilder, Part};
 use ursa_harness::clouds::proxies::{identity, resource};
 use ursa_harness::clouds::{Clouds, HostApi};
 use ursa_harness::mesh::topology::port;
-use ursa_model::{Kind, Labels, Resource, ResourceKey, share::Share};
+use ursa_model::{Kind, Labels, Resource, ResourceKey, share::RolloutShare};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
 
@@ -117,7 +117,7 @@ pub struct Mesh {
 pub fn instance(workload: &str, index: usize) -> String {
     let is_in_share = |name: &String| {
         let key = ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
-        Share::In(10).contains(&Resource::unstored(key, Labels::new(), Value::Null))
+        RolloutShare::In(10).contains(&Resource::unstored(key, Labels::new(), Value::Null))
     };
     let names = (1..).map(|number| format!("{workload}-{number}"));
     let mut names = names.filter(|name| is_in_share(name) == (index == 0));

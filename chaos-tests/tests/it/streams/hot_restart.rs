@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use ursa_harness::clouds::proxies::{Destination, PORTS};
-use ursa_runtime::hot_restart::{self, Outcome};
+use ursa_runtime::hot_restart::{self, HotRestartOutcome};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::Call;
 
@@ -48,7 +48,7 @@ fn install(path: &Path, real: &Path, lines: &str) {
     std::fs::rename(new, path).unwrap();
 }
 
-async fn restart(bed: &Bed, proxy: &str) -> Outcome {
+async fn restart(bed: &Bed, proxy: &str) -> HotRestartOutcome {
     let folder = bed.clouds.paths.data.join(proxy);
     tokio::task::spawn_blocking(move || hot_restart::request(&folder)).await.unwrap()
 }
@@ -77,15 +77,21 @@ async fn hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_lo
 
     install(&installed, &real, "[ $1 != --hot-restart-version ] || exec echo 12.1");
     let outcome = restart(&bed, "backend-1").await;
-    assert!(matches!(&outcome, Outcome::Impossible(why) if why.contains("12.1")), "{outcome:?}");
+    assert!(
+        matches!(&outcome, HotRestartOutcome::Impossible(why) if why.contains("12.1")),
+        "{outcome:?}"
+    );
     install(&installed, &real, DIES);
     let outcome = restart(&bed, "backend-1").await;
-    assert!(matches!(&outcome, Outcome::Failed(why) if why.contains("twice")), "{outcome:?}");
+    assert!(
+        matches!(&outcome, HotRestartOutcome::Failed(why) if why.contains("twice")),
+        "{outcome:?}"
+    );
     install(&installed, &real, "");
     // More restarts than two processes with one name may make within a minute.
     for proxy in ["frontend"].into_iter().chain(["backend-1"; 4]) {
         let outcome = restart(&bed, proxy).await;
-        assert!(matches!(outcome, Outcome::Done(_)), "{proxy}: {outcome:?}");
+        assert!(matches!(outcome, HotRestartOutcome::Done(_)), "{proxy}: {outcome:?}");
     }
     bed.expect_closed(&[], "hot restarts").await;
     bed.change_without_zone(&put(&policies::allow("more", &["a", "b", "c"])), &[]).await;
@@ -123,7 +129,7 @@ async fn check_names_a_sidecar_that_measures_no_latency_after_a_failed_hot_resta
     // The first Envoy ends before it has disturbed the old one.
     for (proxy, lines) in [("backend-1", "[ $# = 1 ] || exit 1"), ("frontend", DIES)] {
         install(&installed, &real, lines);
-        assert!(matches!(restart(&bed, proxy).await, Outcome::Failed(_)), "{proxy}");
+        assert!(matches!(restart(&bed, proxy).await, HotRestartOutcome::Failed(_)), "{proxy}");
     }
     let check = async || {
         let (_, text) = bed.clouds.ursactl(&["check"]).await.unwrap();
@@ -134,7 +140,7 @@ async fn check_names_a_sidecar_that_measures_no_latency_after_a_failed_hot_resta
         .for_state(&check, |text| text.contains("raise no alarm: frontend"))
         .await;
     install(&installed, &real, "");
-    assert!(matches!(restart(&bed, "frontend").await, Outcome::Done(_)));
+    assert!(matches!(restart(&bed, "frontend").await, HotRestartOutcome::Done(_)));
     slowly("the warning ends")
         .for_state(&check, |text| !text.contains("measure no latency"))
         .await;

@@ -8,8 +8,8 @@ use serde_json::Value;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::{Attempt, AttemptError, Client};
-use crate::error::{Error, Exit, Result};
+use super::{Attempt, AttemptError, BlockingClient};
+use crate::error::{Error, FailureExitCode, Result};
 
 /// Idle timeout. The control plane sends something at least every 15 s.
 const SILENCE: Duration = Duration::from_secs(50);
@@ -67,13 +67,13 @@ impl Reader {
     }
 }
 
-impl Client {
+impl BlockingClient {
     /// Calls `take` for every event. Returns only when `take` fails or the control plane refuses the request.
     pub fn follow(&mut self, path: &str, mut take: impl FnMut(&Value) -> Result<()>) -> Result<()> {
         self.follow_until(path, None, |event| event.map_or(Ok(()), &mut take).map(ControlFlow::Continue))
     }
 
-    /// Like [`Client::follow`], but also returns when `take` breaks, or with the first event after `end`. `take` gets `None` when a
+    /// Like [`BlockingClient::follow`], but also returns when `take` breaks, or with the first event after `end`. `take` gets `None` when a
     /// connection has ended. Fails if there is no connection at `end`.
     pub fn follow_until(
         &mut self,
@@ -95,7 +95,7 @@ impl Client {
                     return Err(error);
                 }
                 // The control plane was reachable before and is now unavailable, for example during a leader election. Keep retrying.
-                Err(AttemptError::Fatal(error)) if connected && error.exit() == Exit::Unreachable => {}
+                Err(AttemptError::Fatal(error)) if connected && error.exit() == FailureExitCode::Unreachable => {}
                 Err(AttemptError::Fatal(error)) => return Err(error),
                 // Give up if no connection has ever succeeded: the address may be wrong.
                 Err(AttemptError::Retry(error) | AttemptError::Unavailable(error))

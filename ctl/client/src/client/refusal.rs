@@ -2,7 +2,7 @@
 use hyper::StatusCode;
 use serde_json::Value;
 
-use crate::error::{Error, Exit};
+use crate::error::{Error, FailureExitCode};
 
 // Titles and details of errors in Kuma's REST API, which has no codes for them. Ursa sends the same.
 // Source: Kuma, `pkg/core/rest/errors/error_handler.go` and `pkg/api-server/resource_endpoints.go`.
@@ -34,12 +34,12 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
         }
     }
     let exit = match status {
-        StatusCode::NOT_FOUND => Exit::NotFound,
+        StatusCode::NOT_FOUND => FailureExitCode::NotFound,
         StatusCode::UNAUTHORIZED => {
             message = format!(
                 "{address} does not accept the token: it has expired, is revoked, or belongs to another control plane; run `ursactl login` with a new one"
             );
-            Exit::Denied
+            FailureExitCode::Denied
         }
         StatusCode::FORBIDDEN => {
             // Suggest logging in only for "Access Denied". Other 403 responses have other causes, such as an enrolment token that was
@@ -47,12 +47,12 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
             if token.is_empty() && title == ACCESS_DENIED {
                 message += "; you are not logged in: `ursactl login` takes a token";
             }
-            Exit::Denied
+            FailureExitCode::Denied
         }
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT | StatusCode::BAD_GATEWAY | StatusCode::TOO_MANY_REQUESTS => {
-            Exit::Unreachable
+            FailureExitCode::Unreachable
         }
-        _ => Exit::Failed,
+        _ => FailureExitCode::Failed,
     };
     Error::new(exit, message)
 }
@@ -72,17 +72,17 @@ mod tests {
             error.to_string(),
             "Could not create a resource\n  spec.to: must be there\n  all is wrong"
         );
-        assert_eq!(error.exit(), Exit::Failed);
+        assert_eq!(error.exit(), FailureExitCode::Failed);
     }
 
     #[test]
     fn each_status_has_its_exit_code() {
         for (status, exit) in [
-            (401, Exit::Denied),
-            (403, Exit::Denied),
-            (404, Exit::NotFound),
-            (409, Exit::Failed),
-            (503, Exit::Unreachable),
+            (401, FailureExitCode::Denied),
+            (403, FailureExitCode::Denied),
+            (404, FailureExitCode::NotFound),
+            (409, FailureExitCode::Failed),
+            (503, FailureExitCode::Unreachable),
         ] {
             let error = explain(StatusCode::from_u16(status).unwrap(), None, "cp:1", "");
             assert_eq!(error.exit(), exit, "{error}");

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::json;
 use ursa_model::kind::dataplane::Dataplane;
-use ursa_model::kind::mesh_traffic_permission::RuleConf;
+use ursa_model::kind::mesh_traffic_permission::PermissionConf;
 use ursa_model::{Kind, Labels, Resource, ResourceKey};
-use ursa_policy::{Parsed, Policy, selects};
+use ursa_policy::{ParsedPolicy, ParsedResource, selects};
 
 use super::before::KumaAccess;
 use super::egress::{self, External};
 use super::index::{Set, without};
-use crate::mesh::Target;
-use crate::model::{Id, New};
+use crate::mesh::PolicyTarget;
+use crate::model::{ConvertedResource, DocumentId};
 
 /// The callers that get in at one port.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub(super) struct Admission {
     allowed: Set,
     denied: Set,
     /// The last document whose new permission allows more callers than Kuma's policies do.
-    pub widest: Option<Id>,
+    pub widest: Option<DocumentId>,
 }
 
 impl Admission {
@@ -28,7 +28,7 @@ impl Admission {
         without(&self.allowed, &self.denied)
     }
 
-    fn add(&mut self, (allowed, denied): &(Set, Set), from: Id, in_kuma: &Set) {
+    fn add(&mut self, (allowed, denied): &(Set, Set), from: DocumentId, in_kuma: &Set) {
         self.allowed.union_with(allowed);
         self.denied.union_with(denied);
         if !allowed.is_subset(in_kuma) {
@@ -37,20 +37,21 @@ impl Admission {
     }
 }
 
-fn dataplane(labels: &Labels, section: &str) -> Result<Parsed<Dataplane>, String> {
+fn dataplane(labels: &Labels, section: &str) -> Result<ParsedResource<Dataplane>, String> {
     let key = ResourceKey::new(Kind::Dataplane, "mesh", "proxy").map_err(|error| error.to_string())?;
     let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 1, "name": section}]}});
-    Parsed::parse(Arc::new(Resource::unstored(key, labels.clone(), spec))).map_err(|error| error.to_string())
+    ParsedResource::parse(Arc::new(Resource::unstored(key, labels.clone(), spec))).map_err(|error| error.to_string())
 }
 
 /// Parses a new permission. Its target has its namespace and zone, so its own name and labels do not matter.
-fn policy(new: &New) -> Result<(Policy, Vec<RuleConf>), String> {
+fn policy(new: &ConvertedResource) -> Result<(ParsedPolicy, Vec<PermissionConf>), String> {
     new.kind
         .written(&new.spec)
         .map_err(|violations| format!("{}: {violations}", new.name))?;
     let key = ResourceKey::new(new.kind, "mesh", "permission").map_err(|error| error.to_string())?;
-    let policy = Policy::parse(Arc::new(Resource::unstored(key, Labels::new(), new.spec.clone()))).map_err(|error| error.to_string())?;
-    let rules = Result::from_iter(policy.rules.iter().map(|rule| RuleConf::deserialize(&*rule.conf)));
+    let policy =
+        ParsedPolicy::parse(Arc::new(Resource::unstored(key, Labels::new(), new.spec.clone()))).map_err(|error| error.to_string())?;
+    let rules = Result::from_iter(policy.rules.iter().map(|rule| PermissionConf::deserialize(&*rule.conf)));
     Ok((policy, rules.map_err(|error| error.to_string())?))
 }
 
@@ -58,7 +59,11 @@ fn policy(new: &New) -> Result<(Policy, Vec<RuleConf>), String> {
 ///
 /// # Errors
 /// Ursa would refuse one of the permissions.
-pub(super) fn evaluate(before: &KumaAccess<'_>, externals: &[External<'_>], converted: &[New]) -> Result<Vec<Admission>, String> {
+pub(super) fn evaluate(
+    before: &KumaAccess<'_>,
+    externals: &[External<'_>],
+    converted: &[ConvertedResource],
+) -> Result<Vec<Admission>, String> {
     let callers = &before.callers;
     let proxies: Vec<_> = Result::from_iter(before.ports.all.iter().map(|port| dataplane(&port.labels, &port.section)))?;
     let egress = dataplane(&egress::selector(), "egress")?;
@@ -86,7 +91,7 @@ pub(super) fn evaluate(before: &KumaAccess<'_>, externals: &[External<'_>], conv
         let at_ports = lists(None);
         for port in before
             .ports
-            .in_ursa(&Target { labels, section: None })
+            .in_ursa(&PolicyTarget { labels, section: None })
             .ones()
             .filter(|port| applies(&proxies[*port]))
         {

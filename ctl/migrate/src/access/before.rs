@@ -14,8 +14,8 @@ use super::callers::Callers;
 use super::index::{Index, Set, set_of, without};
 use super::permission::{self, ANY, Action, Entry, Form, Permission};
 use super::ports::{Ports, SECTION, has_tags};
-use crate::mesh::Mesh;
-use crate::model::Output;
+use crate::mesh::KumaMeshInput;
+use crate::model::ConversionOutput;
 
 /// The most entries, and steps, with which the groups of one port are searched. Their number can grow exponentially.
 const MAX_ENTRIES: usize = 128;
@@ -79,7 +79,7 @@ pub(super) struct Rights {
 
 /// A mesh's permissions with their effects. A permission's number is its position in `permissions`.
 pub(super) struct KumaAccess<'a> {
-    pub mesh: &'a Mesh,
+    pub mesh: &'a KumaMeshInput,
     pub permissions: Vec<Permission<'a>>,
     pub effects: Vec<Effect>,
     /// The permissions by the conditions of their targets.
@@ -93,7 +93,7 @@ pub(super) struct KumaAccess<'a> {
 }
 
 impl<'a> KumaAccess<'a> {
-    pub fn new(mesh: &'a Mesh, out: &mut Output) -> Self {
+    pub fn new(mesh: &'a KumaMeshInput, out: &mut ConversionOutput) -> Self {
         let permissions = permission::read(mesh, out);
         let (callers, ports) = (Callers::new(mesh, &permissions), Ports::new(mesh, &permissions));
         let mut conditions = Index::new(permissions.len());

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ursa_model::kind::caller::{SpiffeIdMatch, SpiffeIdMatchType, check_spiffe_id};
-use ursa_model::kind::mesh_traffic_permission::Access;
+use ursa_model::kind::mesh_traffic_permission::PermissionMatch;
 use ursa_model::kuma_tags::SERVICE;
 use ursa_model::{Labels, labels};
 
 use super::index::{Index, Set, complement, set_of};
 use super::permission::{Action, Entry, Permission};
 use crate::fields::pairs;
-use crate::mesh::{KubernetesTag, Mesh, SERVICE_NAME, SERVICE_PORT};
+use crate::mesh::{KubernetesTag, KumaMeshInput, SERVICE_NAME, SERVICE_PORT};
 
 /// The number of the caller about whom nothing is known.
 pub(super) const STRANGER: usize = 0;
@@ -67,7 +67,7 @@ pub(super) struct Callers {
 }
 
 impl Callers {
-    pub fn new(mesh: &Mesh, permissions: &[Permission<'_>]) -> Self {
+    pub fn new(mesh: &KumaMeshInput, permissions: &[Permission<'_>]) -> Self {
         type Tags = BTreeSet<(String, String)>;
         let entries = permissions.iter().flat_map(|permission| &permission.entries);
         let keys = BTreeSet::from_iter(entries.flat_map(|entry| entry.tags.keys().map(String::as_str)).chain([SERVICE]));
@@ -141,16 +141,16 @@ impl Callers {
     }
 
     /// Returns the callers that a list of `rules` matches by their first ID. `sni` is the server name of the call, if it is known.
-    pub fn by_first_id<'a>(&self, list: impl IntoIterator<Item = &'a Access>, sni: Option<&str>) -> Set {
+    pub fn by_first_id<'a>(&self, list: impl IntoIterator<Item = &'a PermissionMatch>, sni: Option<&str>) -> Set {
         self.by_id(list, sni, false)
     }
 
     /// Returns the callers that a list of `rules` matches by any of their IDs.
-    pub fn by_any_id<'a>(&self, list: impl IntoIterator<Item = &'a Access>, sni: Option<&str>) -> Set {
+    pub fn by_any_id<'a>(&self, list: impl IntoIterator<Item = &'a PermissionMatch>, sni: Option<&str>) -> Set {
         self.by_id(list, sni, true)
     }
 
-    fn by_id<'a>(&self, list: impl IntoIterator<Item = &'a Access>, sni: Option<&str>, later_too: bool) -> Set {
+    fn by_id<'a>(&self, list: impl IntoIterator<Item = &'a PermissionMatch>, sni: Option<&str>, later_too: bool) -> Set {
         let mut found = self.tags.none();
         for entry in list
             .into_iter()
@@ -197,7 +197,7 @@ impl Callers {
     }
 
     /// Returns the entries of a list for these callers. With the stranger, that is one entry for the whole mesh.
-    pub fn entries(&self, callers: &Set) -> Vec<Access> {
+    pub fn entries(&self, callers: &Set) -> Vec<PermissionMatch> {
         if callers.contains(STRANGER) {
             return vec![self.entry("")];
         }
@@ -206,18 +206,18 @@ impl Callers {
     }
 
     /// Returns the entry for a service. An empty name means everybody.
-    pub fn entry(&self, service: &str) -> Access {
+    pub fn entry(&self, service: &str) -> PermissionMatch {
         let kind = if service.is_empty() {
             SpiffeIdMatchType::Prefix
         } else {
             SpiffeIdMatchType::Exact
         };
-        Access {
+        PermissionMatch {
             spiffe_id: Some(SpiffeIdMatch {
                 kind,
                 value: format!("{}{service}", self.prefix),
             }),
-            ..Access::default()
+            ..PermissionMatch::default()
         }
     }
 }

@@ -14,12 +14,12 @@ use super::lists::{Lists, allow};
 use super::permission::{Form, TargetKind, identities};
 use super::ports::{has_tags, value};
 use crate::fields::take_bool;
-use crate::mesh::{Mesh, Mtls};
-use crate::model::{New, Old, Output, Verdict};
+use crate::mesh::{KumaMeshInput, KumaMtlsMode};
+use crate::model::{ConversionOutput, ConversionStatus, ConvertedResource, KumaResource};
 
 /// A MeshExternalService of Ursa, with the callers that Kuma lets through to it.
 pub(super) struct External<'a> {
-    pub old: &'a Old,
+    pub old: &'a KumaResource,
     pub sni: Option<String>,
     pub allowed: Set,
 }
@@ -29,17 +29,17 @@ pub(super) fn selector() -> Labels {
     [(labels::LISTENER_ZONE_EGRESS.to_owned(), "enabled".to_owned())].into()
 }
 
-fn has_routing(mesh: &Mesh, field: &str) -> bool {
+fn has_routing(mesh: &KumaMeshInput, field: &str) -> bool {
     mesh.of_kind("Mesh")
         .any(|old| take_bool(&mut old.spec.clone(), &format!("routing.{field}")) == Some(true))
 }
 
-fn forbids_by_default(mesh: &Mesh) -> bool {
+fn forbids_by_default(mesh: &KumaMeshInput) -> bool {
     has_routing(mesh, "defaultForbidMeshExternalServiceAccess")
 }
 
 /// Whether permissions for the whole mesh must leave the egress out. In Ursa, they would open or close every external service.
-pub(super) fn is_apart(mesh: &Mesh) -> bool {
+pub(super) fn is_apart(mesh: &KumaMeshInput) -> bool {
     let has_external = mesh.resources.iter().any(|old| old.kind.ends_with("ExternalService"));
     forbids_by_default(mesh) || has_external
 }
@@ -56,11 +56,11 @@ pub(super) fn leave_out(target: &mut Labels) {
 }
 
 /// Returns the external services among `converted`. With a MeshIdentity there are none, because permissions with `rules` guard the egress.
-pub(super) fn externals<'a>(before: &KumaAccess<'a>, converted: &[New], out: &mut Output) -> Vec<External<'a>> {
+pub(super) fn externals<'a>(before: &KumaAccess<'a>, converted: &[ConvertedResource], out: &mut ConversionOutput) -> Vec<External<'a>> {
     let mesh = before.mesh;
     let has_identity = identities(mesh).next().is_some();
-    let is_unknown = matches!(mesh.mtls, Mtls::Unknown);
-    let has_egress = is_unknown || (has_routing(mesh, "zoneEgress") && !matches!(mesh.mtls, Mtls::Off));
+    let is_unknown = matches!(mesh.mtls, KumaMtlsMode::Unknown);
+    let has_egress = is_unknown || (has_routing(mesh, "zoneEgress") && !matches!(mesh.mtls, KumaMtlsMode::Off));
     let is_forbidden = is_unknown || forbids_by_default(mesh);
     // Without an egress, only TrafficPermissions count, and only beside TrafficRoutes. Files may lack the default route.
     let has = |kind: &'static str| mesh.of_kind(kind).next().is_some();
@@ -81,7 +81,7 @@ pub(super) fn externals<'a>(before: &KumaAccess<'a>, converted: &[New], out: &mu
         let rights = before.rights_by(&selecting);
         for place in &rights.deciding {
             let text = "Its callers of external services are in the permissions of the egress, whose names end in `-egress`.";
-            out.note(before.permissions[*place].old.id, Verdict::Same, text);
+            out.note(before.permissions[*place].old.id, ConversionStatus::Same, text);
         }
         let all = by_name
             .entry(mesh.name_of(value(&tags, SERVICE)))
@@ -99,11 +99,11 @@ pub(super) fn externals<'a>(before: &KumaAccess<'a>, converted: &[New], out: &mu
             if has_routing(mesh, "zoneEgress") && (is_forbidden || old.kind == "ExternalService") {
                 let text = "Kuma's ZoneEgress ignores permissions with `rules`, but Ursa's egress obeys them, so more callers may reach it. \
                             Leave it out of the input, and write it and its permission yourself.";
-                out.note(old.id, Verdict::Unsafe, text);
+                out.note(old.id, ConversionStatus::Unsafe, text);
             }
             out.note(
                 old.id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 "Only callers that a permission with `rules` allows at the egress reach it.",
             );
             continue;
@@ -120,7 +120,7 @@ pub(super) fn externals<'a>(before: &KumaAccess<'a>, converted: &[New], out: &mu
         if allowed.is_clear() && !mesh.is_complete {
             let text =
                 "Nothing in the input allows a call to it. Add its Mesh and permissions to the input, or allow its callers at the egress.";
-            out.note(old.id, Verdict::Changed, text);
+            out.note(old.id, ConversionStatus::Changed, text);
         }
         found.push(External {
             old,
@@ -132,15 +132,15 @@ pub(super) fn externals<'a>(before: &KumaAccess<'a>, converted: &[New], out: &mu
 }
 
 /// Returns the SNI that the service has as a resource of the global control plane.
-fn sni(new: &New) -> Option<String> {
+fn sni(new: &ConvertedResource) -> Option<String> {
     let key = ResourceKey::new(new.kind, &new.mesh, &new.name).ok()?;
     let port = new.spec["match"]["port"].as_u64()?;
     ursa_model::sni::sni(&Resource::unstored(key, Labels::new(), new.spec.clone()), &port.to_string())
 }
 
-pub(super) fn add_lists(before: &KumaAccess<'_>, externals: &[External<'_>], lists: &mut Lists, out: &mut Output) {
+pub(super) fn add_lists(before: &KumaAccess<'_>, externals: &[External<'_>], lists: &mut Lists, out: &mut ConversionOutput) {
     let callers = &before.callers;
-    let is_known = !matches!(before.mesh.mtls, Mtls::Unknown);
+    let is_known = !matches!(before.mesh.mtls, KumaMtlsMode::Unknown);
     let is_open = is_known && !forbids_by_default(before.mesh) && externals.iter().all(|external| external.allowed.is_full());
     for External { old, sni, allowed } in externals.iter().take(if is_open { 1 } else { usize::MAX }) {
         let listed = if allowed.is_full() {
@@ -156,7 +156,7 @@ pub(super) fn add_lists(before: &KumaAccess<'_>, externals: &[External<'_>], lis
             let Some(sni) = sni else {
                 out.note(
                     old.id,
-                    Verdict::ByHand,
+                    ConversionStatus::ByHand,
                     "Its name gives no valid SNI. Rename it, and allow its callers at the egress.",
                 );
                 continue;
@@ -174,9 +174,9 @@ pub(super) fn add_lists(before: &KumaAccess<'_>, externals: &[External<'_>], lis
             out.note(
                 old.id,
                 if old.stays_object || old.zone.is_some() {
-                    Verdict::ByHand
+                    ConversionStatus::ByHand
                 } else {
-                    Verdict::Changed
+                    ConversionStatus::Changed
                 },
                 text,
             );

@@ -11,7 +11,7 @@ use super::egress::External;
 use super::index::{Set, without};
 use super::permission::{Action, Entry, Form};
 use super::ports::value;
-use crate::model::{GENERAL, Id, Output, Verdict};
+use crate::model::{ConversionOutput, ConversionStatus, DocumentId, GENERAL};
 
 /// The number of calls that a sentence names.
 const EXAMPLES: usize = 5;
@@ -26,30 +26,30 @@ enum Difference {
 }
 
 impl Difference {
-    fn describe(self, calls: &str) -> (Verdict, String) {
+    fn describe(self, calls: &str) -> (ConversionStatus, String) {
         let (verdict, what, advice) = match self {
             Self::Gained => (
-                Verdict::Unsafe,
+                ConversionStatus::Unsafe,
                 "Ursa would allow calls that Kuma refuses",
                 "Narrow its target or its callers.",
             ),
             Self::SharedId => (
-                Verdict::Unsafe,
+                ConversionStatus::Unsafe,
                 "Proxies with one ID have different rights, and Ursa tells callers apart only by ID. It would refuse",
                 "Give these proxies a service of their own, or allow their whole service.",
             ),
             Self::Lost => (
-                Verdict::ByHand,
+                ConversionStatus::ByHand,
                 "Ursa refuses calls that Kuma allows",
                 "Write a permission for them.",
             ),
             Self::NotEnforced => (
-                Verdict::ByHand,
+                ConversionStatus::ByHand,
                 "It denies calls that Kuma 2.14 lets through anyway, and Ursa refuses them",
                 "If you need these calls, remove the denial.",
             ),
             Self::Tied => (
-                Verdict::ByHand,
+                ConversionStatus::ByHand,
                 "Another TrafficPermission is as specific, and Kuma obeys only the newer one. The files do not say which that is, so Ursa refuses",
                 "Remove one of them, or convert an export.",
             ),
@@ -59,7 +59,7 @@ impl Difference {
 }
 
 /// Compares the callers of each port and external service, in the order of `after`.
-pub(super) fn compare(before: &KumaAccess<'_>, externals: &[External<'_>], after: &[Admission], out: &mut Output) {
+pub(super) fn compare(before: &KumaAccess<'_>, externals: &[External<'_>], after: &[Admission], out: &mut ConversionOutput) {
     let callers = &before.callers;
     let name = |caller: usize| {
         if caller == STRANGER {
@@ -68,8 +68,8 @@ pub(super) fn compare(before: &KumaAccess<'_>, externals: &[External<'_>], after
             callers.all[caller].service.as_str()
         }
     };
-    let mut found = BTreeMap::<(Id, Difference), BTreeSet<String>>::new();
-    let mut add = |about: Option<Id>, difference, who: &Set, server: &str| {
+    let mut found = BTreeMap::<(DocumentId, Difference), BTreeSet<String>>::new();
+    let mut add = |about: Option<DocumentId>, difference, who: &Set, server: &str| {
         if let Some(about) = about.filter(|_| !who.is_clear()) {
             let calls = found.entry((about, difference)).or_default();
             if calls.len() <= EXAMPLES {
@@ -122,7 +122,7 @@ pub(super) fn compare(before: &KumaAccess<'_>, externals: &[External<'_>], after
         if let Some((id, _)) = deciding().rfind(|(_, effect)| rights.admitted.is_none() && !effect.denied.is_clear()) {
             out.note(
                 id,
-                Verdict::Changed,
+                ConversionStatus::Changed,
                 "Ursa enforces each of its denials. With so many entries, Kuma 2.14 may let some denied callers in.",
             );
         }
@@ -143,7 +143,7 @@ pub(super) fn compare(before: &KumaAccess<'_>, externals: &[External<'_>], after
 }
 
 /// Reports where a list of IDs differs from the entries of a permission, for callers that the input lacks.
-pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
+pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut ConversionOutput) {
     let (callers, is_complete) = (&before.callers, before.mesh.is_complete);
     for permission in &before.permissions {
         if permission
@@ -153,7 +153,7 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
         {
             let text = "Ursa allows a caller only by its first service in alphabetical order. Until `ursactl move identities`, convert again \
                         before you give a caller another port or Service.";
-            out.note(GENERAL, Verdict::Changed, text);
+            out.note(GENERAL, ConversionStatus::Changed, text);
         }
         let mut note = |verdict, text: String| out.note(permission.old.id, verdict, text);
         let tags = permission
@@ -161,23 +161,23 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
             .chain(permission.entries.iter().flat_map(|entry| &entry.tags));
         if let Some(variable) = tags.map(|(_, value)| value).find(|value| value.contains(['$', '{', '<'])) {
             let verdict = if permission.denials().next().is_some() {
-                Verdict::Unsafe
+                ConversionStatus::Unsafe
             } else {
-                Verdict::ByHand
+                ConversionStatus::ByHand
             };
             note(verdict, format!("`{variable}` has a variable, so it matches nothing: fill it in."));
         }
         if value(&permission.tags, SERVICE) == "dataplane-metrics" {
             let text =
                 "Its successor selects nothing, because the metrics port has no tags in Ursa. A MeshMetric's `tls` protects that port.";
-            note(Verdict::Changed, text.into());
+            note(ConversionStatus::Changed, text.into());
         }
         for entry @ Entry { tags, action } in &permission.entries {
             let (matched, service) = (callers.of_entry(entry), value(tags, SERVICE));
             let (is_running, implied) = (!matched.is_disjoint(&callers.running), implied_tags(service));
             if *action == Action::AllowWithShadowDeny && service.is_empty() {
                 note(
-                    Verdict::Changed,
+                    ConversionStatus::Changed,
                     "Ursa logs a shadow denial even for a caller that another entry allows.".into(),
                 );
             }
@@ -185,7 +185,7 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
                 let tags = Vec::from_iter(tags.iter().map(|(key, value)| format!("{key}={value}"))).join(" and ");
                 if is_complete || (is_running && (*action != Action::Deny || !entry.tags.contains_key(labels::ZONE))) {
                     note(
-                        Verdict::Changed,
+                        ConversionStatus::Changed,
                         format!(
                             "Ursa checks IDs, and not the tags {tags}. The new lists name the services that are allowed today. Add new services \
                          yourself. A listed service stays allowed if its tags change."
@@ -193,7 +193,7 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
                     );
                 } else {
                     note(
-                        Verdict::ByHand,
+                        ConversionStatus::ByHand,
                         format!(
                             "The input does not say which callers have the tags {tags}, so Ursa refuses those in doubt. Convert an export with \
                          Dataplanes, or allow their IDs yourself."
@@ -207,13 +207,13 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut Output) {
                     .find(|first| *first != service)
                 {
                     note(
-                        Verdict::Changed,
+                        ConversionStatus::Changed,
                         format!("The proxy of {service} calls with the ID of its first service, so the list names {first} too."),
                     );
                 } else if !is_complete && !is_running {
                     let text = "A caller is not in the input. If it has several ports or services, Ursa allows only the first in alphabetical \
                                 order, so its calls may fail. Add its Dataplane, or its Deployment and Services.";
-                    note(Verdict::Changed, text.into());
+                    note(ConversionStatus::Changed, text.into());
                 }
             }
         }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::Labels;
-use ursa_model::kind::mesh_traffic_permission::RuleConf;
+use ursa_model::kind::mesh_traffic_permission::PermissionConf;
 use ursa_model::kuma_tags::SERVICE;
 
 use super::before::KumaAccess;
@@ -16,18 +16,18 @@ use super::callers::{Callers, STRANGER};
 use super::index::{Set, complement, set_of, without};
 use super::permission::{Action, Form, Permission};
 use super::targets;
-use crate::mesh::Target;
-use crate::model::{Id, Output, Verdict};
+use crate::mesh::PolicyTarget;
+use crate::model::{ConversionOutput, ConversionStatus, DocumentId};
 
 /// The most callers in all lists of step 3. These lists can grow with the number of services squared.
 const MAX_LISTED: usize = 500_000;
 
 /// The rules of the new permissions, by the old document, and by the labels and the section of the target.
-pub(super) type Lists = BTreeMap<(Id, Labels, Option<String>), Vec<RuleConf>>;
+pub(super) type Lists = BTreeMap<(DocumentId, Labels, Option<String>), Vec<PermissionConf>>;
 
 struct Writer<'a> {
     before: &'a KumaAccess<'a>,
-    out: &'a mut Output,
+    out: &'a mut ConversionOutput,
     lists: Lists,
     /// For each permission, the callers that its new denials keep out.
     denied_by: Vec<Set>,
@@ -39,7 +39,7 @@ struct Writer<'a> {
     doubtful: Set,
 }
 
-pub(super) fn compute(before: &KumaAccess<'_>, out: &mut Output) -> Lists {
+pub(super) fn compute(before: &KumaAccess<'_>, out: &mut ConversionOutput) -> Lists {
     let empty = |len: usize| vec![before.callers.tags.none(); len];
     let (permissions, ports) = (before.permissions.len(), before.ports.all.len());
     let mut writer = Writer {
@@ -70,11 +70,11 @@ pub(super) fn compute(before: &KumaAccess<'_>, out: &mut Output) -> Lists {
 }
 
 /// Builds the allow lists for these callers.
-pub(super) fn allow(callers: &Callers, allowed: &Set, shadowed: &Set) -> RuleConf {
-    RuleConf {
+pub(super) fn allow(callers: &Callers, allowed: &Set, shadowed: &Set) -> PermissionConf {
+    PermissionConf {
         allow: callers.entries(&without(allowed, shadowed)),
         allow_with_shadow_deny: callers.entries(&(allowed & shadowed)),
-        ..RuleConf::default()
+        ..PermissionConf::default()
     }
 }
 
@@ -83,7 +83,7 @@ fn allows_anybody(permission: &Permission<'_>) -> bool {
 }
 
 impl Writer<'_> {
-    fn push(&mut self, place: usize, target: &Target, rule: RuleConf) {
+    fn push(&mut self, place: usize, target: &PolicyTarget, rule: PermissionConf) {
         let key = (self.before.permissions[place].old.id, target.labels.clone(), target.section.clone());
         let rules = self.lists.entry(key).or_default();
         match rules.last_mut() {
@@ -99,12 +99,12 @@ impl Writer<'_> {
         }
     }
 
-    fn note(&mut self, place: usize, verdict: Verdict, text: &str) {
+    fn note(&mut self, place: usize, verdict: ConversionStatus, text: &str) {
         self.out.note(self.before.permissions[place].old.id, verdict, text);
     }
 
     /// Returns the targets at which a permission may allow callers. A denial keeps the wider `target`, so that it outlasts a port's name.
-    fn opened(&mut self, place: usize, target: &Target) -> Vec<Target> {
+    fn opened(&mut self, place: usize, target: &PolicyTarget) -> Vec<PolicyTarget> {
         let (mesh, tags) = (self.before.mesh, &self.before.permissions[place].tags);
         let found = mesh.only_service(tags, target.clone());
         if let Some(service) = tags.get(SERVICE).filter(|_| found.iter().any(|own| own.labels != target.labels)) {
@@ -116,26 +116,34 @@ impl Writer<'_> {
             let text = format!(
                 "The input has no port of {service}, so it applies only to Pods without another Service. Add their Deployment and Services."
             );
-            self.note(place, if is_shared { Verdict::ByHand } else { Verdict::Changed }, &text);
+            self.note(
+                place,
+                if is_shared {
+                    ConversionStatus::ByHand
+                } else {
+                    ConversionStatus::Changed
+                },
+                &text,
+            );
         }
         found
     }
 
     /// The verdict for a permission that now applies only to what the input has.
-    fn narrowed(&self) -> Verdict {
+    fn narrowed(&self) -> ConversionStatus {
         if self.before.mesh.is_complete {
-            Verdict::Changed
+            ConversionStatus::Changed
         } else {
-            Verdict::ByHand
+            ConversionStatus::ByHand
         }
     }
 
     /// Returns targets for the known ports of a permission, and for no others. The flag says whether they cover all of these ports, and
     /// the proxies with one service that start later.
-    fn exact_targets(&self, place: usize) -> (Vec<Target>, bool) {
+    fn exact_targets(&self, place: usize) -> (Vec<PolicyTarget>, bool) {
         let (before, permission) = (self.before, &self.before.permissions[place]);
         let own = before.ports.in_kuma(permission);
-        let is_within = |target: &Target| before.ports.in_ursa(target).is_subset(&own);
+        let is_within = |target: &PolicyTarget| before.ports.in_ursa(target).is_subset(&own);
         let mut found = targets::general(before, permission);
         let mut is_whole = !found.is_empty() && found.iter().all(is_within);
         found.retain(is_within);
@@ -154,7 +162,7 @@ impl Writer<'_> {
     }
 
     /// Whether denying these callers at a target locks out nobody whom Kuma's policies allow.
-    fn is_harmless(&self, target: &Target, denied: &Set) -> bool {
+    fn is_harmless(&self, target: &PolicyTarget, denied: &Set) -> bool {
         self.before
             .ports
             .in_ursa(target)
@@ -165,7 +173,7 @@ impl Writer<'_> {
     fn note_wider_denial(&mut self, place: usize) {
         let text = "Its denial also applies to proxies without the label kuma.io/service, because a proxy with several services lacks that \
                     label. If the target has no such proxy, delete the permission that selects the empty label.";
-        self.note(place, Verdict::Changed, text);
+        self.note(place, ConversionStatus::Changed, text);
     }
 
     fn copy_rules(&mut self, place: usize) {
@@ -177,9 +185,9 @@ impl Writer<'_> {
         let (found, is_whole) = self.exact_targets(place);
         let deny = Vec::from_iter(rules.iter().flat_map(|rule| &rule.deny).cloned());
         for target in &found {
-            let denial = RuleConf {
+            let denial = PermissionConf {
                 deny: deny.clone(),
-                ..RuleConf::default()
+                ..PermissionConf::default()
             };
             let opened = self.opened(place, target);
             for opened in &opened {
@@ -199,7 +207,15 @@ impl Writer<'_> {
         if !is_whole {
             let text = "No labels of Ursa select the same ports as its target, so it applies only to the proxies in the input. \
                         Give it a target of kind Dataplane, with a label that only those proxies have.";
-            self.note(place, if deny.is_empty() { self.narrowed() } else { Verdict::Unsafe }, text);
+            self.note(
+                place,
+                if deny.is_empty() {
+                    self.narrowed()
+                } else {
+                    ConversionStatus::Unsafe
+                },
+                text,
+            );
         }
     }
 
@@ -248,9 +264,9 @@ impl Writer<'_> {
             self.push(
                 place,
                 target,
-                RuleConf {
+                PermissionConf {
                     deny: deny.clone(),
-                    ..RuleConf::default()
+                    ..PermissionConf::default()
                 },
             );
             before
@@ -261,7 +277,7 @@ impl Writer<'_> {
         }
         self.note(
             place,
-            Verdict::Changed,
+            ConversionStatus::Changed,
             "It keeps a `deny`. In Ursa, no permission that you add later overrules that.",
         );
         if !wider.is_empty() {
@@ -297,7 +313,7 @@ impl Writer<'_> {
     }
 
     /// Allows callers at a target, unless that would open a known port to somebody new.
-    fn try_allow(&mut self, place: usize, target: &Target, allowed: &Set, shadowed: &Set) -> bool {
+    fn try_allow(&mut self, place: usize, target: &PolicyTarget, allowed: &Set, shadowed: &Set) -> bool {
         let ports = self.before.ports.in_ursa(target);
         let is_safe = ports
             .ones()
@@ -335,7 +351,7 @@ impl Writer<'_> {
         if permission.denials().next().is_some() && self.denied_by[place].is_clear() {
             self.note(
                 place,
-                Verdict::Same,
+                ConversionStatus::Same,
                 "It needs no `deny`: Ursa refuses every caller that no list allows.",
             );
         }
@@ -399,7 +415,7 @@ impl Writer<'_> {
                 let text = format!(
                     "Its lists would have more than {MAX_LISTED} callers. Allow or deny callers by service, and not by other tags."
                 );
-                return self.note(giver, Verdict::Unsafe, &text);
+                return self.note(giver, ConversionStatus::Unsafe, &text);
             }
             let mut outside = restricting.clone();
             outside.set_range(..before.first_of_rank(lowest), false);

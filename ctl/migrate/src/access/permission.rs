@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::kind::caller::SpiffeIdMatchType;
-use ursa_model::kind::mesh_traffic_permission::{Access, Rule, RuleConf};
+use ursa_model::kind::mesh_traffic_permission::{PermissionConf, PermissionMatch, PermissionRule};
 use ursa_model::kuma_tags::SERVICE;
 use ursa_model::{Kind, Labels, labels};
 
 use crate::fields::{list, take};
-use crate::mesh::{Mesh, Mtls};
-use crate::model::{Old, Output, Verdict};
+use crate::mesh::{KumaMeshInput, KumaMtlsMode};
+use crate::model::{ConversionOutput, ConversionStatus, KumaResource};
 
 /// The value by which a TrafficPermission selects every value of a tag.
 pub(super) const ANY: &str = "*";
@@ -74,7 +74,7 @@ pub(super) struct Rank {
 
 #[derive(Clone, Debug)]
 pub(super) struct Permission<'a> {
-    pub old: &'a Old,
+    pub old: &'a KumaResource,
     pub form: Form,
     pub rank: Rank,
     /// The tags that an inbound must have.
@@ -87,13 +87,13 @@ pub(super) struct Permission<'a> {
     pub entries: Vec<Entry>,
     /// Whether an entry denies some callers, and not everybody.
     pub denies_by_tags: bool,
-    pub rules: Vec<RuleConf>,
+    pub rules: Vec<PermissionConf>,
     /// Whether the target is of kind Dataplane, and has neither a name nor labels.
     is_bare: bool,
 }
 
 impl<'a> Permission<'a> {
-    fn new(old: &'a Old, form: Form) -> Self {
+    fn new(old: &'a KumaResource, form: Form) -> Self {
         Self {
             old,
             form,
@@ -142,7 +142,7 @@ struct Reference {
 
 impl Reference {
     /// Returns the tags that the reference stands for.
-    fn tags(&self, old: &Old, out: &mut Output) -> Result<Labels, String> {
+    fn tags(&self, old: &KumaResource, out: &mut ConversionOutput) -> Result<Labels, String> {
         use TargetKind::{Dataplane, Mesh, MeshService, MeshServiceSubset, MeshSubset};
         let mut tags = self.tags.clone().unwrap_or_default();
         let has_labels = self.labels.as_ref().is_some_and(|labels| !labels.is_empty());
@@ -162,7 +162,7 @@ impl Reference {
                     "In a permission, Kuma ignores the labels, namespace and sectionName of a MeshService, and looks for the tag \
                      {SERVICE}: {name:?}. The new permission does the same."
                 );
-                out.note(old.id, Verdict::Changed, text);
+                out.note(old.id, ConversionStatus::Changed, text);
             }
             if tags.insert(SERVICE.to_owned(), name.clone()).is_some_and(|other| other != name) {
                 return Err("a targetRef names two services".into());
@@ -210,46 +210,54 @@ struct Selector {
 }
 
 /// Iterates over the MeshIdentities that issue certificates.
-pub(super) fn identities(mesh: &Mesh) -> impl Iterator<Item = &Old> {
+pub(super) fn identities(mesh: &KumaMeshInput) -> impl Iterator<Item = &KumaResource> {
     mesh.of_kind("MeshIdentity").filter(|old| old.spec["provider"].is_object())
 }
 
 /// Returns the services that only ExternalServices have.
-fn external_services(mesh: &Mesh) -> BTreeSet<&str> {
+fn external_services(mesh: &KumaMeshInput) -> BTreeSet<&str> {
     let all = BTreeSet::from_iter(mesh.of_kind("ExternalService").filter_map(|old| old.spec["tags"][SERVICE].as_str()));
     &all - &mesh.proxies.iter().flat_map(|proxy| proxy.services()).collect()
 }
 
 /// Reads the permissions that Kuma obeys, and reports the others.
-pub(super) fn read<'a>(mesh: &'a Mesh, out: &mut Output) -> Vec<Permission<'a>> {
+pub(super) fn read<'a>(mesh: &'a KumaMeshInput, out: &mut ConversionOutput) -> Vec<Permission<'a>> {
     let mut all = Vec::new();
-    let has_old_ids = !matches!(mesh.mtls, Mtls::Off) && identities(mesh).next().is_none();
+    let has_old_ids = !matches!(mesh.mtls, KumaMtlsMode::Off) && identities(mesh).next().is_none();
     for old in &mesh.resources {
         let read = match old.kind.as_str() {
             "TrafficPermission" => of_sources(old),
             "MeshTrafficPermission" if old.labels.get(labels::EFFECT).is_some_and(|effect| effect == "shadow") => {
                 let text = "It is left out, because a shadow policy has no effect. To convert it, remove its label kuma.io/effect.";
-                out.note(old.id, Verdict::Changed, text);
+                out.note(old.id, ConversionStatus::Changed, text);
                 continue;
             }
             "MeshTrafficPermission" if list(&old.spec["from"]).iter().any(|item| !has_action(item)) => {
                 let may_deny = old.spec.to_string().to_lowercase().contains("deny");
                 let text = "An item of `from` lacks `default.action`, so Kuma refuses it too. Add that, or remove the document.";
-                out.note(old.id, if may_deny { Verdict::Unsafe } else { Verdict::ByHand }, text);
+                out.note(
+                    old.id,
+                    if may_deny {
+                        ConversionStatus::Unsafe
+                    } else {
+                        ConversionStatus::ByHand
+                    },
+                    text,
+                );
                 continue;
             }
             "MeshTrafficPermission" => of_policy(old, has_old_ids, out).map(|permission| vec![permission]),
             _ => continue,
         };
         match read {
-            Ok(read) if matches!(mesh.mtls, Mtls::Identity) && read.iter().any(|permission| permission.form != Form::Rules) => {
+            Ok(read) if matches!(mesh.mtls, KumaMtlsMode::Identity) && read.iter().any(|permission| permission.form != Form::Rules) => {
                 let text = "It is left out. In Kuma, a proxy with a MeshIdentity obeys only permissions with `rules`.";
-                out.note(old.id, Verdict::Changed, text);
+                out.note(old.id, ConversionStatus::Changed, text);
             }
             Ok(read) => all.extend(read),
             Err(why) => {
                 let text = format!("It cannot be read, so the callers that it keeps out are unknown: {why}. Correct or remove it.");
-                out.note(old.id, Verdict::Unsafe, text);
+                out.note(old.id, ConversionStatus::Unsafe, text);
             }
         }
     }
@@ -281,7 +289,7 @@ fn has_action(item: &Value) -> bool {
     !take(&mut item.clone(), "default.action").is_null()
 }
 
-fn of_sources(old: &Old) -> Result<Vec<Permission<'_>>, String> {
+fn of_sources(old: &KumaResource) -> Result<Vec<Permission<'_>>, String> {
     let spec = SourcesSpec::deserialize(&old.spec).map_err(|error| error.to_string())?;
     if spec.destinations.is_empty()
         || spec
@@ -313,7 +321,7 @@ fn of_sources(old: &Old) -> Result<Vec<Permission<'_>>, String> {
     Ok(spec.destinations.into_iter().map(of_destination).collect())
 }
 
-fn of_policy<'a>(old: &'a Old, has_old_ids: bool, out: &mut Output) -> Result<Permission<'a>, String> {
+fn of_policy<'a>(old: &'a KumaResource, has_old_ids: bool, out: &mut ConversionOutput) -> Result<Permission<'a>, String> {
     let spec = PolicySpec::deserialize(&old.spec).map_err(|error| error.to_string())?;
     let (from, rules) = (spec.from.unwrap_or_default(), spec.rules.unwrap_or_default());
     if from.is_empty() == rules.is_empty() {
@@ -337,12 +345,12 @@ fn of_policy<'a>(old: &'a Old, has_old_ids: bool, out: &mut Output) -> Result<Pe
     set_target(&mut permission, spec.target_ref.unwrap_or_default(), out)?;
     if permission.selects_no_port {
         let text = "It selects no port in Kuma: its target is a gateway, or lies outside of its own namespace or zone.";
-        out.note(old.id, Verdict::Changed, text);
+        out.note(old.id, ConversionStatus::Changed, text);
     }
     Ok(permission)
 }
 
-fn set_target(permission: &mut Permission<'_>, target: Reference, out: &mut Output) -> Result<(), String> {
+fn set_target(permission: &mut Permission<'_>, target: Reference, out: &mut ConversionOutput) -> Result<(), String> {
     let old = permission.old;
     let origin = old.labels.get(labels::ORIGIN).map(String::as_str);
     let zone = old.zone.as_deref().filter(|_| origin != Some("global"));
@@ -385,13 +393,13 @@ fn set_target(permission: &mut Permission<'_>, target: Reference, out: &mut Outp
     Ok(())
 }
 
-fn of_rules(old: &Old, rules: &[Value], has_old_ids: bool, out: &mut Output) -> Result<Vec<RuleConf>, String> {
+fn of_rules(old: &KumaResource, rules: &[Value], has_old_ids: bool, out: &mut ConversionOutput) -> Result<Vec<PermissionConf>, String> {
     if let Err(violations) = Kind::MeshTrafficPermission.written(&json!({ "rules": rules })) {
         return Err(violations.to_string());
     }
     let prefix = format!("spiffe://{}/", old.mesh);
     // Kuma compares an exact ID with all URIs of the certificate, joined by commas. A certificate of `mtls` has at least two.
-    let never_matched = |entry: &Access| {
+    let never_matched = |entry: &PermissionMatch| {
         let id = entry
             .spiffe_id
             .as_ref()
@@ -401,7 +409,7 @@ fn of_rules(old: &Old, rules: &[Value], has_old_ids: bool, out: &mut Output) -> 
     };
     let mut confs = Vec::new();
     for rule in rules {
-        let mut conf = Rule::deserialize(rule).map_err(|error| error.to_string())?.default;
+        let mut conf = PermissionRule::deserialize(rule).map_err(|error| error.to_string())?.default;
         if conf
             .deny
             .iter()
@@ -420,20 +428,20 @@ fn of_rules(old: &Old, rules: &[Value], has_old_ids: bool, out: &mut Output) -> 
                     "The entry for {} is left out. In Kuma, an exact ID matches no certificate of `mtls`. Add it if that caller should get in.",
                     id.value
                 );
-                out.note(old.id, Verdict::Changed, text);
+                out.note(old.id, ConversionStatus::Changed, text);
             }
             list.retain(|entry| !never_matched(entry));
         }
-        confs.extend(Some(conf).filter(|conf| *conf != RuleConf::default()));
+        confs.extend(Some(conf).filter(|conf| *conf != PermissionConf::default()));
     }
     Ok(confs)
 }
 
-fn of_identity<'a>(old: &'a Old, out: &mut Output) -> Option<Permission<'a>> {
+fn of_identity<'a>(old: &'a KumaResource, out: &mut ConversionOutput) -> Option<Permission<'a>> {
     let selector = old.spec["selector"].get("dataplane")?;
     let text = "Its proxies obey only permissions with `rules`, and the lists that replace `from` and TrafficPermissions lack their IDs. \
                 Allow these IDs where they call other proxies.";
-    out.note(old.id, Verdict::ByHand, text);
+    out.note(old.id, ConversionStatus::ByHand, text);
     Some(Permission {
         labels: Labels::deserialize(&selector["matchLabels"]).unwrap_or_default(),
         ..Permission::new(old, Form::Rules)
@@ -441,7 +449,7 @@ fn of_identity<'a>(old: &'a Old, out: &mut Output) -> Option<Permission<'a>> {
 }
 
 /// Kuma ranks a Dataplane's name above labels, and a target with neither equal to both. With all three, there is no order.
-fn rank_bare_targets(all: &mut [Permission<'_>], out: &mut Output) {
+fn rank_bare_targets(all: &mut [Permission<'_>], out: &mut ConversionOutput) {
     let ranked = all
         .iter_mut()
         .filter(|permission| permission.form == Form::From && permission.rank.kind == TargetKind::Dataplane);
@@ -453,7 +461,7 @@ fn rank_bare_targets(all: &mut [Permission<'_>], out: &mut Output) {
         permission.rank.by_name = has_names && !has_labels;
         if has_names && has_labels && denies {
             let text = "Kuma has no fixed order for it and the permissions that select Dataplanes by name. Add `labels` to its target.";
-            out.note(permission.old.id, Verdict::Unsafe, text);
+            out.note(permission.old.id, ConversionStatus::Unsafe, text);
         }
     }
 }

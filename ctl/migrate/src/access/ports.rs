@@ -8,7 +8,7 @@ use super::callers::{implied_tags, named_services};
 use super::index::{Index, Set, set_of};
 use super::permission::{ANY, Permission};
 use crate::fields::pairs;
-use crate::mesh::{KubernetesTag, Mesh, Target};
+use crate::mesh::{KubernetesTag, KumaMeshInput, PolicyTarget};
 
 /// The key under which indexes keep a port's section name. No label has such a key.
 pub(super) const SECTION: &str = "#section";
@@ -46,7 +46,7 @@ pub(super) fn has_tags(tags: &Labels, wanted: &Labels) -> bool {
 }
 
 /// Returns the targets for the ports of a Kubernetes Service, or `None` if the name is that of a service on machines.
-pub(super) fn pod_targets(mesh: &Mesh, service: &str) -> Option<Vec<Target>> {
+pub(super) fn pod_targets(mesh: &KumaMeshInput, service: &str) -> Option<Vec<PolicyTarget>> {
     let namespace = KubernetesTag::parse(service)?.namespace;
     let tags = pairs(&[(SERVICE, service)]);
     let proxies = mesh.with_tags(&tags);
@@ -56,7 +56,7 @@ pub(super) fn pod_targets(mesh: &Mesh, service: &str) -> Option<Vec<Target>> {
         .get(service)
         .is_some_and(|known| proxies.iter().any(|proxy| proxy.from == known.from));
     if is_guessed && proxies.iter().all(|proxy| value(&proxy.labels, SERVICE) == service) {
-        return Some(vec![Target {
+        return Some(vec![PolicyTarget {
             labels: pairs(&[(SERVICE, service), (labels::K8S_NAMESPACE, namespace)]),
             section: None,
         }]);
@@ -74,7 +74,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub fn new(mesh: &Mesh, permissions: &[Permission<'_>]) -> Self {
+    pub fn new(mesh: &KumaMeshInput, permissions: &[Permission<'_>]) -> Self {
         let (mut all, mut running) = (Vec::new(), BTreeSet::new());
         for (place, proxy) in mesh.proxies.iter().enumerate() {
             running.extend(proxy.services());
@@ -135,7 +135,7 @@ impl Ports {
     }
 
     /// Returns the ports that a target selects in Ursa.
-    pub fn in_ursa(&self, target: &Target) -> Set {
+    pub fn in_ursa(&self, target: &PolicyTarget) -> Set {
         self.in_section(self.labels.with_labels(&target.labels), target.section.as_deref())
     }
 
@@ -148,7 +148,7 @@ impl Ports {
 }
 
 /// Adds the Services that lead to other ports of the same Pods. A target with their common selector would open those ports too.
-fn with_other_ports<'a>(mesh: &'a Mesh, mut services: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+fn with_other_ports<'a>(mesh: &'a KumaMeshInput, mut services: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
     let mut targets = BTreeMap::<&Labels, BTreeSet<&String>>::new();
     for service in services.iter().filter_map(|tag| mesh.services.get(*tag)) {
         targets
@@ -167,7 +167,7 @@ fn with_other_ports<'a>(mesh: &'a Mesh, mut services: BTreeSet<&'a str>) -> BTre
     services
 }
 
-fn of_named_service(mesh: &Mesh, service: &str) -> Port {
+fn of_named_service(mesh: &KumaMeshInput, service: &str) -> Port {
     let mut tags = implied_tags(service);
     let target = pod_targets(mesh, service).into_iter().flatten().next();
     let (mut old_labels, section) = target.map(|target| (target.labels, target.section)).unwrap_or_default();

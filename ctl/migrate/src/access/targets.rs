@@ -10,7 +10,7 @@ use super::callers::implied_tags;
 use super::index::Set;
 use super::permission::{ANY, Permission};
 use super::ports::{Port, pod_targets, value};
-use crate::mesh::Target;
+use crate::mesh::PolicyTarget;
 
 fn is_label(key: &str, value: &str) -> bool {
     labels::is_qualified_name(key) && (labels::is_label_value(value) || key == labels::DISPLAY_NAME)
@@ -27,7 +27,7 @@ fn keeps_label(key: &str, value: &str) -> bool {
 }
 
 /// Returns the targets that select what a permission selects, also among proxies that start later. There are none if labels cannot say that.
-pub(super) fn general(before: &KumaAccess<'_>, permission: &Permission<'_>) -> Vec<Target> {
+pub(super) fn general(before: &KumaAccess<'_>, permission: &Permission<'_>) -> Vec<PolicyTarget> {
     let mut tags = permission.tags.clone();
     let of_pods = tags.get(SERVICE).and_then(|service| pod_targets(before.mesh, service));
     if of_pods.is_some() {
@@ -37,7 +37,7 @@ pub(super) fn general(before: &KumaAccess<'_>, permission: &Permission<'_>) -> V
         return Vec::new();
     }
     let mut targets = of_pods.unwrap_or_else(|| {
-        vec![Target {
+        vec![PolicyTarget {
             labels: Labels::new(),
             section: permission.section.clone(),
         }]
@@ -52,7 +52,7 @@ pub(super) fn general(before: &KumaAccess<'_>, permission: &Permission<'_>) -> V
 /// Returns the target for the proxies that `target` misses because they have several services. It selects more than those.
 ///
 /// On a machine, the inbounds of such a proxy may also differ in any tag that `permission` names.
-pub(super) fn with_several_services(before: &KumaAccess<'_>, permission: &Permission<'_>, target: &Target) -> Option<Target> {
+pub(super) fn with_several_services(before: &KumaAccess<'_>, permission: &Permission<'_>, target: &PolicyTarget) -> Option<PolicyTarget> {
     let service = value(&target.labels, SERVICE);
     let mut labels = target.labels.clone();
     labels.extend(implied_tags(service).remove_entry(labels::K8S_NAMESPACE));
@@ -64,7 +64,7 @@ pub(super) fn with_several_services(before: &KumaAccess<'_>, permission: &Permis
         return None;
     }
     labels.insert(SERVICE.to_owned(), String::new());
-    Some(Target { labels, section: None })
+    Some(PolicyTarget { labels, section: None })
 }
 
 /// Collects the labels that tell one port from others.
@@ -109,7 +109,7 @@ impl PortTarget<'_> {
 
 /// Returns targets for one port, from the widest to the narrowest. They select only ports that all permissions in `inside` select, and none
 /// in `outside`, as far as labels can say that. The caller must check them against the other known ports.
-pub(super) fn of_port(before: &KumaAccess<'_>, place: usize, inside: &[usize], mut outside: Set) -> Vec<Target> {
+pub(super) fn of_port(before: &KumaAccess<'_>, place: usize, inside: &[usize], mut outside: Set) -> Vec<PolicyTarget> {
     let port = &before.ports.all[place];
     let mut target = PortTarget {
         port,
@@ -158,7 +158,7 @@ pub(super) fn of_port(before: &KumaAccess<'_>, place: usize, inside: &[usize], m
     {
         return Vec::new();
     }
-    let mut targets = Vec::from_iter((!needs_section).then(|| Target {
+    let mut targets = Vec::from_iter((!needs_section).then(|| PolicyTarget {
         labels: labels.clone(),
         section: None,
     }));
@@ -176,7 +176,7 @@ pub(super) fn of_port(before: &KumaAccess<'_>, place: usize, inside: &[usize], m
     };
     for step in steps {
         labels.extend(step);
-        targets.push(Target {
+        targets.push(PolicyTarget {
             labels: labels.clone(),
             section: Some(port.section.clone()),
         });

@@ -8,11 +8,11 @@ use crate::{
     conversion::Conversion,
     fields::{Result, finish, remove_nulls, take, take_bool, take_list, take_number, take_selectors, take_text},
     mesh::{PROTOCOL, SERVICE},
-    model::Old,
+    model::KumaResource,
     policy,
 };
 
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let (sources, destinations) = (take_selectors(&mut rest, "sources")?, take_selectors(&mut rest, "destinations")?);
     let mut conf = take(&mut rest, "conf");

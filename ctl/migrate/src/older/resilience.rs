@@ -7,7 +7,7 @@ use super::{for_sources, reference};
 use crate::{
     conversion::Conversion,
     fields::{Result, finish, leaves, remove_nulls, set, take, take_list, take_selectors},
-    model::Old,
+    model::KumaResource,
     policy::settings::condition,
 };
 
@@ -24,7 +24,7 @@ const CONTAINERS: [&str; 9] = [
     ".retriablemethods",
 ];
 
-pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &Old) -> Result {
+pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Result {
     let mut rest = old.spec.clone();
     let (sources, destinations) = (take_selectors(&mut rest, "sources")?, take_selectors(&mut rest, "destinations")?);
     let mut conf = take(&mut rest, "conf");
@@ -73,7 +73,7 @@ fn renamed(rest: &mut Value, paths: &[(&str, &str)]) -> Value {
     new
 }
 
-fn timeout(conversion: &mut Conversion<'_>, old: &Old, rest: &mut Value) -> Value {
+fn timeout(conversion: &mut Conversion<'_>, old: &KumaResource, rest: &mut Value) -> Value {
     let of_http = ["http.requestTimeout", "http.streamIdleTimeout", "http.maxStreamDuration"].map(|path| (path, path));
     let mut new = renamed(rest, &of_http);
     new["connectionTimeout"] = take(rest, "connectTimeout");

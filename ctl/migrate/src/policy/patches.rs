@@ -10,7 +10,7 @@ use crate::{
     conversion::Conversion,
     fields::{Result, list, set, take_labels, take_list, text},
     mesh::{KubernetesTag, SERVICE},
-    model::Old,
+    model::KumaResource,
 };
 
 /// The origins that both Kuma and Ursa have.
@@ -27,7 +27,7 @@ const ORIGINS: [&str; 9] = [
 ];
 
 /// Converts the `default` of a patch. A modification is repeated for each name that replaces the one in its match.
-pub(super) fn convert(conversion: &mut Conversion<'_>, old: &Old, conf: &mut Value) -> Result {
+pub(super) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, conf: &mut Value) -> Result {
     let written = take_list(conf, "appendModifications");
     let mut all = Vec::new();
     for modification in &written {

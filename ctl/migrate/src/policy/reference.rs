@@ -10,7 +10,7 @@ use crate::{
     conversion::Conversion,
     fields::{Result, finish, take_labels, take_list, take_text},
     mesh::{KubernetesTag, SERVICE},
-    model::Old,
+    model::KumaResource,
 };
 
 /// A `targetRef` or a `backendRef` of Kuma 2.
@@ -26,7 +26,7 @@ pub(super) struct Reference {
 }
 
 impl Reference {
-    pub(super) fn read(mut value: Value, old: &Old) -> Result<Self> {
+    pub(super) fn read(mut value: Value, old: &KumaResource) -> Result<Self> {
         let kind = take_text(&mut value, "kind").or_else(|| value["name"].is_null().then(|| "Mesh".into()));
         let kind = kind.ok_or("A reference has a name, but no `kind`: add it.")?;
         // A field that the kind does not use stays in the value, and is reported.
@@ -76,7 +76,7 @@ impl Reference {
     }
 
     /// Returns the labels of the resource that the reference means. A name means the namespace and the zone of the policy.
-    pub(super) fn resource_labels(&self, old: &Old, has_zones: bool) -> Labels {
+    pub(super) fn resource_labels(&self, old: &KumaResource, has_zones: bool) -> Labels {
         let mut labels = self.labels.clone();
         if let Some(name) = self.name.as_ref().filter(|_| labels.is_empty()) {
             labels.insert(DISPLAY_NAME.into(), name.clone());
@@ -95,12 +95,12 @@ impl Reference {
         labels
     }
 
-    pub(super) fn to_resource(&self, old: &Old) -> Value {
+    pub(super) fn to_resource(&self, old: &KumaResource) -> Value {
         json!({"kind": self.kind, "labels": self.resource_labels(old, self.kind == "MeshService"), "sectionName": self.section})
     }
 
     /// Returns the service tag, if the reference names one and not a MeshService.
-    pub(super) fn tag(&self, old: &Old, conversion: &Conversion<'_>) -> Option<&str> {
+    pub(super) fn tag(&self, old: &KumaResource, conversion: &Conversion<'_>) -> Option<&str> {
         let name = self
             .name
             .as_deref()
@@ -110,7 +110,7 @@ impl Reference {
     }
 
     /// Whether Kuma finds nothing by the name, because it looks only in the policy's own zone and namespace.
-    pub(super) fn is_out_of_reach(&self, old: &Old) -> bool {
+    pub(super) fn is_out_of_reach(&self, old: &KumaResource) -> bool {
         let misses = match self.kind.as_str() {
             "Dataplane" | "MeshService" => {
                 let is_of_system = old.is_object && old.namespace.is_none() && self.namespace.is_none();
@@ -123,7 +123,7 @@ impl Reference {
     }
 
     /// Converts a reference to a service, and reports if it may now find other services.
-    pub(super) fn to_service(&self, old: &Old, conversion: &mut Conversion<'_>) -> Result<Value> {
+    pub(super) fn to_service(&self, old: &KumaResource, conversion: &mut Conversion<'_>) -> Result<Value> {
         if let Some(name) = self.name.as_ref().filter(|_| self.labels.is_empty()) {
             conversion.services.check_name(name)?;
         }

@@ -6,7 +6,7 @@ use super::patches;
 use crate::{
     conversion::Conversion,
     fields::{Result, dns_label, host_and_port, list, list_mut, scalar, set, take, take_list, take_text, text},
-    model::{New, Old, PROTECTING},
+    model::{ConvertedResource, KumaResource, PROTECTING},
 };
 
 /// The settings that have another effect in Ursa: the kind, a JSON pointer into `default`, and the note.
@@ -41,7 +41,7 @@ const DIFFERENCES: [(&str, &str, &str); 7] = [
 ];
 
 /// Converts the value of a `default`.
-pub(super) fn convert(conversion: &mut Conversion<'_>, old: &Old, kind: Kind, conf: &mut Value) -> Result {
+pub(super) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, kind: Kind, conf: &mut Value) -> Result {
     if kind == Kind::MeshProxyPatch {
         return patches::convert(conversion, old, conf);
     }
@@ -185,7 +185,7 @@ pub(crate) fn condition(value: &Value) -> String {
 }
 
 /// Writes a MeshOpenTelemetryBackend for an endpoint, and returns the reference to it.
-fn collector(conversion: &mut Conversion<'_>, old: &Old, endpoint: &str) -> Value {
+fn collector(conversion: &mut Conversion<'_>, old: &KumaResource, endpoint: &str) -> Value {
     let url = endpoint.strip_prefix("http://");
     let authority = url.unwrap_or(endpoint);
     let (authority, path) = authority.split_at(url.and_then(|url| url.find('/')).unwrap_or(authority.len()));
@@ -193,7 +193,7 @@ fn collector(conversion: &mut Conversion<'_>, old: &Old, endpoint: &str) -> Valu
     let path = Some(path.split("/v1/").next().unwrap_or_default()).filter(|path| !path.is_empty());
     let spec = json!({"endpoint": {"address": address, "port": port, "path": path}, "protocol": if url.is_some() && port != 4317 { "http" } else { "grpc" }});
     let (kind, name) = (Kind::MeshOpenTelemetryBackend, dns_label(endpoint));
-    conversion.out.resources.push(New::beside(old, kind, &name, spec));
+    conversion.out.resources.push(ConvertedResource::beside(old, kind, &name, spec));
     json!({"kind": kind.name(), "labels": {DISPLAY_NAME: name}})
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::{Content, Document, kinds_in};
 use crate::{
     fields::text,
-    model::{Output, PROTECTING, Verdict},
+    model::{ConversionOutput, ConversionStatus, PROTECTING},
 };
 
 const KUSTOMIZE: &str = "the output of `kubectl kustomize`";
@@ -31,10 +31,15 @@ const OBJECTS: [(&str, &str, &str); 3] = [
 const PROSE: [&str; 3] = [".adoc", ".md", ".rst"];
 
 /// Reports each document that has a [`refusal`], unless it is unsafe already.
-pub(super) fn refuse(documents: &[Document], out: &mut Output) {
-    let failed = BTreeSet::from_iter(out.notes.iter().filter(|note| note.1 == Verdict::Unsafe).map(|note| note.0));
+pub(super) fn refuse(documents: &[Document], out: &mut ConversionOutput) {
+    let failed = BTreeSet::from_iter(
+        out.notes
+            .iter()
+            .filter(|note| note.1 == ConversionStatus::Unsafe)
+            .map(|note| note.0),
+    );
     for (id, document) in documents.iter().enumerate().filter(|(id, _)| !failed.contains(id)) {
-        out.notes.extend(refusal(document).map(|text| (id, Verdict::Unsafe, text)));
+        out.notes.extend(refusal(document).map(|text| (id, ConversionStatus::Unsafe, text)));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Permissions: the lists that examples become, and the properties of random meshes. `chaos-tests` compares these meshes with a real Kuma.
 use serde_json::{Value, json};
 use ursa_migrate::access::calls;
-use ursa_migrate::{Migration, Verdict};
+use ursa_migrate::{ConversionStatus, MigrationResult};
 use ursa_model::Kind;
 
 use self::meshes::{Generator, PROXIES, SERVICE, convert, mesh};
@@ -37,7 +37,7 @@ fn proxy(service: &str, env: &str) -> Value {
 }
 
 /// Describes each new permission as `LABELS: CALLERS`, with the callers written as for [`policy`].
-fn lists(migration: &Migration) -> Vec<String> {
+fn lists(migration: &MigrationResult) -> Vec<String> {
     let mut all = Vec::new();
     for new in migration.resources.iter().filter(|new| new.kind == Kind::MeshTrafficPermission) {
         let labels = new.spec["targetRef"]["labels"].as_object().into_iter().flatten();
@@ -57,14 +57,14 @@ fn lists(migration: &Migration) -> Vec<String> {
     all
 }
 
-fn says(migration: &Migration, words: &str) -> bool {
+fn says(migration: &MigrationResult, words: &str) -> bool {
     Vec::from_iter(migration.report.to_string().split_whitespace())
         .join(" ")
         .contains(words)
 }
 
 #[track_caller]
-fn check(documents: &[Value], wanted: &[&str], words: &str) -> Migration {
+fn check(documents: &[Value], wanted: &[&str], words: &str) -> MigrationResult {
     let migration = convert(documents);
     assert_eq!(lists(&migration), wanted, "{}", migration.report);
     assert!(says(&migration, words), "{}", migration.report);
@@ -109,14 +109,14 @@ fn denied_services_stay_denied_although_kuma_lets_them_in() {
 #[test]
 fn terminal_shows_every_note_about_access() {
     let mut documents = vec![mesh("STRICT"), policy("p", "db", "!* web")];
-    let text = convert(&documents).report.text(Verdict::Changed);
+    let text = convert(&documents).report.text(ConversionStatus::Changed);
     assert!(
         text.contains("changed  MeshTrafficPermission p") && text.contains("its calls may fail"),
         "{text}"
     );
 
     documents.extend([proxy("web", "prod"), proxy("db", "prod")]);
-    let text = convert(&documents).report.text(Verdict::Changed);
+    let text = convert(&documents).report.text(ConversionStatus::Changed);
     for note in [
         "same     MeshTrafficPermission p",
         "It needs no `deny`",
@@ -128,14 +128,14 @@ fn terminal_shows_every_note_about_access() {
     assert!(!text.contains("fail") && !text.contains("Dataplane web-prod"), "{text}");
 
     documents[2]["creationTime"] = json!("2026-01-01T00:00:00Z");
-    let text = convert(&documents).report.text(Verdict::Changed);
+    let text = convert(&documents).report.text(ConversionStatus::Changed);
     assert!(text.contains("It is not from the export"), "{text}");
 }
 
 #[test]
 fn last_line_says_that_calls_will_fail() {
     let fails = |documents: &[Value]| {
-        let text = convert(documents).report.text(Verdict::Changed);
+        let text = convert(documents).report.text(ConversionStatus::Changed);
         text.lines().last().unwrap().starts_with("Calls will fail")
     };
     let by_tag = policy("p", "db", "env=prod");

@@ -1,5 +1,5 @@
 //! The things that folders have besides plain resources.
-use ursa_migrate::{Options, Verdict};
+use ursa_migrate::{ConversionStatus, MigrationOptions};
 
 use crate::outcome::{MESH, Outcome, machine, object};
 
@@ -12,7 +12,7 @@ fn non_kuma_documents_and_comments_are_preserved() {
     );
     let got = Outcome::of_files(
         &[("x/a.yml", &text), ("values.yaml", "replicas:  1"), ("LICENSE", "free")],
-        &Options::default(),
+        &MigrationOptions::default(),
     )
     .whole();
     assert_eq!(
@@ -23,22 +23,25 @@ fn non_kuma_documents_and_comments_are_preserved() {
         got.file("resources/x/a.yml")
             .starts_with("# alone\n# marked\n# beside\ntype: Mesh\n")
     );
-    got.reports(Verdict::Same, "not copied: 1");
+    got.reports(ConversionStatus::Same, "not copied: 1");
 }
 
 #[test]
 fn unparsable_document_is_reported_and_unsafe_if_a_security_policy() {
-    for (kind, verdict) in [("MeshRetry", Verdict::ByHand), ("MeshTrafficPermission", Verdict::Unsafe)] {
+    for (kind, verdict) in [
+        ("MeshRetry", ConversionStatus::ByHand),
+        ("MeshTrafficPermission", ConversionStatus::Unsafe),
+    ] {
         Outcome::of(&[&object(kind, "'{{ .Values.name }}'", "shop", "\n  targetRef: {kind: Mesh}")]).reports(verdict, "helm template");
         Outcome::of(&[MESH, &object(kind, "a", "shop", "[")]).reports(verdict, "Cannot read");
     }
     Outcome::of_files(
         &[("setup.sh", &format!("kumactl apply -f - <<END\n{MESH}\nEND"))],
-        &Options::default(),
+        &MigrationOptions::default(),
     )
-    .reports(Verdict::Unsafe, "not YAML");
+    .reports(ConversionStatus::Unsafe, "not YAML");
     let page = Vec::from_iter((0..100).map(|n| format!("type: ServiceInsight\nname: s{n}")));
-    Outcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(Verdict::Unsafe, "ursactl move export");
+    Outcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(ConversionStatus::Unsafe, "ursactl move export");
 }
 
 #[test]
@@ -57,19 +60,19 @@ fn duplicate_mesh_with_mtls_is_preferred() {
     let got = Outcome::of(&["type: Mesh\nname: default", MESH, MESH]).whole();
     got.has("resources MeshIdentity kuma-2", "/spec/spiffeID/trustDomain", "default");
     assert!(!got.file("alternatives/2/resources/a.yaml").contains("MeshIdentity"));
-    got.reports(Verdict::Same, "repeats a.yaml:4");
+    got.reports(ConversionStatus::Same, "repeats a.yaml:4");
 }
 
 #[test]
 fn missing_namespace_comes_from_the_option_or_is_reported() {
     let policy = object("MeshTLS", "a", "null", "rules: [{default: {mode: Permissive}}]");
-    let options = Options {
+    let options = MigrationOptions {
         namespace: Some("shop".into()),
-        ..Options::default()
+        ..MigrationOptions::default()
     };
     let got = Outcome::of_files(&[("a.yaml", &policy)], &options);
     got.has("kubernetes MeshTLS a", "/metadata/namespace", "shop");
-    Outcome::of(&[&policy]).reports(Verdict::Changed, "`default` is assumed");
+    Outcome::of(&[&policy]).reports(ConversionStatus::Changed, "`default` is assumed");
 }
 
 #[test]
@@ -80,8 +83,8 @@ fn output_paths_cannot_escape_the_folder() {
 
 #[test]
 fn misspelt_security_kind_is_reported_as_unsafe() {
-    Outcome::of(&[&MESH.replace("Mesh", "mesh")]).reports(Verdict::Unsafe, "the kind `mesh`");
-    Outcome::of(&[&object("MeshTrafficPermissions", "a", "shop", "")]).reports(Verdict::Unsafe, "the kind");
+    Outcome::of(&[&MESH.replace("Mesh", "mesh")]).reports(ConversionStatus::Unsafe, "the kind `mesh`");
+    Outcome::of(&[&object("MeshTrafficPermissions", "a", "shop", "")]).reports(ConversionStatus::Unsafe, "the kind");
 }
 
 #[test]
@@ -99,5 +102,5 @@ fn duplicate_document_shares_the_result_of_the_first() {
     let lost = "type: VirtualOutbound\nname: a";
     let entries = Outcome::of(&[MESH, MESH, lost, lost]).0.report.entries;
     assert!(entries[1].results.contains(&"Mesh default".to_owned()));
-    assert_eq!(entries[3].verdict, Verdict::ByHand);
+    assert_eq!(entries[3].verdict, ConversionStatus::ByHand);
 }

@@ -1,5 +1,5 @@
 //! The Mesh, Dataplanes, services, routes and gateways.
-use ursa_migrate::Verdict;
+use ursa_migrate::ConversionStatus;
 
 use crate::outcome::{MESH, Outcome, machine, object};
 
@@ -36,10 +36,10 @@ tracing: {backends: [{name: z, type: zipkin, sampling: 2.5, conf: {url: 'http://
         "/dev/stdout",
     );
     got.has("resources MeshTrace t", "/spec/default/sampling/overall", "'2.5'");
-    got.reports(Verdict::Changed, "lacks Kuma's CA");
-    got.reports(Verdict::Changed, "timeout of 15 s");
+    got.reports(ConversionStatus::Changed, "lacks Kuma's CA");
+    got.reports(ConversionStatus::Changed, "timeout of 15 s");
     assert_eq!(Outcome::of(&["type: Mesh\nname: plain"]).0.resources.len(), 1);
-    Outcome::of(&[&MESH.replace("mtls", "mlts")]).reports(Verdict::Unsafe, "`mlts.enabledBackend`");
+    Outcome::of(&[&MESH.replace("mtls", "mlts")]).reports(ConversionStatus::Unsafe, "`mlts.enabledBackend`");
 }
 
 const STORE: &str = "type: Dataplane\nname: store\nnetworking:
@@ -75,7 +75,7 @@ fn tags_become_labels_services_and_names() {
         r#"'{{ label "kuma-2/name" }}.mesh'"#,
     );
     got.has("resources MeshTLS admin", "/spec/targetRef/sectionName", "store-admin");
-    got.reports(Verdict::Changed, "several services");
+    got.reports(ConversionStatus::Changed, "several services");
 }
 
 #[test]
@@ -113,7 +113,7 @@ conf: {split: [{weight: 9, destination: {kuma.io/service: backend, v: a}}, {weig
             "9",
         );
     }
-    Outcome::of(&[route]).whole().reports(Verdict::Changed, "subsets assume");
+    Outcome::of(&[route]).whole().reports(ConversionStatus::Changed, "subsets assume");
 }
 
 #[test]
@@ -131,7 +131,7 @@ networking: {address: 'rates.example.com:443', tls: {enabled: true, ca_cert: {se
         "/spec/endpoints",
         "[{address: rates.example.com, port: 443}]",
     );
-    got.reports(Verdict::Changed, "rates.mesh:80");
+    got.reports(ConversionStatus::Changed, "rates.mesh:80");
 }
 
 const LISTENERS: &str = "conf: {listeners: [{port: 80, protocol: HTTP, tags: {side: public}}, {port: 81, protocol: HTTP}]}";
@@ -188,7 +188,7 @@ fn gateway_in_kubernetes_becomes_a_gateway_that_keeps_its_permissions() {
     ]);
     got.has("kubernetes MeshHTTPRoute r", "/spec/to/0/targetRef/sectionName", "http-80");
     got.has("kubernetes Gateway door", "/spec/listeners/1", "null");
-    got.reports(Verdict::ByHand, "http-81 is left out");
+    got.reports(ConversionStatus::ByHand, "http-81 is left out");
 }
 
 #[test]
@@ -237,7 +237,7 @@ spec: {containers: [{args: ['http://web_shop_svc_8080.mesh/'], ports: [{name: ht
     );
     got.has("kubernetes MeshTimeout t-to", "/spec/to/0/targetRef/sectionName", "main");
     got.has("zones MeshService web-shop-svc-8080", "/spec/ports/0/targetPort", "3000");
-    got.reports(Verdict::Changed, "direct-access-services` has no effect");
+    got.reports(ConversionStatus::Changed, "direct-access-services` has no effect");
 }
 
 #[test]
@@ -248,32 +248,32 @@ fn mesh_keeps_its_issuer_of_cert_manager() {
         "/spec/provider/extension",
         "{name: certmanager, config: {issuerRef: {name: company}}}",
     );
-    got.reports(Verdict::Changed, "sign a CA");
+    got.reports(ConversionStatus::Changed, "sign a CA");
 }
 
 #[test]
 fn report_says_where_a_missing_backend_belongs() {
     let trace = "type: TrafficTrace\nname: t\nselectors: [{match: {kuma.io/service: '*'}}]";
-    Outcome::of(&[trace]).reports(Verdict::ByHand, "which the input lacks");
-    Outcome::of(&[MESH, trace]).reports(Verdict::ByHand, "no `tracing.defaultBackend`");
+    Outcome::of(&[trace]).reports(ConversionStatus::ByHand, "which the input lacks");
+    Outcome::of(&[MESH, trace]).reports(ConversionStatus::ByHand, "no `tracing.defaultBackend`");
 }
 
 #[test]
 fn report_names_what_kuma_ignores_or_refuses_in_a_service() {
     let spec = "selector: {meshService: {matchLabels: {a: b}}}, ports: [{port: 80, targetPort: 81}]";
     let got = Outcome::of(&[&object("MeshMultiZoneService", "a", "kuma-system", spec)]).whole();
-    got.reports(Verdict::Changed, "`ports.targetPort` is left out");
+    got.reports(ConversionStatus::Changed, "`ports.targetPort` is left out");
     let spec = "match: {port: 80, protocol: http}, endpoints: [{address: 192.0.2.1, port: 80}]";
-    Outcome::of(&[&object("MeshExternalService", "a", "shop", spec)]).reports(Verdict::Changed, "outside of its own namespace");
+    Outcome::of(&[&object("MeshExternalService", "a", "shop", spec)]).reports(ConversionStatus::Changed, "outside of its own namespace");
 }
 
 #[test]
 fn error_in_a_non_security_field_does_not_fail_the_conversion() {
     let mesh = |fields: &str| Outcome::of(&[&format!("{MESH}\n{fields}")]);
-    mesh("networking: {reachableServices: true}").reports(Verdict::Changed, "`networking.reachableServices` is left out");
-    mesh("networking: {pasthrough: false}").reports(Verdict::Unsafe, "pasthrough");
-    mesh("meshServices: Exclusive").reports(Verdict::ByHand, "meshServices");
-    for (action, verdict) in [("Allow", Verdict::ByHand), ("Deny", Verdict::Unsafe)] {
+    mesh("networking: {reachableServices: true}").reports(ConversionStatus::Changed, "`networking.reachableServices` is left out");
+    mesh("networking: {pasthrough: false}").reports(ConversionStatus::Unsafe, "pasthrough");
+    mesh("meshServices: Exclusive").reports(ConversionStatus::ByHand, "meshServices");
+    for (action, verdict) in [("Allow", ConversionStatus::ByHand), ("Deny", ConversionStatus::Unsafe)] {
         let spec = format!("from: [{{targetRef: {{kind: Mesh}}, action: {action}}}]");
         Outcome::of(&[MESH, &object("MeshTrafficPermission", "p", "shop", &spec)]).reports(verdict, "Kuma refuses it too");
     }
@@ -286,6 +286,6 @@ fn error_in_a_non_security_field_does_not_fail_the_conversion() {
     };
     gateway(&format!("replicas: 1, {LISTENERS}"))
         .whole()
-        .reports(Verdict::Changed, "`replicas` is left out");
-    gateway("conf: {}").reports(Verdict::ByHand, "It is part of the Gateway");
+        .reports(ConversionStatus::Changed, "`replicas` is left out");
+    gateway("conf: {}").reports(ConversionStatus::ByHand, "It is part of the Gateway");
 }

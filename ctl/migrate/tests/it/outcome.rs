@@ -1,6 +1,6 @@
 //! Runs a conversion, and reads its files again.
 use serde_json::Value;
-use ursa_migrate::{File, Migration, Options, Verdict};
+use ursa_migrate::{ConversionStatus, ManifestFile, MigrationOptions, MigrationResult};
 use ursa_runtime::document::{all_from_yaml, from_yaml};
 
 pub const MESH: &str = "type: Mesh\nname: default\nmtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}";
@@ -15,24 +15,24 @@ pub fn object(kind: &str, name: &str, namespace: &str, spec: &str) -> String {
     format!("apiVersion: kuma.io/v1alpha1\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{{spec}}}")
 }
 
-pub struct Outcome(pub Migration);
+pub struct Outcome(pub MigrationResult);
 
 impl Outcome {
     pub fn of(documents: &[&str]) -> Self {
-        Self::of_files(&[("a.yaml", &documents.join("\n---\n"))], &Options::default())
+        Self::of_files(&[("a.yaml", &documents.join("\n---\n"))], &MigrationOptions::default())
     }
 
     /// Converts with `--zone east`.
     pub fn in_east(documents: &[&str]) -> Self {
-        let options = Options {
+        let options = MigrationOptions {
             zone: Some("east".into()),
-            ..Options::default()
+            ..MigrationOptions::default()
         };
         Self::of_files(&[("a.yaml", &documents.join("\n---\n"))], &options)
     }
 
-    pub fn of_files(files: &[(&str, &str)], options: &Options) -> Self {
-        let files = Vec::from_iter(files.iter().map(|&(path, text)| File {
+    pub fn of_files(files: &[(&str, &str)], options: &MigrationOptions) -> Self {
+        let files = Vec::from_iter(files.iter().map(|&(path, text)| ManifestFile {
             path: path.into(),
             text: text.into(),
         }));
@@ -59,7 +59,7 @@ impl Outcome {
     }
 
     #[track_caller]
-    pub fn reports(&self, verdict: Verdict, text: &str) {
+    pub fn reports(&self, verdict: ConversionStatus, text: &str) {
         let mut entries = self.0.report.entries.iter();
         assert!(
             entries.any(|entry| entry.verdict == verdict && entry.notes.concat().contains(text)),
@@ -70,7 +70,7 @@ impl Outcome {
     /// Checks that nothing is left to do by hand.
     #[track_caller]
     pub fn whole(self) -> Self {
-        assert!(self.0.report.entries.iter().all(|entry| entry.verdict < Verdict::ByHand));
+        assert!(self.0.report.entries.iter().all(|entry| entry.verdict < ConversionStatus::ByHand));
         self
     }
 }

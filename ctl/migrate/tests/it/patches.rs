@@ -1,6 +1,6 @@
 //! The names, tags and origins by which a MeshProxyPatch matches.
 use serde_json::Value;
-use ursa_migrate::Verdict;
+use ursa_migrate::ConversionStatus;
 use ursa_model::Kind;
 use ursa_runtime::document::from_yaml;
 
@@ -68,8 +68,8 @@ fn patch_that_would_match_nothing_is_left_to_the_user() {
         ),
         ("httpFilter", "origin: gateway", "httpFilter.match.origin"),
     ] {
-        Outcome::of(&[SERVICE, &patch(part, matching)]).reports(Verdict::ByHand, text);
+        Outcome::of(&[SERVICE, &patch(part, matching)]).reports(ConversionStatus::ByHand, text);
     }
     let guard = "AddFirst, value: envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication";
-    Outcome::of(&[&patch("httpFilter", "origin: gateway").replace("Remove", guard)]).reports(Verdict::Unsafe, "`jwt_authn`");
+    Outcome::of(&[&patch("httpFilter", "origin: gateway").replace("Remove", guard)]).reports(ConversionStatus::Unsafe, "`jwt_authn`");
 }

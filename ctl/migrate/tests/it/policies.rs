@@ -1,6 +1,6 @@
 //! The scope, the precedence and the settings of policies.
 use serde_json::{Value, json};
-use ursa_migrate::{Options, Verdict};
+use ursa_migrate::{ConversionStatus, MigrationOptions};
 use ursa_model::Kind;
 use ursa_runtime::document::from_yaml;
 
@@ -38,7 +38,7 @@ fn converted_policy_names_preserve_precedence() {
 #[test]
 fn precedence_that_names_cannot_preserve_is_reported() {
     let default = timeout("mesh-timeout-all-default", "Mesh", "Mesh", 1);
-    Outcome::of(&[&default, &timeout("z", "Mesh", "Mesh", 2)]).reports(Verdict::Changed, "wins over mesh-timeout-all-default");
+    Outcome::of(&[&default, &timeout("z", "Mesh", "Mesh", 2)]).reports(ConversionStatus::Changed, "wins over mesh-timeout-all-default");
     for harmless in [timeout("a", "Mesh", "Mesh", 2), timeout("z", "Mesh", "Mesh", 1)] {
         assert!(!Outcome::of(&[&default, &harmless]).file("report.txt").contains("wins over"));
     }
@@ -46,7 +46,7 @@ fn precedence_that_names_cannot_preserve_is_reported() {
         timeout("wide", "MeshService, name: web", "Mesh", 1),
         timeout("narrow", "MeshSubset, tags: {v: a}", "MeshService, name: db", 2),
     );
-    Outcome::of(&[&wide, &narrow]).reports(Verdict::Changed, "wins over wide");
+    Outcome::of(&[&wide, &narrow]).reports(ConversionStatus::Changed, "wins over wide");
 }
 
 #[test]
@@ -66,10 +66,10 @@ fn policy_keeps_the_scope_of_its_namespace_in_both_forms() {
     .join("\n---\n");
     let got = Outcome::of_files(
         &[("a.yaml", &text)],
-        &Options {
+        &MigrationOptions {
             global: true,
             zone: Some("east".into()),
-            ..Options::default()
+            ..MigrationOptions::default()
         },
     )
     .whole();
@@ -151,10 +151,10 @@ fn unknown_field_is_reported_wherever_it_is() {
             let text = format!("type: {kind}\nname: a\nspec: {}surprise: [1], {}", &spec[..=at], &spec[at + 1..]);
             let got = Outcome::of(&[&machine("w", "web, v: a"), &text]);
             let verdict = match kind {
-                Kind::MeshTLS => Verdict::Unsafe,
+                Kind::MeshTLS => ConversionStatus::Unsafe,
                 // Kuma ignores an unknown setting.
-                _ if spec[..at].contains("default:") => Verdict::Changed,
-                _ => Verdict::ByHand,
+                _ if spec[..at].contains("default:") => ConversionStatus::Changed,
+                _ => ConversionStatus::ByHand,
             };
             got.reports(verdict, "surprise");
         }
@@ -163,10 +163,10 @@ fn unknown_field_is_reported_wherever_it_is() {
 
 #[test]
 fn unconverted_policy_report_names_its_replacement() {
-    Outcome::of(&["type: Retry\nname: a"]).reports(Verdict::ByHand, "MeshRetry");
-    Outcome::of(&[&object("MeshOPA", "a", "shop", "")]).reports(Verdict::Unsafe, "external authorization");
+    Outcome::of(&["type: Retry\nname: a"]).reports(ConversionStatus::ByHand, "MeshRetry");
+    Outcome::of(&[&object("MeshOPA", "a", "shop", "")]).reports(ConversionStatus::Unsafe, "external authorization");
     let patch = "default: {appendModifications: [{cluster: {operation: Remove, match: {name: web_shop_svc_80}}}]}";
-    Outcome::of(&[&object("MeshProxyPatch", "a", "shop", patch)]).reports(Verdict::ByHand, "cluster.match.name");
+    Outcome::of(&[&object("MeshProxyPatch", "a", "shop", patch)]).reports(ConversionStatus::ByHand, "cluster.match.name");
 }
 
 #[test]
@@ -209,19 +209,26 @@ fn older_policies_for_resilience_become_their_successors() {
         let (got, place) = (with("").whole(), format!("resources Mesh{kind} a"));
         got.has(&place, "/spec/to/0/default", wanted);
         got.has(&place, "/spec/to/0/targetRef/labels", "{kuma.io/display-name: db}");
-        with(", typo: 1").reports(if kind == "HealthCheck" { Verdict::ByHand } else { Verdict::Changed }, "typo");
+        with(", typo: 1").reports(
+            if kind == "HealthCheck" {
+                ConversionStatus::ByHand
+            } else {
+                ConversionStatus::Changed
+            },
+            "typo",
+        );
     }
 }
 
 #[test]
 fn report_names_kuma_2_behaviour_that_a_document_relies_on() {
     let patch = "default: {appendModifications: [{virtualHost: {operation: Add, value: 'routes: [{route: {cluster: db_shop_svc_80}}]'}}]}";
-    Outcome::of(&[&object("MeshProxyPatch", "p", "shop", patch)]).reports(Verdict::ByHand, "cluster db_shop_svc_80");
+    Outcome::of(&[&object("MeshProxyPatch", "p", "shop", patch)]).reports(ConversionStatus::ByHand, "cluster db_shop_svc_80");
     let names = "type: HostnameGenerator\nname: h\nspec: {selector: {meshService: {}}, template: a.test, extension: {type: Route53}}";
-    Outcome::of(&[names]).reports(Verdict::ByHand, "publish them");
-    Outcome::of(&["apiVersion: v1\nkind: Service\nmetadata: {name: a}"]).reports(Verdict::Changed, "--namespace");
-    Outcome::of(&[&MESH.replace("mtls: {", "mtls: {mode: permissive, ")]).reports(Verdict::Changed, "`mtls.mode`");
-    Outcome::of(&["type: Mesh\nname: a\nmtls: {mode: STRICT}"]).reports(Verdict::Unsafe, "`mtls.mode`");
+    Outcome::of(&[names]).reports(ConversionStatus::ByHand, "publish them");
+    Outcome::of(&["apiVersion: v1\nkind: Service\nmetadata: {name: a}"]).reports(ConversionStatus::Changed, "--namespace");
+    Outcome::of(&[&MESH.replace("mtls: {", "mtls: {mode: permissive, ")]).reports(ConversionStatus::Changed, "`mtls.mode`");
+    Outcome::of(&["type: Mesh\nname: a\nmtls: {mode: STRICT}"]).reports(ConversionStatus::Unsafe, "`mtls.mode`");
 }
 
 #[test]
@@ -282,8 +289,8 @@ conf: {imports: [default-proxy], modifications: [{cluster: {operation: patch, va
         "/spec/default/appendModifications/0/cluster/operation",
         "Patch",
     );
-    Outcome::of(&[template, &template.replace("name: a", "name: b")]).reports(Verdict::ByHand, "one template");
-    Outcome::of(&[&template.replace("default-proxy", "")]).reports(Verdict::ByHand, "must import");
+    Outcome::of(&[template, &template.replace("name: a", "name: b")]).reports(ConversionStatus::ByHand, "one template");
+    Outcome::of(&[&template.replace("default-proxy", "")]).reports(ConversionStatus::ByHand, "must import");
 }
 
 #[test]
@@ -299,7 +306,7 @@ fn only_the_settings_that_kuma_ignores_are_left_out() {
         "/spec/to/0/default/http",
         "{retryOn: [5xx, ConnectFailure, GatewayError]}",
     );
-    got.reports(Verdict::Changed, "`default.http.tries` is left out");
-    retry("NumRetries: 2, perTryTimeout: 1s").reports(Verdict::ByHand, "NumRetries");
-    retry("tries: 2").reports(Verdict::ByHand, "Ursa refuses");
+    got.reports(ConversionStatus::Changed, "`default.http.tries` is left out");
+    retry("NumRetries: 2, perTryTimeout: 1s").reports(ConversionStatus::ByHand, "NumRetries");
+    retry("tries: 2").reports(ConversionStatus::ByHand, "Ursa refuses");
 }

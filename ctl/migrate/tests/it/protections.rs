@@ -1,5 +1,5 @@
 //! Inputs whose conversion could let more callers in, or change its meaning without a note.
-use ursa_migrate::{Options, Verdict, access::calls};
+use ursa_migrate::{ConversionStatus, MigrationOptions, access::calls};
 use ursa_model::kind::mesh_traffic_permission::MAX_MATCHES;
 
 use crate::outcome::{MESH, Outcome, machine, object};
@@ -40,10 +40,10 @@ fn new_id_of_a_gateway_has_only_the_rights_of_the_old_one() {
     Outcome::of(&[MESH, GATEWAY, &prefix("allow", "door")])
         .whole()
         .has(place, "/spec/rules/0/default/allow/1", "null");
-    Outcome::of(&[MESH, GATEWAY, &prefix("allow", "door-")]).reports(Verdict::Unsafe, id);
+    Outcome::of(&[MESH, GATEWAY, &prefix("allow", "door-")]).reports(ConversionStatus::Unsafe, id);
 
     let namesake = machine("other", "door-ursa_edge_svc_80");
-    Outcome::of(&[MESH, GATEWAY, &namesake, &allow("door_edge_svc")]).reports(Verdict::Unsafe, "door-ursa_edge_svc_80 to web");
+    Outcome::of(&[MESH, GATEWAY, &namesake, &allow("door_edge_svc")]).reports(ConversionStatus::Unsafe, "door-ursa_edge_svc_80 to web");
 
     let full = String::from_iter((1..MAX_MATCHES).map(|number| format!("s{number} "))) + "door_edge_svc";
     Outcome::of(&[MESH, GATEWAY, &allow(&full)])
@@ -58,7 +58,7 @@ fn no_permission_opens_a_port_without_a_service() {
         .whole()
         .has(place, label, "services");
     Outcome::of(&["type: Mesh\nname: default"]).has(place, label, "null");
-    Outcome::of(&[&allow("front")]).reports(Verdict::Changed, "ports without a Service");
+    Outcome::of(&[&allow("front")]).reports(ConversionStatus::Changed, "ports without a Service");
 }
 
 #[test]
@@ -66,10 +66,10 @@ fn converted_permission_does_not_widen_to_other_services() {
     let (place, label) = ("kubernetes MeshTrafficPermission p", "/spec/targetRef/labels/kuma.io~1service");
     let got = Outcome::of(&[MESH, &service("web", 80), &service("admin", 9000), &allow("front")]);
     got.has(place, label, "web_shop_svc_80");
-    got.reports(Verdict::ByHand, "No labels of Ursa select the same ports");
+    got.reports(ConversionStatus::ByHand, "No labels of Ursa select the same ports");
     let got = Outcome::of(&[MESH, &service("web", 80), &service("alias", 80), &allow("front")]);
     got.has(place, label, "web_shop_svc_80");
-    got.reports(Verdict::ByHand, "only to Pods without another Service");
+    got.reports(ConversionStatus::ByHand, "only to Pods without another Service");
     Outcome::of(&[MESH, &service("web", 80), &allow("front")])
         .whole()
         .has(place, label, "web_shop_svc_80");
@@ -118,8 +118,8 @@ spec: {controllerName: gateways.kuma.io/controller, parametersRef: {name: c}}";
     let place = "kubernetes Gateway door";
     with("serviceType: ClusterIP").has(place, "/metadata/annotations", "{ursa.io/service-type: ClusterIP}");
     with("serviceTemplate: {metadata: {annotations: {lb: internal}}}").has(place, "/spec/infrastructure/annotations/lb", "internal");
-    with("crossMesh: true").reports(Verdict::Unsafe, "crossMesh");
-    Outcome::of(&[GATEWAY, class]).reports(Verdict::Unsafe, "lacks the MeshGatewayConfig");
+    with("crossMesh: true").reports(ConversionStatus::Unsafe, "crossMesh");
+    Outcome::of(&[GATEWAY, class]).reports(ConversionStatus::Unsafe, "lacks the MeshGatewayConfig");
     Outcome::of(&[&GATEWAY.replace("edge", "kuma-system")]).has(place, "/spec/gatewayClassName", "ursa");
 }
 
@@ -153,7 +153,7 @@ fn each_spelling_of_a_ban_on_external_services_counts() {
     let mesh = format!("{MESH}\nrouting: {{defaultForbidMeshExternalServiceAccess: 'true'}}");
     let external =
         "type: MeshExternalService\nname: e\nspec: {match: {port: 80, protocol: http}, endpoints: [{address: 192.0.2.1, port: 80}]}";
-    Outcome::of(&[&mesh, external]).reports(Verdict::Changed, "Nothing in the input allows");
+    Outcome::of(&[&mesh, external]).reports(ConversionStatus::Changed, "Nothing in the input allows");
 }
 
 #[test]
@@ -165,12 +165,12 @@ fn lost_restriction_is_reported() {
     let embedded = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\ndata: {a: 'apiVersion: kuma.io/v1alpha1'}";
     let metrics = allow("scraper").replace("web_shop_svc_80", "dataplane-metrics");
     for (document, verdict, text) in [
-        (metrics.as_str(), Verdict::Changed, "selects nothing"),
-        (unset.as_str(), Verdict::Unsafe, "`team` in `tags` has no value"),
-        (patch, Verdict::Unsafe, "`jwt_authn`"),
-        (tls, Verdict::ByHand, "`networking.tls.enabled`"),
-        (kindless, Verdict::Unsafe, "no `kind`"),
-        (embedded, Verdict::ByHand, "embeds"),
+        (metrics.as_str(), ConversionStatus::Changed, "selects nothing"),
+        (unset.as_str(), ConversionStatus::Unsafe, "`team` in `tags` has no value"),
+        (patch, ConversionStatus::Unsafe, "`jwt_authn`"),
+        (tls, ConversionStatus::ByHand, "`networking.tls.enabled`"),
+        (kindless, ConversionStatus::Unsafe, "no `kind`"),
+        (embedded, ConversionStatus::ByHand, "embeds"),
     ] {
         Outcome::of(&[MESH, document]).reports(verdict, text);
     }
@@ -179,12 +179,12 @@ fn lost_restriction_is_reported() {
 #[test]
 fn possible_kuma_system_namespace_is_never_silently_narrowed() {
     let strict = |namespace| object("MeshTLS", "strict", namespace, "rules: [{default: {mode: Strict}}]");
-    Outcome::of(&[MESH, &strict("kuma-cp")]).reports(Verdict::Unsafe, "--kuma-namespace");
+    Outcome::of(&[MESH, &strict("kuma-cp")]).reports(ConversionStatus::Unsafe, "--kuma-namespace");
     let ordinary = Outcome::of(&[MESH, &strict("kuma-demo")]).whole();
     assert!(ordinary.file("report.txt").contains("--kuma-namespace"));
-    let options = Options {
+    let options = MigrationOptions {
         kuma_namespace: Some("kuma-cp".into()),
-        ..Options::default()
+        ..MigrationOptions::default()
     };
     let named = Outcome::of_files(&[("mesh.yaml", MESH), ("tls.yaml", &strict("kuma-cp"))], &options).whole();
     assert!(!named.file("report.txt").contains("--kuma-namespace"));
@@ -205,22 +205,34 @@ fn reference_that_finds_other_services_or_none_is_reported() {
     let backend = format!("{{kind: MeshService, name: {hashed}}}");
     let route = format!("type: MeshTCPRoute\nname: r\nspec: {{to: [{{rules: [{{default: {{backendRefs: [{backend}]}}}}]}}]}}");
     for (document, verdict, text) in [
-        (by_hash.clone(), Verdict::ByHand, "`kuma.io/display-name: web`"),
-        (route, Verdict::ByHand, "synced copy"),
-        (timeout("kind: MeshService, name: '${A}_shop_svc_80'"), Verdict::ByHand, "fill in"),
+        (by_hash.clone(), ConversionStatus::ByHand, "`kuma.io/display-name: web`"),
+        (route, ConversionStatus::ByHand, "synced copy"),
+        (
+            timeout("kind: MeshService, name: '${A}_shop_svc_80'"),
+            ConversionStatus::ByHand,
+            "fill in",
+        ),
         (
             timeout("kind: MeshExternalService, name: e"),
-            Verdict::Changed,
+            ConversionStatus::Changed,
             "also finds it elsewhere",
         ),
         (
             timeout("kind: MeshExternalService, labels: {kuma.io/origin: zone}"),
-            Verdict::Changed,
+            ConversionStatus::Changed,
             "another value",
         ),
-        (timeout("kind: Mesh").replace("v1alpha1", "v2"), Verdict::Changed, "had no effect"),
-        (allow("$CALLER"), Verdict::ByHand, "has a variable"),
-        (allow("$CALLER").replace("Allow", "Deny"), Verdict::Unsafe, "has a variable"),
+        (
+            timeout("kind: Mesh").replace("v1alpha1", "v2"),
+            ConversionStatus::Changed,
+            "had no effect",
+        ),
+        (allow("$CALLER"), ConversionStatus::ByHand, "has a variable"),
+        (
+            allow("$CALLER").replace("Allow", "Deny"),
+            ConversionStatus::Unsafe,
+            "has a variable",
+        ),
     ] {
         Outcome::of(&[MESH, &document]).reports(verdict, text);
     }
@@ -240,11 +252,11 @@ fn policy_reaches_no_more_proxies_than_in_kuma() {
         assert_eq!(Outcome::of(&[&policy]).0.resources.len(), count, "{target}");
     }
     let with = |label: &str| format!("type: MeshTLS\nname: t\nlabels: {{{label}}}\nspec: {{{open}}}");
-    Outcome::of(&[&with("kuma.io/kds-sync: disabled")]).reports(Verdict::Unsafe, "reaches no zone");
+    Outcome::of(&[&with("kuma.io/kds-sync: disabled")]).reports(ConversionStatus::Unsafe, "reaches no zone");
     let local = with("kuma.io/origin: zone");
-    Outcome::of(&[&local]).reports(Verdict::Changed, "applies in all zones");
+    Outcome::of(&[&local]).reports(ConversionStatus::Changed, "applies in all zones");
     let text = format!("{local}\n---\ntype: Zone\nname: east\n---\ntype: Zone\nname: west");
-    Outcome::of(&[&text]).reports(Verdict::Unsafe, "--zone");
+    Outcome::of(&[&text]).reports(ConversionStatus::Unsafe, "--zone");
     Outcome::in_east(&[&text])
         .whole()
         .has("resources MeshTLS t.east", "/spec/targetRef/labels", "{kuma.io/zone: east}");
@@ -257,7 +269,7 @@ fn label_that_kuma_computes_changes_no_scope() {
     with(role).has(place, "/metadata/namespace", "shop");
     with(&format!("{role}, creationTimestamp: '2025-01-01T00:00:00Z'")).has(place, "/metadata/namespace", "ursa-system");
     for (own, other) in [("shop", "kuma-system"), ("kuma-system", "shop")] {
-        with(&format!("{own}, labels: {{k8s.kuma.io/namespace: {other}}}")).reports(Verdict::Unsafe, "is not its namespace");
+        with(&format!("{own}, labels: {{k8s.kuma.io/namespace: {other}}}")).reports(ConversionStatus::Unsafe, "is not its namespace");
     }
 }
 
@@ -265,7 +277,7 @@ fn label_that_kuma_computes_changes_no_scope() {
 fn machine_dataplane_in_kubernetes_format_is_not_dropped() {
     let spec = "networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: web}}]}";
     let with = |metadata| Outcome::of(&[&object("Dataplane", "a", metadata, spec)]);
-    with("shop").reports(Verdict::ByHand, "If this is a machine");
+    with("shop").reports(ConversionStatus::ByHand, "If this is a machine");
     with("kuma-system, labels: {kuma.io/env: universal}")
         .whole()
         .has("dataplanes Dataplane a", "/labels/kuma.io~1workload", "web");

@@ -1,10 +1,10 @@
 //! Input that another tool turns into resources. `ctl/tests/api/migrate.rs` tests the Kustomizations of folders.
-use ursa_migrate::{Options, Verdict};
+use ursa_migrate::{ConversionStatus, MigrationOptions};
 
 use crate::outcome::{MESH, Outcome, object};
 
 fn beside_a_mesh(path: &str, text: &str) -> Outcome {
-    Outcome::of_files(&[("mesh.yaml", MESH), (path, text)], &Options::default())
+    Outcome::of_files(&[("mesh.yaml", MESH), (path, text)], &MigrationOptions::default())
 }
 
 fn foreign(version: &str, kind: &str, spec: &str) -> String {
@@ -38,7 +38,7 @@ fn document_that_chooses_or_patches_files_is_unsafe() {
             "jsonnet",
         ),
     ] {
-        beside_a_mesh(path, &text).reports(Verdict::Unsafe, advice);
+        beside_a_mesh(path, &text).reports(ConversionStatus::Unsafe, advice);
     }
 }
 
@@ -61,7 +61,7 @@ fn document_that_may_create_or_patch_a_protection_is_unsafe() {
             "{{ range list \"MeshTrafficPermission\" }}\nkind: {{ . }}\n{{ end }}".into(),
         ),
     ] {
-        beside_a_mesh(path, &text).reports(Verdict::Unsafe, "It may create or change a Mesh");
+        beside_a_mesh(path, &text).reports(ConversionStatus::Unsafe, "It may create or change a Mesh");
     }
 }
 
@@ -89,8 +89,9 @@ fn document_that_cannot_change_a_protection_is_safe() {
 #[test]
 fn versions_of_a_protection_are_unsafe_unless_an_export_decides() {
     let (open, closed) = (permission("Allow"), permission("Deny"));
-    Outcome::of(&[MESH, &open, &closed]).reports(Verdict::Unsafe, "which version is in force");
-    Outcome::of(&[&MESH.replace("builtin", "builtin, mode: PERMISSIVE"), MESH]).reports(Verdict::Unsafe, "which version is in force");
+    Outcome::of(&[MESH, &open, &closed]).reports(ConversionStatus::Unsafe, "which version is in force");
+    Outcome::of(&[&MESH.replace("builtin", "builtin, mode: PERMISSIVE"), MESH])
+        .reports(ConversionStatus::Unsafe, "which version is in force");
     let exported = closed.replace("name: p", "name: p, creationTimestamp: '2025-01-01T00:00:00Z'");
     Outcome::of(&[MESH, &open, &exported]).whole();
 }
@@ -98,5 +99,5 @@ fn versions_of_a_protection_are_unsafe_unless_an_export_decides() {
 #[test]
 fn terminal_names_a_template_that_is_not_read() {
     let report = beside_a_mesh("extra.yaml", "{{- toYaml .Values.extra }}").0.report;
-    assert!(report.text(Verdict::Changed).contains("copied   extra.yaml:1"), "{report}");
+    assert!(report.text(ConversionStatus::Changed).contains("copied   extra.yaml:1"), "{report}");
 }

@@ -1,6 +1,6 @@
 //! Finds wrong clocks: on this machine, on the control plane's nodes, in zones, and on machines with proxies.
 use ursa_diagnosis::{
-    Finding, Verdict,
+    CheckFinding, CheckStatus,
     check::{of_events, plane},
 };
 use ursa_runtime::clock::ClockError;
@@ -10,12 +10,12 @@ use super::Facts;
 /// The query for `ClockDiffers` events. A zone repeats the event every minute or two while a clock is wrong.
 pub(super) const EVENTS: &str = "/events?type=Warning&reason=ClockDiffers&since=5m";
 
-pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
+pub(super) fn differences(facts: &Facts) -> Vec<CheckFinding> {
     let own = facts
         .own_clock
         .map(|error| format!("The clock of this machine is {error} that of the control plane"));
     let nodes = facts.of_nodes("clocks", |cluster| plane::clocks(cluster, ClockError::new));
-    let warning = |message| Finding::new(Verdict::Warning, message, plane::CLOCK_ADVICE);
+    let warning = |message| CheckFinding::new(CheckStatus::Warning, message, plane::CLOCK_ADVICE);
     let of_zones = of_events::clocks(facts.events(EVENTS));
     own.map(warning).into_iter().chain(nodes).chain(of_zones).collect()
 }

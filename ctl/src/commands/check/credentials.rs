@@ -2,7 +2,7 @@
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 use ursa_diagnosis::{
-    Finding,
+    CheckFinding,
     check::{authorities, plane},
 };
 
@@ -11,7 +11,7 @@ use super::Facts;
 /// Warn this long before a user token expires. Such tokens are often valid for only a day.
 const SOON_OF_TOKEN: Duration = Duration::hours(4);
 
-pub(super) fn token(facts: &Facts) -> Vec<Finding> {
+pub(super) fn token(facts: &Facts) -> Vec<CheckFinding> {
     let claims = facts.context.token.split('.').nth(1).and_then(claims);
     let ends = claims.and_then(|claims| OffsetDateTime::from_unix_timestamp(claims["exp"].as_i64()?).ok());
     let advice = "Get a new one: `ursactl token user`, then `ursactl login`";
@@ -34,12 +34,12 @@ fn claims(part: &str) -> Option<Value> {
     serde_json::from_slice(&bytes).ok()
 }
 
-pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
+pub(super) fn of_node(facts: &Facts) -> Vec<CheckFinding> {
     facts.of_nodes("certificate", |cluster| plane::certificate(cluster, facts.now().unix_timestamp()))
 }
 
 /// Checks the control plane's CA and the CAs of the meshes' trust domains.
-pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
+pub(super) fn authorities(facts: &Facts) -> Vec<CheckFinding> {
     let now = facts.now().unix_timestamp();
     let trusts = facts
         .items("/meshtrusts")

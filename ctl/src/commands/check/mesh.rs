@@ -2,10 +2,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use ursa_api::index::Index;
+use ursa_api::index::ApiIndex;
 use ursa_ctl_client::client::typed;
 use ursa_diagnosis::{
-    Finding, Subject, Verdict,
+    CheckFinding, CheckStatus, FindingSubject,
     check::{self, of_events, up_to_date},
 };
 
@@ -13,11 +13,11 @@ use super::Facts;
 use crate::health::Overview;
 use crate::resource::{ZONE, display_name, label};
 
-pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
+pub(super) fn identities(facts: &Facts) -> Vec<CheckFinding> {
     let all = facts.items("/meshidentities");
     let statuses = all
         .iter()
-        .map(|identity| (Subject::named("MeshIdentity", display_name(identity)), &identity["status"]));
+        .map(|identity| (FindingSubject::named("MeshIdentity", display_name(identity)), &identity["status"]));
     let mut found = facts.of_itself("identities", || Some(check::unready_identities(statuses)));
     // A global control plane does not see the status of a MeshIdentity in the zones. If a zone's own checks are not known, use its events.
     let report = facts.health.as_ref().filter(|report| report.checks_itself);
@@ -27,29 +27,29 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
         let (identity, zone, why) = (&event.subject.name, &event.zone, &event.message);
         let message = format!("MeshIdentity {identity} could not issue certificates in zone {zone} within the last hour: {why}");
         let advice = "`ursactl get meshidentities` at that zone shows its current state";
-        found.retain(|finding| finding.verdict > Verdict::Ok);
-        found.push(Finding::new(Verdict::Warning, message, advice));
+        found.retain(|finding| finding.verdict > CheckStatus::Ok);
+        found.push(CheckFinding::new(CheckStatus::Warning, message, advice));
     }
     found
 }
 
-pub(super) fn connections(facts: &Facts) -> Vec<Finding> {
+pub(super) fn connections(facts: &Facts) -> Vec<CheckFinding> {
     check::proxies::connections(facts.healths("/dataplanes/_overview").chunks(1))
 }
 
 /// Returns a finding that tells the user that calls were not checked. It is used for control planes that run no health checks themselves,
 /// such as Kuma.
-pub(super) fn unchecked_calls(facts: &Facts) -> Vec<Finding> {
+pub(super) fn unchecked_calls(facts: &Facts) -> Vec<CheckFinding> {
     let message = "Calls, ingresses and rollouts are not checked: the control plane is Kuma or an earlier release";
     Vec::from_iter(
         facts
             .get("/")
-            .map(|_| Finding::new(Verdict::Unknown, message, "`ursactl traffic` shows its alarms")),
+            .map(|_| CheckFinding::new(CheckStatus::Unknown, message, "`ursactl traffic` shows its alarms")),
     )
 }
 
 /// Finds Envoys that rejected a configuration, and proxies that the control plane refused.
-pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
+pub(super) fn configuration(facts: &Facts) -> Vec<CheckFinding> {
     let in_effect = facts.in_effect.clone().unwrap_or_default();
     let mut found = up_to_date::refusing(&in_effect, None);
     let is_unknown = |proxy: &&Value| !in_effect.zones.iter().any(|zone| zone.zone == label(proxy, ZONE));
@@ -63,8 +63,8 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Finds proxies that are older than the control plane of their zone.
-pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
-    let index: Index = facts.get("/").and_then(|index| typed(index).ok()).unwrap_or_default();
+pub(super) fn versions(facts: &Facts) -> Vec<CheckFinding> {
+    let index: ApiIndex = facts.get("/").and_then(|index| typed(index).ok()).unwrap_or_default();
     let zones = facts.overviews("/zones/_overview");
     // A disconnected zone counts with its last version, because the global control plane may be newer.
     let zones: BTreeMap<&str, String> = zones.map(|(name, zone)| (name, zone.connection().version)).collect();

@@ -1,28 +1,28 @@
 //! Checks the control plane's nodes and its zones.
 use ursa_diagnosis::{
-    Finding, Verdict,
+    CheckFinding, CheckStatus,
     check::{self, up_to_date},
 };
 
 use super::Facts;
 
-pub(super) fn nodes(facts: &Facts) -> Vec<Finding> {
+pub(super) fn nodes(facts: &Facts) -> Vec<CheckFinding> {
     let finding = |(address, silent): &(String, Option<String>)| match silent {
-        None => Finding::ok(format!("{address} answers")),
-        Some(why) => Finding::new(
-            Verdict::Warning,
+        None => CheckFinding::ok(format!("{address} answers")),
+        Some(why) => CheckFinding::new(
+            CheckStatus::Warning,
             format!("{address} does not answer: {why}"),
             "Start the node again, or take its address out of the context: `ursactl login`",
         ),
     };
     let unread = facts.unread.iter().map(|(path, error)| {
         let message = format!("The checks that need {path} did not run: {error}");
-        Finding::new(Verdict::Unknown, message, "Check again as a user who may read it")
+        CheckFinding::new(CheckStatus::Unknown, message, "Check again as a user who may read it")
     });
     facts.nodes.iter().map(finding).chain(unread).collect()
 }
 
-pub(super) fn zone_round_trips(facts: &Facts) -> Vec<Finding> {
+pub(super) fn zone_round_trips(facts: &Facts) -> Vec<CheckFinding> {
     let connected = facts
         .overviews("/zones/_overview")
         .filter(|(_, zone)| zone.connection().open_since.is_some());
@@ -30,7 +30,7 @@ pub(super) fn zone_round_trips(facts: &Facts) -> Vec<Finding> {
     up_to_date::round_trips(measured)
 }
 
-pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
+pub(super) fn zones(facts: &Facts) -> Vec<CheckFinding> {
     // A zone control plane does not know the other zones.
     if facts.applied.is_none() {
         return Vec::new();
@@ -38,10 +38,10 @@ pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
     check::zones(&facts.healths("/zones/_overview"))
 }
 
-pub(super) fn changes(facts: &Facts) -> Vec<Finding> {
+pub(super) fn changes(facts: &Facts) -> Vec<CheckFinding> {
     facts.applied.as_ref().map(up_to_date::changes).unwrap_or_default()
 }
 
-pub(super) fn deletions(facts: &Facts) -> Vec<Finding> {
+pub(super) fn deletions(facts: &Facts) -> Vec<CheckFinding> {
     facts.of_itself("deletions", || facts.deletions.as_ref().map(check::plane::deletions))
 }

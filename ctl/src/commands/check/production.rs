@@ -1,8 +1,8 @@
 //! The part of `ursactl check` that `--production` adds.
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::Context;
-use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::check::{Check, Report, production::NAME};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_diagnosis::check::{HealthReport, NamedCheckResult, production::NAME};
 
 /// The points of the checklist that no program can check.
 pub(super) const BY_HAND: &str = "
@@ -16,12 +16,12 @@ Check the rest of docs/operate/production-checklist.md by hand:
 ";
 
 /// Returns the control plane's findings about the production checklist.
-pub(super) fn checks(context: &Context) -> Result<Vec<Check>> {
+pub(super) fn checks(context: &SavedContext) -> Result<Vec<NamedCheckResult>> {
     let unsupported = || Error::failed("the control plane is Kuma or older than 0.5, so it cannot check the production checklist");
-    let report: Report = Client::new(context)?
+    let report: HealthReport = BlockingClient::new(context)?
         .read_as("/_health?production=true")
         .map_err(|error| match error.exit() {
-            Exit::NotFound => unsupported(),
+            FailureExitCode::NotFound => unsupported(),
             _ => error,
         })?;
     let checks = report.checks.into_iter().filter(|check| check.check == NAME);

@@ -9,10 +9,10 @@ fn facts(answers: &[(&'static str, Value)]) -> Facts {
 }
 
 /// Runs the check `name` on the given responses. Returns its worst verdict and its messages.
-fn judged(name: &str, answers: &[(&'static str, Value)]) -> (Option<Verdict>, String) {
+fn judged(name: &str, answers: &[(&'static str, Value)]) -> (Option<CheckStatus>, String) {
     let (_, check) = CHECKS.iter().find(|(known, _)| *known == name).unwrap();
     let found = check(&facts(answers));
-    let worst = [Verdict::Failed, Verdict::Warning, Verdict::Unknown, Verdict::Ok];
+    let worst = [CheckStatus::Failed, CheckStatus::Warning, CheckStatus::Unknown, CheckStatus::Ok];
     let worst = worst
         .into_iter()
         .find(|verdict| found.iter().any(|finding| finding.verdict == *verdict));
@@ -32,7 +32,7 @@ fn proxies_of_a_disconnected_zone_are_compared_with_its_last_version() {
         ("/zones/_overview", json!({"items": [zone]})),
         ("/dataplanes/_overview", json!({"items": [proxy]})),
     ];
-    assert_eq!(judged("versions", &responses).0, Some(Verdict::Ok));
+    assert_eq!(judged("versions", &responses).0, Some(CheckStatus::Ok));
 }
 
 #[test]
@@ -59,35 +59,35 @@ fn each_check_detects_its_fault() {
         (
             "leader",
             vec![("/cluster", cluster(json!({"quorum": false})))],
-            Verdict::Failed,
+            CheckStatus::Failed,
             "There is no leader",
             vec![("/cluster", cluster(json!({})))],
         ),
         (
             "disk",
             vec![("/cluster", cluster(json!({"storeBytes": 85})))],
-            Verdict::Warning,
+            CheckStatus::Warning,
             "85 %",
             vec![("/cluster", cluster(json!({})))],
         ),
         (
             "certificate",
             vec![("/cluster", cluster(json!({"certificateEnds": 1_800_086_400})))],
-            Verdict::Warning,
+            CheckStatus::Warning,
             "expires in",
             vec![("/cluster", cluster(json!({"certificateEnds": 1_900_000_000})))],
         ),
         (
             "zones",
             vec![(zones, zone(&gone)), ("/zones/_applied", applied(true))],
-            Verdict::Failed,
+            CheckStatus::Failed,
             "Zone east is not connected: it disconnected",
             vec![(zones, zone(&connected("1"))), ("/zones/_applied", applied(true))],
         ),
         (
             "changes",
             vec![("/zones/_applied", applied(false))],
-            Verdict::Warning,
+            CheckStatus::Warning,
             "east has 7",
             vec![("/zones/_applied", applied(true))],
         ),
@@ -100,28 +100,28 @@ fn each_check_detects_its_fault() {
                     list(json!([{"subject": {"name": "x"}, "zone": "east", "message": "there is no Secret ca"}])),
                 ),
             ],
-            Verdict::Warning,
+            CheckStatus::Warning,
             "in zone east within the last hour: there is no Secret ca",
             vec![("/meshidentities", identity("True"))],
         ),
         (
             "deletions",
             vec![("/held-removals", list(json!([{"peer": "east", "kind": "MeshService", "count": 3}])))],
-            Verdict::Warning,
+            CheckStatus::Warning,
             "3 MeshService were missing when east reconnected",
             vec![("/held-removals", list(json!([])))],
         ),
         (
             "identities",
             vec![("/meshidentities", identity("False"))],
-            Verdict::Failed,
+            CheckStatus::Failed,
             "no Secret",
             vec![("/meshidentities", identity("True"))],
         ),
         (
             "connections",
             vec![(proxies, list(json!([proxy("a", &gone), proxy("b", &connected("1"))])))],
-            Verdict::Failed,
+            CheckStatus::Failed,
             "1 of 2 proxies are offline: a",
             vec![(proxies, list(json!([proxy("b", &connected("1"))])))],
         ),
@@ -131,7 +131,7 @@ fn each_check_detects_its_fault() {
                 (proxies, list(json!([proxy("a", &connected("1")), proxy("b", &connected("2"))]))),
                 (zones, zone(&connected("2"))),
             ],
-            Verdict::Warning,
+            CheckStatus::Warning,
             "older than their control plane: a",
             vec![
                 (proxies, list(json!([proxy("b", &connected("2"))]))),
@@ -142,13 +142,16 @@ fn each_check_detects_its_fault() {
         let (verdict, text) = judged(check, &bad);
         assert!(verdict == Some(wanted) && text.contains(says), "{check}: {verdict:?} {text}");
         let (verdict, text) = judged(check, &good);
-        assert_eq!(verdict, Some(Verdict::Ok), "{check}: {text}");
+        assert_eq!(verdict, Some(CheckStatus::Ok), "{check}: {text}");
     }
     let (verdict, text) = judged("configuration", &[(proxies, list(json!([proxy("a", &refusing)])))]);
-    assert!(verdict == Some(Verdict::Warning) && text.contains("of a have refused"), "{text}");
+    assert!(
+        verdict == Some(CheckStatus::Warning) && text.contains("of a have refused"),
+        "{text}"
+    );
     for (lagging, wanted) in [
         (json!([]), None),
-        (json!([{"name": "a", "cause": "refused"}]), Some(Verdict::Failed)),
+        (json!([{"name": "a", "cause": "refused"}]), Some(CheckStatus::Failed)),
     ] {
         let in_effect = ("/_in-effect", json!({"zones": [{"zone": "east", "lagging": lagging}]}));
         let (verdict, text) = judged("configuration", &[(proxies, list(json!([proxy("a", &refusing)]))), in_effect]);
@@ -158,7 +161,7 @@ fn each_check_detects_its_fault() {
 
 #[test]
 fn checks_report_nothing_without_data() {
-    let found: Vec<Finding> = CHECKS.iter().flat_map(|(_, check)| check(&facts(&[]))).collect();
+    let found: Vec<CheckFinding> = CHECKS.iter().flat_map(|(_, check)| check(&facts(&[]))).collect();
     assert_eq!(found, []);
 }
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::Method;
-use ursa_api::deletions::{DeletionList, HeldResources, Restored};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_api::deletions::{DeletionList, HeldResources, RestoredResources};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
-use ursa_questions::survey::Survey;
+use ursa_questions::survey::ZoneReplies;
 
 use super::GLOBAL;
 use crate::kinds::part;
@@ -17,18 +17,18 @@ use crate::terminal::{Paint, line, note, print, warn, width};
 /// Maximum number of resources in the table.
 const MAX_ROWS: usize = 100;
 
-type ZoneAnswers = Survey<HeldResources>;
+type ZoneAnswers = ZoneReplies<HeldResources>;
 
-fn is_global(client: &mut Client) -> Result<bool> {
+fn is_global(client: &mut BlockingClient) -> Result<bool> {
     match client.get("/zones/_applied") {
         Ok(_) => Ok(true),
-        Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Ok(false),
+        Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
 /// Whether a decision about `global` goes to the zones. It does not at a zone control plane, or if a zone has that name and lacks resources.
-pub(super) fn is_for_zones(client: &mut Client) -> Result<bool> {
+pub(super) fn is_for_zones(client: &mut BlockingClient) -> Result<bool> {
     let own: DeletionList = client.read_as("/held-removals")?;
     Ok(own.items.iter().all(|item| item.peer != GLOBAL) && is_global(client)?)
 }
@@ -40,9 +40,9 @@ fn path(action: &str, parameters: &[(&str, Option<&str>)]) -> String {
     format!("/zones/_held{action}?{}", Vec::from_iter(given).join("&"))
 }
 
-fn post<T: serde::de::DeserializeOwned>(client: &mut Client, path: &str) -> Result<T> {
+fn post<T: serde::de::DeserializeOwned>(client: &mut BlockingClient, path: &str) -> Result<T> {
     let explain = |error: Error| match error.exit() {
-        Exit::NotFound => Error::failed(
+        FailureExitCode::NotFound => Error::failed(
             "only a global control plane of this version reaches the copies in zones: run `ursactl zone deletions global` at each zone",
         ),
         _ => error,
@@ -57,7 +57,7 @@ fn unanswered(held: &ZoneAnswers) -> Option<String> {
 }
 
 /// Prints what the zones hold, and the commands that decide about it. It prints nothing at a zone control plane.
-pub(super) fn list(client: &mut Client, holder: Option<&str>) -> Result<ZoneAnswers> {
+pub(super) fn list(client: &mut BlockingClient, holder: Option<&str>) -> Result<ZoneAnswers> {
     if !is_global(client)? {
         return Ok(ZoneAnswers::default());
     }
@@ -129,7 +129,7 @@ fn render(held: &ZoneAnswers, holder: Option<&str>, width: Option<usize>, paint:
 }
 
 /// Confirms the pending deletions in one zone or in all. If `confirms` is false, it lets the zones keep their copies.
-pub(super) fn decide(client: &mut Client, holder: Option<&str>, confirms: bool, kind: Option<&str>, force: bool) -> Result<()> {
+pub(super) fn decide(client: &mut BlockingClient, holder: Option<&str>, confirms: bool, kind: Option<&str>, force: bool) -> Result<()> {
     let action = if confirms { "/_confirm" } else { "/_keep" };
     let held: ZoneAnswers = post(
         client,
@@ -139,7 +139,7 @@ pub(super) fn decide(client: &mut Client, holder: Option<&str>, confirms: bool, 
     let zones = listed(held.zones.iter().filter(|zone| count(zone) > 0).map(|zone| &zone.zone));
     let total: usize = held.zones.iter().map(count).sum();
     match (total, confirms) {
-        (0, _) if held.missing.is_empty() => return Err(Error::new(Exit::NotFound, "no such deletion is pending in a zone")),
+        (0, _) if held.missing.is_empty() => return Err(Error::new(FailureExitCode::NotFound, "no such deletion is pending in a zone")),
         (0, _) => {}
         (_, true) => note(&format!("Deleting {total} copies, in {zones}.")),
         (_, false) => note(&format!(
@@ -149,16 +149,16 @@ pub(super) fn decide(client: &mut Client, holder: Option<&str>, confirms: bool, 
     match unanswered(&held) {
         None => Ok(()),
         Some(zones) => Err(Error::new(
-            Exit::Late,
+            FailureExitCode::Late,
             format!("{zones}: repeat this command later, or run it at the control plane of each of these zones"),
         )),
     }
 }
 
 /// Stores the copies that one zone holds at the global control plane.
-pub(super) fn restore(client: &mut Client, holder: &str, dry_run: bool) -> Result<()> {
+pub(super) fn restore(client: &mut BlockingClient, holder: &str, dry_run: bool) -> Result<()> {
     let mode = if dry_run { ("dryRun", Some("true")) } else { ("wait", Some("5s")) };
-    let result: Restored = post(client, &path("/_restore", &[("zone", Some(holder)), mode]))?;
+    let result: RestoredResources = post(client, &path("/_restore", &[("zone", Some(holder)), mode]))?;
     let done = if dry_run { "would be stored" } else { "stored" };
     let restored = result.restored.iter().map(|title| format!("{done}: {title}"));
     let lines = restored.chain(result.left_out.iter().map(|why| format!("left out: {why}")));
@@ -166,7 +166,7 @@ pub(super) fn restore(client: &mut Client, holder: &str, dry_run: bool) -> Resul
     result.warnings.iter().for_each(|warning| warn(warning));
     match result.restored.is_empty() {
         true => Err(Error::new(
-            Exit::NotFound,
+            FailureExitCode::NotFound,
             format!("zone {holder} holds nothing that can be stored"),
         )),
         false => Ok(()),

@@ -10,9 +10,9 @@ use axum::extract::{Request, State};
 use axum::response::{Html, IntoResponse, Response};
 use hyper::Method;
 use hyper::http::{HeaderName, StatusCode, header};
-use ursa_ctl_client::client::{Client, runtime};
+use ursa_ctl_client::client::{BlockingClient, runtime};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_runtime::{CancellationToken, Tasks, serve};
+use ursa_runtime::{CancellationToken, TaskGroup, serve};
 
 use super::envoy::printed;
 use crate::terminal::{note, print};
@@ -70,7 +70,7 @@ impl Page {
 }
 
 struct Server {
-    client: Mutex<Client>,
+    client: Mutex<BlockingClient>,
     /// The proxy's path in the API.
     proxy: String,
     /// The address of this server.
@@ -80,7 +80,7 @@ struct Server {
 }
 
 /// Serves the pages of the proxy at the API path `proxy` until the user stops the command.
-pub(super) fn run(client: &mut Client, proxy: &str, port: u16) -> Result<()> {
+pub(super) fn run(client: &mut BlockingClient, proxy: &str, port: u16) -> Result<()> {
     // Fail at once if the proxy does not exist.
     client.get(proxy)?;
     let client = Mutex::new(client.another()?);
@@ -97,7 +97,16 @@ pub(super) fn run(client: &mut Client, proxy: &str, port: u16) -> Result<()> {
     note("Open this address in a browser on this machine, or add a page such as `clusters` for curl. Press Ctrl-C to stop.");
     let app = Router::new().fallback(async |State(server), request| (HEADERS, respond(server, request).await));
     let app = app.with_state(server.clone());
-    runtime.block_on(async { serve::http(listener, app, serve::Limits::default(), Tasks::new(), CancellationToken::new()).await });
+    runtime.block_on(async {
+        serve::http(
+            listener,
+            app,
+            serve::ListenerLimits::default(),
+            TaskGroup::new(),
+            CancellationToken::new(),
+        )
+        .await
+    });
     Ok(())
 }
 

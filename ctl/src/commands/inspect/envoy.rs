@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Map, Value};
-use ursa_ctl_client::client::{Answer, Client};
+use ursa_ctl_client::client::{ApiResponse, BlockingClient};
 use ursa_ctl_client::error::{Error, Result};
 
 use crate::resource::json as as_json;
@@ -87,7 +87,7 @@ impl View {
     }
 
     /// Prints the Envoy data that `--type` selects. Returns `false` if no Envoy data was requested.
-    pub(super) fn show(&self, details: &Details, client: &mut Client, path: &str) -> Result<bool> {
+    pub(super) fn show(&self, details: &Details, client: &mut BlockingClient, path: &str) -> Result<bool> {
         let question = self.question();
         details.check(question)?;
         if self.admin {
@@ -141,7 +141,7 @@ fn log_level(wanted: &str) -> Value {
 }
 
 /// Returns a response as text, with indented JSON.
-pub(super) fn printed(answer: &Answer) -> Result<String> {
+pub(super) fn printed(answer: &ApiResponse) -> Result<String> {
     match answer.body.is_null() {
         true => Ok(answer.text.clone()),
         false => as_json(&answer.body),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use k8s_openapi::api::core::v1::{ContainerStatus, Namespace, Pod, Secret, Service};
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_ctl_client::forward::ClusterPort;
 use ursa_model::labels::K8S_NAMESPACE;
@@ -222,7 +222,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Lets a Pod of each zone call a Pod of the next one.
-    pub(super) fn call(&self, client: &mut Client) -> Result<()> {
+    pub(super) fn call(&self, client: &mut BlockingClient) -> Result<()> {
         let tls = json!({"mesh": "default", "name": MANAGER, "labels": {},
             "spec": {"targetRef": {"kind": "Dataplane", "labels": {K8S_NAMESPACE: self.namespace}}}});
         let callers = unlocked::id_prefixes(&unlocked::list(client, "default", "meshtrusts")?, "default", None);

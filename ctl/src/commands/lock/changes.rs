@@ -3,8 +3,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use ursa_diagnosis::listed;
-use ursa_diagnosis::suggest::{NamespaceSurvey, Suggestion, Suggestions, SurveyedPort, UNLOCKED};
-use ursa_model::kind::mesh_traffic_permission::{Access, MeshTrafficPermission};
+use ursa_diagnosis::suggest::{NamespaceSurvey, PolicySuggestion, PolicySuggestions, SurveyedPort, UNLOCKED};
+use ursa_model::kind::mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch};
 
 use super::cluster::{Entry, Inventory};
 use crate::clusters::unlocked::{self, RECORDING, Scope, is_opening, reference, sets_mode};
@@ -17,9 +17,9 @@ pub(super) struct Facts<'a> {
     /// The mesh's MeshTLS and permissions.
     pub stored: &'a [Value],
     /// The calls of the whole window.
-    pub seen: &'a Suggestions,
+    pub seen: &'a PolicySuggestions,
     /// The ports that callers without a sidecar have used since `ursactl add` ended.
-    pub outside: &'a [Suggestion],
+    pub outside: &'a [PolicySuggestion],
     pub inventory: &'a Inventory,
     /// The prefixes of the zone's SPIFFE IDs.
     pub prefixes: &'a BTreeSet<String>,
@@ -46,13 +46,13 @@ pub(super) struct Changes {
 }
 
 /// Returns the entries by which a permission allows callers.
-fn allowed_by(policy: &Value) -> Vec<Access> {
+fn allowed_by(policy: &Value) -> Vec<PermissionMatch> {
     let rules = spec::<MeshTrafficPermission>(policy).into_iter().flat_map(|spec| spec.rules);
     Vec::from_iter(rules.flat_map(|rule| [rule.default.allow, rule.default.allow_with_shadow_deny].concat()))
 }
 
 impl Facts<'_> {
-    fn is_here(&self, item: &Suggestion) -> bool {
+    fn is_here(&self, item: &PolicySuggestion) -> bool {
         Scope::of(&item.resource) == self.scope
     }
 

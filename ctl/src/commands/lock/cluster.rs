@@ -5,7 +5,7 @@ use k8s_openapi::api::admissionregistration::v1::{MutatingWebhookConfiguration, 
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::suggest::SurveyedPort;
 
@@ -54,7 +54,7 @@ pub(super) struct Inventory {
 }
 
 /// Returns the cluster of a zone. `given` has the words `ZONE=CONTEXT` of the command line.
-fn cluster_of(zone: &str, given: &[String], context: &Context) -> Result<Cluster> {
+fn cluster_of(zone: &str, given: &[String], context: &SavedContext) -> Result<Cluster> {
     let cluster = match given.iter().find_map(|word| word.strip_prefix(zone)?.strip_prefix('=')) {
         Some(name) => Cluster::named(name)?,
         None => context
@@ -69,7 +69,7 @@ fn cluster_of(zone: &str, given: &[String], context: &Context) -> Result<Cluster
 }
 
 impl Inventory {
-    pub(super) fn read(scope: Scope<'_>, given: &[String], context: &Context) -> Self {
+    pub(super) fn read(scope: Scope<'_>, given: &[String], context: &SavedContext) -> Self {
         let (Scope { zone, namespace }, mut found) = (scope, Self::default());
         let cluster = match cluster_of(zone, given, context) {
             Ok(cluster) => cluster,

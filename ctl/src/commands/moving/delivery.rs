@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::Method;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 
 use super::planes::{self, Proxy};
@@ -32,7 +32,7 @@ pub(super) fn endpoints(proxy: &Proxy) -> Vec<SocketAddr> {
 }
 
 /// Waits until no connected proxy or ingress of Kuma's zone has one of the `withdrawn` endpoints.
-pub(super) fn wait(kuma: &mut Client, mesh: &str, withdrawn: &[SocketAddr], timeout: Duration) -> Result<Delivery> {
+pub(super) fn wait(kuma: &mut BlockingClient, mesh: &str, withdrawn: &[SocketAddr], timeout: Duration) -> Result<Delivery> {
     let mut waiting = Vec::new();
     for kind in [planes::path(mesh, "dataplanes"), "/zoneingresses".to_owned()] {
         let all = Proxy::all(kuma.list(&format!("{kind}/_overview"), usize::MAX)?)?;

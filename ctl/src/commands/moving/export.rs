@@ -1,29 +1,29 @@
 //! `ursactl move export`: prints all resources of Kuma. `kumactl export` reads only the first 100 of each kind in a mesh, and a lost
 //! permission can let callers in. Source: Kuma 2.14, `List` in `pkg/plugins/resources/remote/store.go`.
 use clap::Args;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::Result;
 
 use super::planes::require_kuma;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::clusters::{kubectl::Cluster, login};
 use crate::kinds::{Kind, Kinds};
 use crate::resource::{display_name, meta, yaml};
 use crate::terminal::print_data;
 
 #[derive(Args, Clone, Debug)]
-pub struct Export {
+pub struct MoveExportArgs {
     /// Reach Kuma through this context of kubectl, with the administrator's token in its cluster
     #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["context", "address", "ca_file", "token_file"])]
     cluster: Option<String>,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Export {
+impl MoveExportArgs {
     pub fn run(&self) -> Result<()> {
         let mut kuma = require_kuma(match &self.cluster {
-            Some(context) => Client::new(&login::context_of_kuma(&Cluster::named(context)?)?)?,
+            Some(context) => BlockingClient::new(&login::context_of_kuma(&Cluster::named(context)?)?)?,
             None => self.place.access.open()?,
         })?;
         let kinds = Kinds::read(&mut kuma)?;

@@ -11,7 +11,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_backend::validation::moved::{ADVICE, IDENTITY as NAME};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::Result;
 use ursa_diagnosis::listed;
 use ursa_model::labels;
@@ -19,7 +19,7 @@ use ursa_model::labels;
 use super::fields::{Parsed, ServiceSpec, ServiceStatus, Specified, Tags, TrustSpec};
 use super::planes::{self, Identity, has_kuma_form, path};
 use super::successors::Successors;
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::clusters::waiting::{require, until};
 use crate::kinds::{Kinds, part};
 use crate::resource::{display_name, label, meta, written, yaml};
@@ -27,7 +27,7 @@ use crate::terminal::{line, note, print_data, print_step};
 use crate::wait::{Until, duration};
 
 #[derive(Args, Clone, Debug)]
-pub struct Identities {
+pub struct MoveIdentitiesArgs {
     /// Also remove the old IDs and the trust in Kuma's CA; this closes open TCP connections once
     #[arg(long)]
     finish: bool,
@@ -41,12 +41,12 @@ pub struct Identities {
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// The change of identities in one mesh.
 struct Switch {
-    global: Client,
+    global: BlockingClient,
     mesh: String,
     ids: Successors,
     timeout: Duration,
@@ -61,7 +61,7 @@ fn print_all<'a>(mut policies: impl Iterator<Item = &'a Value>) -> Result<()> {
     policies.try_for_each(|policy| print_data(&format!("---\n{}", yaml(&written(policy, None))?)))
 }
 
-impl Identities {
+impl MoveIdentitiesArgs {
     pub fn run(&self) -> Result<()> {
         let (mut global, mesh) = self.place.open()?;
         require(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 use ursa_model::{kuma_tags, labels};
@@ -16,7 +16,7 @@ use super::delivery::{self, Delivery};
 use super::fields::{Dataplane, KumaMesh, MultiZoneServiceSpec, Networking, Parsed, Specified, Tags};
 use super::obstacles;
 use super::planes::{self, AT_URSA, Identity, Proxy};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::clusters::waiting::{require, until};
 use crate::commands::token::issue;
 use crate::documents::{Document, Files};
@@ -26,7 +26,7 @@ use crate::terminal::{line, note, print_step, warn};
 use crate::wait::{Until, duration};
 
 #[derive(Args, Clone, Debug)]
-pub struct Machines {
+pub struct MoveMachinesArgs {
     #[command(flatten)]
     files: Files,
     /// The context of Kuma's zone control plane, from `ursactl login`
@@ -36,11 +36,11 @@ pub struct Machines {
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Withdraw {
+pub struct MoveWithdrawArgs {
     /// Time to wait if Kuma's proxies cannot be asked whether they have the change
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration)]
     settle: Duration,
@@ -48,22 +48,22 @@ pub struct Withdraw {
     #[arg(long)]
     has_ipv4: bool,
     #[command(flatten)]
-    pub machines: Machines,
+    pub machines: MoveMachinesArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Token {
+pub struct MoveTokenArgs {
     #[command(flatten)]
     files: Files,
     /// How long the token is valid, such as 365d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// Reads the converted Dataplanes in the files, and returns them with their mesh.
-fn dataplanes(ursa: &mut Client, files: &Files, mesh: &str) -> Result<(String, Vec<Document>)> {
+fn dataplanes(ursa: &mut BlockingClient, files: &Files, mesh: &str) -> Result<(String, Vec<Document>)> {
     let all = files.in_order(&Kinds::read(ursa)?, mesh)?;
     let mesh = all.first().map(|first| first.mesh.clone());
     match mesh.filter(|mesh| all.iter().all(|one| one.kind.name == "Dataplane" && one.mesh == *mesh)) {
@@ -78,7 +78,7 @@ fn fields_of(machine: &Document) -> Result<Parsed<Dataplane>> {
     Parsed::new(machine.value.clone())
 }
 
-impl Token {
+impl MoveTokenArgs {
     pub fn run(&self) -> Result<()> {
         let (mut ursa, mesh) = self.place.open()?;
         // This refuses Kuma, which has the same route.
@@ -99,13 +99,13 @@ impl Token {
 /// The two control planes of one zone, with their proxies in one mesh.
 struct Zone {
     mesh: String,
-    ursa: Client,
-    kuma: Client,
+    ursa: BlockingClient,
+    kuma: BlockingClient,
     at_ursa: BTreeMap<String, Proxy>,
     at_kuma: BTreeMap<String, Proxy>,
 }
 
-impl Machines {
+impl MoveMachinesArgs {
     fn open(&self) -> Result<(Zone, Vec<Document>)> {
         let (mut ursa, mesh) = self.place.open()?;
         let (mesh, machines) = dataplanes(&mut ursa, &self.files, &mesh)?;
@@ -156,7 +156,7 @@ impl Machines {
     }
 }
 
-impl Withdraw {
+impl MoveWithdrawArgs {
     pub fn run(&self) -> Result<()> {
         let (mut zone, machines) = self.machines.open()?;
         for machine in &machines {

@@ -2,13 +2,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ursa_ctl_client::client::{Answer, Client};
-use ursa_ctl_client::contexts::Contexts;
+use ursa_ctl_client::client::{ApiResponse, BlockingClient};
+use ursa_ctl_client::contexts::ContextStore;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::{kuma_tags, labels};
 
 use super::fields::{IdentitySpec, IdentityStatus, Index, Networking, Parsed, ProxyOverview, Specified};
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::kinds::part;
 use crate::resource::{label, meta};
 use crate::wait::{Until, Wait};
@@ -61,14 +61,14 @@ pub(super) fn path(mesh: &str, kind: &str) -> String {
 }
 
 /// Returns the proxies of a mesh, by name.
-pub(super) fn proxies(client: &mut Client, mesh: &str) -> Result<BTreeMap<String, Proxy>> {
+pub(super) fn proxies(client: &mut BlockingClient, mesh: &str) -> Result<BTreeMap<String, Proxy>> {
     let all = client.list(&path(mesh, "dataplanes/_overview"), usize::MAX)?;
     all.into_iter()
         .map(|one| Ok((meta(&one).name.to_owned(), Proxy::new(one)?)))
         .collect()
 }
 
-pub(super) fn identities(ursa: &mut Client, mesh: &str) -> Result<Vec<Identity>> {
+pub(super) fn identities(ursa: &mut BlockingClient, mesh: &str) -> Result<Vec<Identity>> {
     Identity::all(ursa.list(&path(mesh, "meshidentities"), usize::MAX)?)
 }
 
@@ -76,11 +76,11 @@ pub(super) fn has_kuma_form(identity: &Identity) -> bool {
     identity.spec.spiffe_id.as_ref().and_then(|id| id.path.as_deref()) == Some(kuma_tags::PATH)
 }
 
-fn is_ursa(client: &mut Client) -> Result<bool> {
+fn is_ursa(client: &mut BlockingClient) -> Result<bool> {
     Ok(client.read_as::<Index>("/")?.version.contains(".ursa."))
 }
 
-pub(super) fn require_kuma(mut client: Client) -> Result<Client> {
+pub(super) fn require_kuma(mut client: BlockingClient) -> Result<BlockingClient> {
     match is_ursa(&mut client)? {
         true => Err(Error::usage(format!(
             "{} is Ursa: name the context that `ursactl login` made for Kuma",
@@ -91,7 +91,7 @@ pub(super) fn require_kuma(mut client: Client) -> Result<Client> {
 }
 
 /// Whether the control plane is Ursa's global one. Fails if it is Kuma.
-pub(super) fn is_global(ursa: &mut Client) -> Result<bool> {
+pub(super) fn is_global(ursa: &mut BlockingClient) -> Result<bool> {
     match is_ursa(ursa)? {
         true => Ok(ursa.find("/zones/_applied")?.is_some()),
         false => Err(Error::usage(format!(
@@ -102,20 +102,20 @@ pub(super) fn is_global(ursa: &mut Client) -> Result<bool> {
 }
 
 /// Opens the context `name` of Kuma's zone, and checks that `ursa` is a zone too. A token in a flag or a variable is never sent to Kuma.
-pub(super) fn open_kuma(ursa: &mut Client, access: &Access, name: &str) -> Result<Client> {
+pub(super) fn open_kuma(ursa: &mut BlockingClient, access: &ConnectionArgs, name: &str) -> Result<BlockingClient> {
     if is_global(ursa)? {
         return Err(Error::usage("this is the global control plane: name Ursa's zone with --context"));
     }
-    require_kuma(Client::new(Contexts::read(access.config.as_deref())?.named(name)?)?)
+    require_kuma(BlockingClient::new(ContextStore::read(access.config.as_deref())?.named(name)?)?)
 }
 
 /// Waits until Ursa's proxies run all changes so far.
-pub(super) fn wait_for(until: Until, ursa: &mut Client, timeout: Duration) -> Result<()> {
+pub(super) fn wait_for(until: Until, ursa: &mut BlockingClient, timeout: Duration) -> Result<()> {
     let wait = Wait {
         wait: Some(until),
         timeout,
     };
-    wait.after_writes(ursa, 0, &Answer::default())
+    wait.after_writes(ursa, 0, &ApiResponse::default())
 }
 
 #[cfg(test)]

@@ -7,22 +7,22 @@ use ursa_diagnosis::listed;
 use ursa_model::kuma_tags;
 
 use super::planes::{self, AT_URSA, Proxy};
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::clusters::waiting::require;
 use crate::resource::{NAMESPACE, ZONE, display_name, reported_workload};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, print, width};
 
 #[derive(Args, Clone, Debug)]
-pub struct Status {
+pub struct MoveStatusArgs {
     /// At a zone of machines: compare with this context of Kuma's zone, and fail if a stand-in is missing or wrong
     #[arg(long, value_name = "CONTEXT")]
     kuma: Option<String>,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Status {
+impl MoveStatusArgs {
     pub fn run(&self) -> Result<()> {
         let (mut ursa, mesh) = self.place.open()?;
         let is_global = planes::is_global(&mut ursa)?;

@@ -7,7 +7,7 @@ use ursa_ctl_client::error::Result;
 use ursa_diagnosis::check::tokens::is_expiring;
 
 use super::{Kind, explain_absence};
-use crate::access::Access;
+use crate::access::ConnectionArgs;
 use crate::commands::why::Form;
 use crate::durations::short;
 use crate::resource::json as as_json;
@@ -15,7 +15,7 @@ use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, print_data, warn};
 
 #[derive(Args, Clone, Debug)]
-pub struct List {
+pub struct TokenListArgs {
     /// Only tokens of this kind
     #[arg(value_enum, ignore_case = true)]
     kind: Option<Kind>,
@@ -26,7 +26,7 @@ pub struct List {
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
     #[command(flatten)]
-    pub access: Access,
+    pub access: ConnectionArgs,
 }
 
 fn row(token: &TokenInfo, now: i64) -> [Cell; 10] {
@@ -68,7 +68,7 @@ fn row(token: &TokenInfo, now: i64) -> [Cell; 10] {
     ]
 }
 
-impl List {
+impl TokenListArgs {
     pub fn run(&self) -> Result<()> {
         let mut list: TokenList = self.access.open()?.read_as("/tokens").map_err(explain_absence)?;
         list.items.retain(|token| self.kind.is_none_or(|kind| token.kind == kind.into()));

@@ -5,20 +5,22 @@ use std::path::PathBuf;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::tokens::{KeyRotation, KeySharing, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind, TokenList, TokenState};
-use ursa_ctl_client::client::{Client, typed};
-use ursa_ctl_client::contexts::Contexts;
+use ursa_api::tokens::{
+    KeyRotation, KeyRotationStep, KeySharing, RevocationRequest, TokenChange, TokenInfo, TokenKind, TokenList, TokenState,
+};
+use ursa_ctl_client::client::{BlockingClient, typed};
+use ursa_ctl_client::contexts::ContextStore;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::check::tokens::describe;
 use ursa_pki::token::{VerifyingKey, is_signed_by};
 use ursa_runtime::text;
 
 use super::{Kind, explain_absence};
-use crate::access::{Access, InMesh, read_token};
+use crate::access::{ConnectionArgs, MeshArgs, read_token};
 use crate::terminal::{confirm, note, print, warn};
 
 #[derive(Args, Clone, Debug)]
-pub struct Revoke {
+pub struct TokenRevokeArgs {
     /// The token's id, as `ursactl token list` shows it
     #[arg(required_unless_present_any = ["file", "zone"])]
     id: Option<String>,
@@ -38,11 +40,11 @@ pub struct Revoke {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct RotateKey {
+pub struct RotateKeyArgs {
     /// The kind of token; each mesh has its own key for `dataplane`
     #[arg(value_enum, ignore_case = true)]
     kind: Kind,
@@ -68,11 +70,11 @@ pub struct RotateKey {
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
 /// Sends a change of tokens, and prints what was done. The zones store a change within milliseconds, so the request waits for them.
-fn change(client: &mut Client, action: &str, body: &Value, kind: Option<TokenKind>) -> Result<TokenChange> {
+fn change(client: &mut BlockingClient, action: &str, body: &Value, kind: Option<TokenKind>) -> Result<TokenChange> {
     let waits = kind != Some(TokenKind::User) && client.find("/zones/_applied").is_ok_and(|applied| applied.is_some());
     let path = format!("/tokens/{action}{}", if waits { "?wait=5s" } else { "" });
     let change: TokenChange = typed(&client.call(Method::POST, &path, Some(body)).map_err(explain_absence)?.body)?;
@@ -86,7 +88,7 @@ fn mesh_of(kind: Option<TokenKind>, mesh: String) -> String {
 
 /// Returns whether the control plane has signed the token of a user or zone, or `None` if that is not known. The token is not sent,
 /// because this control plane must not get the token of another.
-fn is_issuer(client: &mut Client, token: &str, facts: &TokenInfo) -> Result<Option<bool>> {
+fn is_issuer(client: &mut BlockingClient, token: &str, facts: &TokenInfo) -> Result<Option<bool>> {
     // Zones sign the tokens of proxies too, and a revocation applies to all keys.
     if facts.kind == TokenKind::Dataplane {
         return Ok(None);
@@ -98,14 +100,14 @@ fn is_issuer(client: &mut Client, token: &str, facts: &TokenInfo) -> Result<Opti
 }
 
 /// Returns the ids of the listed tokens of a zone's control plane that are in this state.
-pub(crate) fn zone_tokens(client: &mut Client, zone: &str, state: TokenState) -> Result<BTreeSet<String>> {
+pub(crate) fn zone_tokens(client: &mut BlockingClient, zone: &str, state: TokenState) -> Result<BTreeSet<String>> {
     let list: TokenList = client.read_as("/tokens").map_err(explain_absence)?;
     let is_meant = |token: &TokenInfo| token.kind == TokenKind::Zone && token.holder == zone && token.state == state;
     Ok(list.items.into_iter().filter(is_meant).map(|token| token.id).collect())
 }
 
 /// Revokes the valid tokens of a zone's control plane. Returns whether it had any.
-pub(crate) fn revoke_zone(client: &mut Client, zone: &str) -> Result<bool> {
+pub(crate) fn revoke_zone(client: &mut BlockingClient, zone: &str) -> Result<bool> {
     let ids = zone_tokens(client, zone, TokenState::Valid)?;
     for id in &ids {
         let changed = change(client, "revoke", &json!({"id": id}), Some(TokenKind::Zone))?;
@@ -114,7 +116,7 @@ pub(crate) fn revoke_zone(client: &mut Client, zone: &str) -> Result<bool> {
     Ok(!ids.is_empty())
 }
 
-impl Revoke {
+impl TokenRevokeArgs {
     /// Returns the token and its facts, if the user has given a token and not only an id.
     fn token(&self) -> Result<Option<(String, TokenInfo)>> {
         let described = |token: String| describe(&token).map(|facts| (token, facts));
@@ -155,7 +157,7 @@ impl Revoke {
                 (id.to_owned(), kind, mesh_of(kind, self.place.mesh.clone().unwrap_or_default()))
             }
         };
-        let revocation = Revocation {
+        let revocation = RevocationRequest {
             id,
             kind,
             mesh,
@@ -171,19 +173,19 @@ impl Revoke {
 }
 
 /// Replaces the token `old` in the saved contexts. Returns whether one had it.
-fn save_token(access: &Access, old: &str, new: &str) -> Result<bool> {
-    let mut contexts = Contexts::read(access.config.as_deref())?;
+fn save_token(access: &ConnectionArgs, old: &str, new: &str) -> Result<bool> {
+    let mut contexts = ContextStore::read(access.config.as_deref())?;
     contexts.replace_token(old, new)
 }
 
-impl RotateKey {
+impl RotateKeyArgs {
     pub fn run(&self) -> Result<()> {
         let (own, kind) = (self.place.access.resolve()?, TokenKind::from(self.kind));
         let (mut client, mesh) = self.place.open_with(&own)?;
         let step = match (self.finish, self.revoke_old) {
-            (true, _) => RotationStep::Finish,
-            (_, true) => RotationStep::RevokeOld,
-            _ => RotationStep::Begin,
+            (true, _) => KeyRotationStep::Finish,
+            (_, true) => KeyRotationStep::RevokeOld,
+            _ => KeyRotationStep::Begin,
         };
         let sharing = match (self.per_zone, self.share_with_zones) {
             (true, _) => Some(KeySharing::PerZone),
@@ -223,13 +225,13 @@ impl RotateKey {
         )?;
         changed.warnings.iter().for_each(|warning| warn(warning));
         note(match step {
-            RotationStep::Begin if self.leaked => "No token is renewed until you finish the rotation, so issue new ones.",
-            RotationStep::Begin if kind != TokenKind::User => {
+            KeyRotationStep::Begin if self.leaked => "No token is renewed until you finish the rotation, so issue new ones.",
+            KeyRotationStep::Begin if kind != TokenKind::User => {
                 "Whoever has an old key can renew a token under the new one. After a leak, repeat the command with --leaked."
             }
             _ => "Make a new backup, because the last one lacks this change.",
         });
-        if step == RotationStep::Begin {
+        if step == KeyRotationStep::Begin {
             note(&format!(
                 "Replace them: `ursactl token list {kind}` shows the key of each. Then run `{finish}`."
             ));

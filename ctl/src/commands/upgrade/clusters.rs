@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use clap::Args;
 use k8s_openapi::api::core::v1::Pod;
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::{ContextStore, SavedContext};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
-use ursa_model::capabilities::Release as Version;
+use ursa_model::capabilities::UrsaRelease;
 
 use super::{Mesh, notes_for, stored, target};
 use crate::clusters::helm::{self, Release, VERSION};
@@ -28,7 +28,7 @@ use crate::wait::duration;
 const FLUX: &str = "helm.toolkit.fluxcd.io/name";
 
 #[derive(Args, Clone, Debug)]
-pub struct Clusters {
+pub struct UpgradeClustersArgs {
     /// The clusters, as zones or contexts of kubectl; the zones are upgraded in this order [default: all that the login knows]
     #[arg(value_name = "CLUSTER")]
     clusters: Vec<String>,
@@ -119,7 +119,7 @@ fn require_versions(mesh: &Mesh) -> Result<()> {
 }
 
 /// Reads the mesh, and fails unless all nodes of the global control plane respond.
-fn read_healthy(client: &mut Client) -> Result<Mesh> {
+fn read_healthy(client: &mut BlockingClient) -> Result<Mesh> {
     let mesh = Mesh::read(client)?;
     require(mesh.is_global, "the login is for a zone: log in to the global control plane")?;
     let nodes = mesh.unhealthy_nodes();
@@ -133,21 +133,21 @@ fn read_healthy(client: &mut Client) -> Result<Mesh> {
 /// Fails unless the global control plane runs this version, which the upgrade of a zone needs.
 fn require_global_is_new(mesh: &Mesh, advice: &str) -> Result<()> {
     require(
-        mesh.own == Version::CURRENT,
+        mesh.own == UrsaRelease::CURRENT,
         format!(
             "the global control plane runs {}, and must run {} before the zones: {advice}",
             mesh.own,
-            Version::CURRENT
+            UrsaRelease::CURRENT
         ),
     )
 }
 
-impl Clusters {
+impl UpgradeClustersArgs {
     pub fn run(&self) -> Result<()> {
-        let current = Contexts::read(self.config.as_deref())?.current().cloned().unwrap_or_default();
+        let current = ContextStore::read(self.config.as_deref())?.current().cloned().unwrap_or_default();
         let releases = self.find(&current)?;
         let from = releases.iter().map(target::installed_version).collect::<Result<Vec<_>>>()?;
-        let from = from.into_iter().fold(Version::CURRENT, Version::min);
+        let from = from.into_iter().fold(UrsaRelease::CURRENT, UrsaRelease::min);
         let global = releases.first().filter(|first| first.chart == helm::GLOBAL);
         let context = global.map_or(Ok(current), |global| login::context_of(&global.cluster))?;
         require(
@@ -163,7 +163,7 @@ impl Clusters {
         requirements::all(refusals.into_iter().map(|refusal| refusal.map(drop)))?;
         let steps = Vec::from_iter(steps.into_iter().flatten());
 
-        let mut client = Client::new(&context)?;
+        let mut client = BlockingClient::new(&context)?;
         let (mut left_out, mut checked) = (String::new(), Ok(()));
         let mut plan = match read_healthy(&mut client) {
             Ok(mesh) => {
@@ -172,7 +172,7 @@ impl Clusters {
                     require_global_is_new(&mesh, "name its cluster too, or upgrade its machines first")?;
                 }
                 left_out = listed(mesh.zones.keys().filter(|zone| !names.contains(zone)));
-                let notes = match from < Version::CURRENT {
+                let notes = match from < UrsaRelease::CURRENT {
                     true => notes_for(&mut client, &mesh, from, false)? + "\n",
                     false => String::new(),
                 };
@@ -219,7 +219,7 @@ impl Clusters {
     }
 
     /// Returns the releases in the order of the upgrade: the global control plane, if one of the clusters has it, and then the zones.
-    fn find(&self, current: &Context) -> Result<Vec<Release>> {
+    fn find(&self, current: &SavedContext) -> Result<Vec<Release>> {
         requirements::of_helm()?;
         let mut clusters = self
             .clusters
@@ -273,7 +273,7 @@ impl Clusters {
     }
 
     /// Takes the steps, and returns the mesh after the last one. It also waits for steps that an earlier run has begun.
-    fn upgrade(&self, steps: &[Step], client: &mut Client) -> Result<Mesh> {
+    fn upgrade(&self, steps: &[Step], client: &mut BlockingClient) -> Result<Mesh> {
         let mut mesh = None;
         for step in steps {
             step.run(self.timeout)?;
@@ -284,7 +284,7 @@ impl Clusters {
                 require_global_is_new(&mesh, "check its value image.tag")?;
                 match mesh.zones.get(zone) {
                     _ if step.planned.chart == helm::GLOBAL => Ok(mesh),
-                    Some((Some(Version::CURRENT), true)) => Ok(mesh),
+                    Some((Some(UrsaRelease::CURRENT), true)) => Ok(mesh),
                     Some((Some(other), true)) => Err(Error::failed(format!("it runs {other}: check its value image.tag"))),
                     _ => Err(Error::failed("it is not connected: `ursactl check` says why")),
                 }
@@ -296,19 +296,19 @@ impl Clusters {
 }
 
 /// Names the zones that the command has left out, and the next steps.
-fn finish(steps: &[Step], mesh: &Mesh, from: Version) -> Result<()> {
+fn finish(steps: &[Step], mesh: &Mesh, from: UrsaRelease) -> Result<()> {
     let zones = Vec::from_iter(steps.iter().map(|step| &step.planned).filter(|one| one.chart == helm::ZONE));
     let others = mesh.zones.iter().filter(|(name, _)| zones.iter().all(|zone| zone.zone() != *name));
     for (zone, (version, _)) in others {
         let runs = version.map_or("Kuma, or has never connected".to_owned(), |version| version.to_string());
-        match *version == Some(Version::CURRENT) {
+        match *version == Some(UrsaRelease::CURRENT) {
             true => note(&format!("Zone {zone} was left out. It runs {runs}.")),
             false => warn(&format!(
                 "zone {zone} was not upgraded, and runs {runs}: name its cluster, or run `ursactl vm upgrade` on its machines"
             )),
         }
     }
-    if from < Version::CURRENT {
+    if from < UrsaRelease::CURRENT {
         note(&format!(
             "Do what the notes under \"After\" say: `ursactl upgrade check --from {from}` shows them again."
         ));

@@ -3,7 +3,7 @@
 //! A note is a paragraph, an item of a list, or a row of a table. A comment in it, `<!-- if CONDITION... -->`, says whom it concerns; all
 //! conditions must hold. A condition is `always`, `kubernetes`, `machines`, or paths of the table of capabilities with commas between them.
 //! The condition `own` leaves out the initial policies of meshes.
-use ursa_model::capabilities::{self, Capability, Release};
+use ursa_model::capabilities::{self, ReleaseCapability, UrsaRelease};
 
 const PAGE: &str = include_str!("notes.txt");
 
@@ -25,7 +25,7 @@ pub(super) enum Condition {
     /// The initial policies of meshes do not count for [`Condition::Uses`].
     Own,
     /// A resource has one of these kinds or fields.
-    Uses(Vec<Capability>),
+    Uses(Vec<ReleaseCapability>),
 }
 
 #[derive(Debug, PartialEq)]
@@ -111,7 +111,7 @@ fn parse(section: &str) -> Vec<Note> {
 }
 
 /// Returns the notes of the upgrade from this release to the next.
-pub(super) fn of(from: Release) -> Vec<Note> {
+pub(super) fn of(from: UrsaRelease) -> Vec<Note> {
     let heading = format!("From {from}\n");
     PAGE.split("\n## ")
         .find_map(|section| section.strip_prefix(&heading))
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn each_release_has_notes_and_each_condition_exists() {
-        for release in Release::all().filter(|release| *release < Release::CURRENT) {
+        for release in UrsaRelease::all().filter(|release| *release < UrsaRelease::CURRENT) {
             assert!(of(release).iter().any(|note| !note.conditions.is_empty()), "{release}");
             assert!(
                 of(release)

@@ -1,19 +1,19 @@
 //! `ursactl upgrade proxies`: lists the proxies that can get a new version, or starts the rollout that gives it to them.
 use clap::Args;
 use serde_json::json;
-use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_questions::survey::Survey;
-use ursa_questions::upgrade::{State, ZoneUpgrade, is_machine};
+use ursa_questions::survey::ZoneReplies;
+use ursa_questions::upgrade::{UpgradeState, ZoneUpgrade, is_machine};
 
-use crate::access::InMesh;
+use crate::access::MeshArgs;
 use crate::commands::rollout::Watch;
 use crate::kinds::part;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, warn, width};
 
 #[derive(Args, Clone, Debug)]
-pub struct Proxies {
+pub struct UpgradeProxiesArgs {
     /// Upgrade in waves, such as "east 10%; east; rest", and stop if calls get worse. A share counts a zone's outdated machines and
     /// workloads. A last wave always takes the rest. Without this flag, the command only lists them
     #[arg(long, value_name = "WAVES")]
@@ -21,10 +21,10 @@ pub struct Proxies {
     #[command(flatten)]
     watch: Watch,
     #[command(flatten)]
-    pub place: InMesh,
+    pub place: MeshArgs,
 }
 
-impl Proxies {
+impl UpgradeProxiesArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let path = format!("/meshes/{}/_upgrade-proxies", part(&mesh));
@@ -35,21 +35,23 @@ impl Proxies {
     }
 }
 
-fn list(client: &mut Client, mesh: &str, path: &str) -> Result<()> {
+fn list(client: &mut BlockingClient, mesh: &str, path: &str) -> Result<()> {
     let unknown = || {
         Error::failed(format!(
             "there is no mesh {mesh}, or the control plane is older than 0.5: run `ursactl upgrade check`"
         ))
     };
-    let survey: Survey<ZoneUpgrade> = typed(&client.find(path)?.ok_or_else(unknown)?)?;
+    let survey: ZoneReplies<ZoneUpgrade> = typed(&client.find(path)?.ok_or_else(unknown)?)?;
     let (mut table, mut ready, mut others) = (Table::new(["ZONE", "KIND", "NAME", "STATE"]).with_text(), 0, 0);
     for zone in &survey.zones {
         for (unit, state) in &zone.units {
             let (count, text) = match state {
-                State::Done => continue,
-                State::Outdated(target) => (&mut ready, format!("ready for {target}")),
-                State::Busy(how) => (&mut others, format!("switching: {how}")),
-                State::Blocked(why) | State::Failed(why) | State::Unstaged(why) => (&mut others, format!("not ready: {why}")),
+                UpgradeState::Done => continue,
+                UpgradeState::Outdated(target) => (&mut ready, format!("ready for {target}")),
+                UpgradeState::Busy(how) => (&mut others, format!("switching: {how}")),
+                UpgradeState::Blocked(why) | UpgradeState::Failed(why) | UpgradeState::Unstaged(why) => {
+                    (&mut others, format!("not ready: {why}"))
+                }
             };
             *count += 1;
             let kind = if is_machine(unit) { "machine" } else { "workload" };

@@ -1,6 +1,6 @@
 //! The part of `ursactl upgrade check` that validates every stored resource with the rules of this version.
-use ursa_ctl_client::client::Client;
-use ursa_ctl_client::error::{Exit, Result};
+use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::error::{FailureExitCode, Result};
 use ursa_model::{kind::ALL, labels::MANAGED_BY};
 
 use super::{hanging, list};
@@ -11,14 +11,14 @@ use crate::validation::violations;
 const MAX_SHOWN: usize = 50;
 
 /// Names the stored resources that this version would refuse as new writes, and the kinds that the user may not read.
-pub(super) fn report(client: &mut Client, shows_all: bool) -> Result<String> {
+pub(super) fn report(client: &mut BlockingClient, shows_all: bool) -> Result<String> {
     let (mut found, mut denied) = (Vec::new(), Vec::new());
     for &kind in ALL
         .iter()
         .filter(|kind| !kind.descriptor().internal && !kind.descriptor().read_only)
     {
         let resources = match list(client, &format!("/{}", kind.descriptor().path)) {
-            Err(error) if error.exit() == Exit::Denied => {
+            Err(error) if error.exit() == FailureExitCode::Denied => {
                 denied.push(kind.name());
                 continue;
             }

@@ -1,18 +1,18 @@
 //! Decides whether a Helm release may get this program's version, and moves its images to that version. It does no I/O.
 use serde_json::Value;
 use ursa_ctl_client::error::{Error, Result};
-use ursa_model::capabilities::Release as Version;
+use ursa_model::capabilities::UrsaRelease;
 
 use crate::clusters::helm::{Release, VERSION, values};
 use crate::clusters::waiting::require;
 
 /// Fails if the step from a version to this program's goes back, or skips a version. `what` names the part that runs it.
-pub(super) fn require_supported(what: &str, from: Version) -> Result<()> {
+pub(super) fn require_supported(what: &str, from: UrsaRelease) -> Result<()> {
     require(
-        from <= Version::CURRENT,
+        from <= UrsaRelease::CURRENT,
         format!("{what} runs {from}, and this ursactl is {VERSION}: use a newer ursactl, or see docs/operate/upgrade.md#downgrade"),
     )?;
-    match Version::all().find(|next| *next > from && *next < Version::CURRENT) {
+    match UrsaRelease::all().find(|next| *next > from && *next < UrsaRelease::CURRENT) {
         Some(next) => Err(Error::failed(format!(
             "{what} runs {from}, and an upgrade must not skip a version: first upgrade it to {next}, as the manual of {next} says"
         ))),
@@ -21,7 +21,7 @@ pub(super) fn require_supported(what: &str, from: Version) -> Result<()> {
 }
 
 /// Returns the version of a release's chart. Fails unless this program can upgrade it.
-pub(super) fn installed_version(release: &Release) -> Result<Version> {
+pub(super) fn installed_version(release: &Release) -> Result<UrsaRelease> {
     let (what, version) = (release.title(), &release.version);
     let from = version
         .parse()
@@ -29,7 +29,7 @@ pub(super) fn installed_version(release: &Release) -> Result<Version> {
     require_supported(&what, from)?;
     let patch = |version: &str| version.split(['.', '-', '+']).nth(2)?.parse::<u32>().ok();
     require(
-        from < Version::CURRENT || patch(version) <= patch(VERSION),
+        from < UrsaRelease::CURRENT || patch(version) <= patch(VERSION),
         format!("{what} runs {version}, and this ursactl is {VERSION}: use a newer ursactl"),
     )?;
     Ok(from)
@@ -91,13 +91,13 @@ mod tests {
 
     #[test]
     fn upgrade_takes_only_the_previous_version_and_earlier_patches() {
-        let earlier = Vec::from_iter(Version::all().rev().map(|version| format!("{version}.0")));
+        let earlier = Vec::from_iter(UrsaRelease::all().rev().map(|version| format!("{version}.0")));
         for (version, refusal) in [
             (VERSION, ""),
             (&earlier[0], ""),
             (&earlier[1], ""),
             (&earlier[2], "must not skip"),
-            (&format!("{}.99", Version::CURRENT), "newer ursactl"),
+            (&format!("{}.99", UrsaRelease::CURRENT), "newer ursactl"),
             ("99.0.0", "newer ursactl"),
             ("", "unknown version"),
         ] {

@@ -1,16 +1,16 @@
 use super::*;
 
 /// A machine with Kuma's user, and an SSH server at 2222.
-fn machine() -> (tempfile::TempDir, Machine) {
+fn machine() -> (tempfile::TempDir, MachineInspector) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("etc/ssh")).unwrap();
     std::fs::write(dir.path().join("etc/passwd"), "kuma-dp:x:5679:5679::/:/bin/false\n").unwrap();
     std::fs::write(dir.path().join("etc/ssh/sshd_config"), "Port 2222\n").unwrap();
-    let machine = Machine::at(dir.path());
+    let machine = MachineInspector::at(dir.path());
     (dir, machine)
 }
 
-fn resolve(yaml: &str) -> Result<Settings, String> {
+fn resolve(yaml: &str) -> Result<RulesetSettings, String> {
     let (dir, machine) = machine();
     let file = dir.path().join("redirect.yaml");
     std::fs::write(&file, yaml).unwrap();
@@ -64,7 +64,7 @@ fn user_of_the_sidecar_is_found_as_kuma_finds_it() {
         redirect_inbound: false,
         ..Config::default()
     };
-    assert_eq!(without.resolve(&Machine::at("/nowhere")), Err(Error::NoDefaultUser));
+    assert_eq!(without.resolve(&MachineInspector::at("/nowhere")), Err(Error::NoDefaultUser));
 }
 
 #[test]

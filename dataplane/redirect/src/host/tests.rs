@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 /// A fake machine whose files are in a temporary folder. It runs no real `nft` or `ip` commands.
 struct Fake {
     dir: tempfile::TempDir,
-    host: Host,
+    host: RedirectInstaller,
 }
 
 impl Fake {
@@ -23,13 +23,13 @@ impl Fake {
             std::fs::create_dir_all(path.join(file).parent().unwrap()).unwrap();
             std::fs::write(path.join(file), text).unwrap();
         }
-        let host = Host {
-            tools: Tools {
+        let host = RedirectInstaller {
+            tools: NetworkTools {
                 nft: path.join("nft"),
                 ip: path.join("ip"),
             },
-            machine: Machine::at(path),
-            files: Files::below(path.join("root")),
+            machine: MachineInspector::at(path),
+            files: SystemdFiles::below(path.join("root")),
         };
         Self { dir, host }
     }

@@ -1,9 +1,9 @@
 //! The sockets of this network namespace, from `/proc/net`. Source: Linux, `Documentation/networking/proc_net_tcp.rst`.
-use super::Machine;
+use super::MachineInspector;
 
 /// The transport protocol of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum SocketProtocol {
     /// TCP.
     Tcp,
     /// UDP.
@@ -28,12 +28,12 @@ const CLOSE: u8 = 7;
 const LISTEN: u8 = 10;
 
 impl Socket {
-    pub(super) fn is_listening(&self, protocol: Protocol) -> bool {
+    pub(super) fn is_listening(&self, protocol: SocketProtocol) -> bool {
         self.state
             == match protocol {
-                Protocol::Tcp => LISTEN,
+                SocketProtocol::Tcp => LISTEN,
                 // The kernel lists an unconnected UDP socket with the state `CLOSE`.
-                Protocol::Udp => CLOSE,
+                SocketProtocol::Udp => CLOSE,
             }
     }
 
@@ -69,10 +69,10 @@ fn is_loopback(address: &str) -> bool {
     }
 }
 
-pub(super) fn all(machine: &Machine, protocol: Protocol) -> Vec<Socket> {
+pub(super) fn all(machine: &MachineInspector, protocol: SocketProtocol) -> Vec<Socket> {
     let files = match protocol {
-        Protocol::Tcp => ["proc/net/tcp", "proc/net/tcp6"],
-        Protocol::Udp => ["proc/net/udp", "proc/net/udp6"],
+        SocketProtocol::Tcp => ["proc/net/tcp", "proc/net/tcp6"],
+        SocketProtocol::Udp => ["proc/net/udp", "proc/net/udp6"],
     };
     let texts = files.map(|file| machine.read(file));
     texts.iter().flat_map(|text| text.lines().filter_map(Socket::parse)).collect()

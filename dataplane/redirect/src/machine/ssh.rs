@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::{Machine, Protocol, sockets};
+use super::{MachineInspector, SocketProtocol, sockets};
 
 const SERVERS: [&str; 2] = ["sshd", "dropbear"];
 const UNIT_FOLDERS: [&str; 5] = [
@@ -18,7 +18,7 @@ const UNIT_FOLDERS: [&str; 5] = [
 ];
 const SOCKET_UNITS: [&str; 2] = ["ssh.socket", "sshd.socket"];
 
-pub(super) fn ports(machine: &Machine) -> BTreeSet<u16> {
+pub(super) fn ports(machine: &MachineInspector) -> BTreeSet<u16> {
     let mut ports = listening(machine);
     let configs = [machine.read("etc/ssh/sshd_config")].into_iter();
     for text in configs.chain(below(machine, "etc/ssh/sshd_config.d")) {
@@ -35,7 +35,7 @@ pub(super) fn ports(machine: &Machine) -> BTreeSet<u16> {
 }
 
 /// The texts of the `.conf` files in a folder.
-fn below(machine: &Machine, folder: &str) -> Vec<String> {
+fn below(machine: &MachineInspector, folder: &str) -> Vec<String> {
     let entries = std::fs::read_dir(machine.root.join(folder)).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     let configs = paths.filter(|path| path.extension().is_some_and(|extension| extension == "conf"));
@@ -70,11 +70,11 @@ fn port_of(address: &str) -> Option<u16> {
 
 /// Returns the ports on which running SSH servers listen. Skips sockets on the loopback interface, because those belong to SSH port
 /// forwarding.
-fn listening(machine: &Machine) -> BTreeSet<u16> {
-    let sockets = sockets::all(machine, Protocol::Tcp);
+fn listening(machine: &MachineInspector) -> BTreeSet<u16> {
+    let sockets = sockets::all(machine, SocketProtocol::Tcp);
     let open = sockets
         .iter()
-        .filter(|socket| socket.is_listening(Protocol::Tcp) && !socket.is_local);
+        .filter(|socket| socket.is_listening(SocketProtocol::Tcp) && !socket.is_local);
     let open: Vec<_> = open.collect();
     let processes = std::fs::read_dir(machine.root.join("proc")).into_iter().flatten().flatten();
     let mut ports = BTreeSet::new();

@@ -1,13 +1,13 @@
 use super::*;
 
-fn machine(files: &[(&str, &str)]) -> (tempfile::TempDir, Machine) {
+fn machine(files: &[(&str, &str)]) -> (tempfile::TempDir, MachineInspector) {
     let dir = tempfile::tempdir().unwrap();
     for (path, text) in files {
         let path = dir.path().join(path);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     }
-    let machine = Machine::at(dir.path());
+    let machine = MachineInspector::at(dir.path());
     (dir, machine)
 }
 
@@ -48,8 +48,8 @@ fn connections_of_the_sidecar_are_counted() {
     let (_dir, machine) = machine(&[("proc/net/tcp", TCP)]);
     assert_eq!(machine.connections(&[15001, 15006].into()), 1);
     assert_eq!(machine.connections(&[15006].into()), 0);
-    assert!(machine.listens(Protocol::Tcp, 2222) && !machine.listens(Protocol::Tcp, 15001));
-    assert!(!machine.listens(Protocol::Udp, 2222));
+    assert!(machine.listens(SocketProtocol::Tcp, 2222) && !machine.listens(SocketProtocol::Tcp, 15001));
+    assert!(!machine.listens(SocketProtocol::Udp, 2222));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn users_and_nameservers_are_read() {
         machine.nameservers(),
         ["10.0.0.2", "fe80::1"].map(|address| address.parse::<IpAddr>().unwrap())
     );
-    assert_eq!(Machine::at("/nowhere").nameservers(), [IpAddr::from([127, 0, 0, 1])]);
+    assert_eq!(MachineInspector::at("/nowhere").nameservers(), [IpAddr::from([127, 0, 0, 1])]);
 }
 
 #[test]
@@ -99,5 +99,5 @@ fn addresses_and_routes_are_read() {
     assert_eq!(both.routed(), BTreeSet::new());
     assert!(both.has_passthrough6() && !both.lacks_ipv4());
     // A machine whose network is not up yet does not count as IPv6-only.
-    assert!(!Machine::at("/nowhere").lacks_ipv4());
+    assert!(!MachineInspector::at("/nowhere").lacks_ipv4());
 }

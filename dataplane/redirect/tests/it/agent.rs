@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use ursa_redirect::Command;
+use ursa_redirect::TransparentProxyCommand;
 
 /// The environment variable with the helper's task, as a JSON list.
 pub const TASK: &str = "URSA_REDIRECT_TASK";
@@ -19,7 +19,7 @@ const SHORT: Duration = Duration::from_millis(300);
 #[derive(Parser)]
 struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: TransparentProxyCommand,
 }
 
 #[test]

@@ -1,16 +1,16 @@
 //! Tests of the table's answers to DNS queries.
-use ursa_proxy::control_plane::NameRecord;
+use ursa_proxy::control_plane::DnsRecord;
 
 use super::*;
 
 const BACKEND: &str = "backend.svc.mesh.local.";
 
-fn names(records: &[(&str, &[&str])]) -> Names {
-    let records = records.iter().map(|(name, ips)| NameRecord {
+fn names(records: &[(&str, &[&str])]) -> DnsTable {
+    let records = records.iter().map(|(name, ips)| DnsRecord {
         name: (*name).to_owned(),
         ips: ips.iter().map(|ip| ip.parse().unwrap()).collect(),
     });
-    Names {
+    DnsTable {
         partial: false,
         ttl: 30,
         records: records.collect(),
@@ -229,7 +229,7 @@ fn malformed_queries_do_not_panic() {
 
 #[test]
 fn partial_table_asks_the_zone_for_the_parent_of_a_name() {
-    let table = Table::new(&Names {
+    let table = Table::new(&DnsTable {
         partial: true,
         ..names(&[("etcd-0.etcd.svc.mesh.local", &["241.0.0.1"])])
     });
@@ -242,7 +242,7 @@ fn partial_table_asks_the_zone_for_the_parent_of_a_name() {
 
 #[test]
 fn partial_table_denies_service_records_without_the_zone() {
-    let table = Table::new(&Names {
+    let table = Table::new(&DnsTable {
         partial: true,
         ..names(&[("backend.svc.mesh.local", &["241.0.0.1"])])
     });

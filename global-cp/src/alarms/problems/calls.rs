@@ -2,30 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ursa_api::alarms::Severity;
+use ursa_api::alarms::AlarmSeverity;
 use ursa_diagnosis::{
-    Subject as About, check,
-    incident::{Blame, Incident},
+    FindingSubject, check,
+    incident::{IncidentCauseKind, TrafficIncident},
     listed,
     services::ServiceHealth,
 };
 use ursa_model::Timestamp;
-use ursa_traffic::{Callee, detector};
+use ursa_traffic::{CalledServicePort, detector};
 
 use super::{CALLS, Problem, Source, Subject, Trigger};
 
 /// Joins the confirmed incidents into one problem for each root cause: an ingress, a change, or a service.
-pub(in crate::alarms) fn of_calls(incidents: &[Incident], services: &[ServiceHealth]) -> Vec<Problem> {
-    let own_root = |Incident { alarm, blame, .. }: &Incident| match (blame, &alarm.cause) {
-        (Blame::Ingress, _) => Subject::ingress(&alarm.service.zone),
-        (Blame::Change, Some(cause)) => Subject::of(&["change", &cause.revision.zone, &cause.revision.revision.to_string()]),
+pub(in crate::alarms) fn of_calls(incidents: &[TrafficIncident], services: &[ServiceHealth]) -> Vec<Problem> {
+    let own_root = |TrafficIncident { alarm, blame, .. }: &TrafficIncident| match (blame, &alarm.cause) {
+        (IncidentCauseKind::Ingress, _) => Subject::ingress(&alarm.service.zone),
+        (IncidentCauseKind::Change, Some(cause)) => Subject::of(&["change", &cause.revision.zone, &cause.revision.revision.to_string()]),
         _ => Subject::service(&alarm.mesh, &alarm.service),
     };
     let confirmed = incidents.iter().filter(|incident| incident.alarm.certain);
     let (causes, consequences): (Vec<_>, Vec<_>) = confirmed.partition(|incident| incident.root.is_none());
-    let (mut groups, mut roots) = (BTreeMap::<Subject, Vec<&Incident>>::new(), BTreeMap::new());
+    let (mut groups, mut roots) = (BTreeMap::<Subject, Vec<&TrafficIncident>>::new(), BTreeMap::new());
     for incident in causes.into_iter().chain(consequences) {
-        let subject = |service: &Callee| Subject::service(&incident.alarm.mesh, service);
+        let subject = |service: &CalledServicePort| Subject::service(&incident.alarm.mesh, service);
         let root = match incident.root.as_ref().map(subject) {
             Some(called) => roots.get(&called).copied().unwrap_or(called),
             None => own_root(incident),
@@ -34,7 +34,7 @@ pub(in crate::alarms) fn of_calls(incidents: &[Incident], services: &[ServiceHea
         groups.entry(root).or_default().push(incident);
     }
     let workloads: BTreeMap<_, _> = services.iter().map(|one| ((&one.mesh, &one.service), &one.workloads)).collect();
-    let problem = |(root, mut group): (Subject, Vec<&Incident>)| {
+    let problem = |(root, mut group): (Subject, Vec<&TrafficIncident>)| {
         group.sort_by_key(|incident| (!incident.is_acute(), incident.root.is_some(), incident.alarm.what));
         let mut problem = of_group(root, &group)?;
         for incident in group {
@@ -54,15 +54,15 @@ pub(in crate::alarms) fn of_calls(incidents: &[Incident], services: &[ServiceHea
 }
 
 /// Describes incidents that have one root cause. The first is the worst of those nearest to that cause.
-fn of_group(root: Subject, group: &[&Incident]) -> Option<Problem> {
+fn of_group(root: Subject, group: &[&TrafficIncident]) -> Option<Problem> {
     let first = group.first()?;
-    let is_slow = group.iter().all(|incident| incident.alarm.what == detector::Kind::Slow);
-    let severity = if is_slow { Severity::Warning } else { Severity::Critical };
+    let is_slow = group.iter().all(|incident| incident.alarm.what == detector::AlarmKind::Slow);
+    let severity = if is_slow { AlarmSeverity::Warning } else { AlarmSeverity::Critical };
     let service = first.root.as_ref().unwrap_or(&first.alarm.service);
     let page = ["map", "faults"];
     let mut problem = Problem::new(CALLS, severity, root, &first.summary, &first.advice).at(&first.alarm.mesh, &service.zone, &page);
-    let mut affected: BTreeSet<&Callee> = group.iter().flat_map(|incident| incident.services()).collect();
-    if first.blame != Blame::Ingress {
+    let mut affected: BTreeSet<&CalledServicePort> = group.iter().flat_map(|incident| incident.services()).collect();
+    if first.blame != IncidentCauseKind::Ingress {
         (problem.description.namespace, problem.description.service) = (service.namespace.clone(), service.name.clone());
         affected.remove(&first.alarm.service);
     }
@@ -95,10 +95,10 @@ fn of_group(root: Subject, group: &[&Incident]) -> Option<Problem> {
     let has_cause = group.iter().any(|incident| incident.root.is_none());
     let nearest = Vec::from_iter(group.iter().filter(|incident| incident.root.is_none() == has_cause));
     problem.baselines = nearest.iter().flat_map(|incident| incident.baselines()).collect();
-    if first.blame != Blame::Ingress {
+    if first.blame != IncidentCauseKind::Ingress {
         let causes = nearest
             .iter()
-            .map(|one| About::service(&one.alarm.mesh, one.root.as_ref().unwrap_or(&one.alarm.service)));
+            .map(|one| FindingSubject::service(&one.alarm.mesh, one.root.as_ref().unwrap_or(&one.alarm.service)));
         problem.causes = causes.collect();
     }
     Some(problem)

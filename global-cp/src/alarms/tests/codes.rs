@@ -4,71 +4,86 @@ use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
 use ursa_api::deletions::{HeldResource, HeldResources};
 use ursa_diagnosis::{
-    Code, LostProxy, Sent,
-    check::{Check, of_record, tokens},
+    AlarmTrigger, FindingCode, LostProxy,
+    check::{NamedCheckResult, of_record, tokens},
 };
 use ursa_model::{
     Kind, Timestamp,
-    kind::{rollout::Phase, secret},
+    kind::{rollout::RolloutPhase, secret},
     labels,
     proxy_faults::LATENCY_UNMEASURED,
     relay::RELAY,
 };
 use ursa_state::{
-    events::{self, Event},
-    records::{RecordKind, Unreadable},
+    events::{self, StoredEvent},
+    records::{RecordKind, UnreadableRecord},
 };
-use ursa_traffic::{Callee, Counts, Reason, Report, Window, ledger::Source, monitor::Monitor, report::Cluster};
+use ursa_traffic::{
+    CallCounts, CalledServicePort, Reason, TrafficReport, TrafficWindow, ledger::ReportingProxy, monitor::TrafficMonitor,
+    report::ClusterTraffic,
+};
 
 use super::{Chat, Ledger, MAX_OPEN, NOTHING, Observation, installation::Installation, messages};
 
 /// The codes whose checks are part of the zone's program. They reach a receiver as its `deletions` do.
-const OF_ZONE_PROGRAM: [Code; 4] = [Code::VirtualIps, Code::Kubernetes, Code::WebhooksUnreachable, Code::TokenBinding];
+const OF_ZONE_PROGRAM: [FindingCode; 4] = [
+    FindingCode::VirtualIps,
+    FindingCode::Kubernetes,
+    FindingCode::WebhooksUnreachable,
+    FindingCode::TokenBinding,
+];
 
 impl Installation {
     /// Lets `web` call `pay` well for 40 seconds, and then for 20 with this status and latency.
     fn call(&mut self, status: u16, milliseconds: f64) {
-        let (mut ledger, mut monitor, mut source) = (ursa_traffic::Ledger::default(), Monitor::default(), Source::default());
+        let (mut ledger, mut monitor, mut source) = (
+            ursa_traffic::TrafficCounters::default(),
+            TrafficMonitor::default(),
+            ReportingProxy::default(),
+        );
         (source.caller.zone, source.caller.workload) = ("east".to_owned(), "web".to_owned());
-        let pay: Callee = serde_json::from_value(json!({"type": "MeshService", "zone": "east", "name": "pay", "port": "80"})).unwrap();
+        let pay: CalledServicePort =
+            serde_json::from_value(json!({"type": "MeshService", "zone": "east", "name": "pay", "port": "80"})).unwrap();
         let until = self.evidence.now.0 / 2000 * 2;
         for now in (until - 60..=until).step_by(2) {
             let (status, milliseconds) = if now + 20 > until { (status, milliseconds) } else { (200, 5.0) };
             let [status_4xx, status_5xx] = [4, 5].map(|class| if status / 100 == class { 20 } else { 0 });
-            let mut counts = Counts {
+            let mut counts = CallCounts {
                 requests: 20,
                 status_4xx,
                 status_5xx,
-                ..Counts::default()
+                ..CallCounts::default()
             };
             counts.add_reason(Reason::Status(status), status_4xx + status_5xx);
             counts.latency.count(milliseconds, 20);
-            let clusters = vec![Cluster {
+            let clusters = vec![ClusterTraffic {
                 counts,
-                ..Cluster::default()
+                ..ClusterTraffic::default()
             }];
-            let report = Report {
+            let report = TrafficReport {
                 mesh: "default".to_owned(),
                 number: now,
                 clusters,
-                ..Report::default()
+                ..TrafficReport::default()
             };
             ledger.take(now, &source, &report, |_| Some(pay.clone()));
             monitor.check_outages(now, &ledger);
         }
         let findings = Some(monitor.findings(until, &ledger, |_| true, |_, _| Vec::new()));
-        self.evidence.findings = vec![Window {
+        self.evidence.findings = vec![TrafficWindow {
             zone: "east".to_owned(),
             until,
             findings,
-            ..Window::default()
+            ..TrafficWindow::default()
         }];
     }
 
-    fn event(&mut self, reason: events::Reason, subject: events::Subject) {
-        self.evidence
-            .object_events
-            .push(Event::new(1, 1, events::Report::new(reason, subject, "why").in_zone("east")));
+    fn event(&mut self, reason: events::EventReason, subject: events::EventSubject) {
+        self.evidence.object_events.push(StoredEvent::new(
+            1,
+            1,
+            events::NewEvent::new(reason, subject, "why").in_zone("east"),
+        ));
     }
 
     /// Sets one field of the status of a leading global node.
@@ -87,19 +102,19 @@ fn expiring_ca() -> String {
         .cert_pem
 }
 
-fn with_fault(code: Code) -> Observation {
+fn with_fault(code: FindingCode) -> Observation {
     let mut all = Installation::new();
     let web = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "web"}});
     match code {
-        Code::CallsFail => all.call(500, 5.0),
-        Code::CallsDenied => all.call(403, 5.0),
-        Code::CallsSlow => all.call(200, 900.0),
-        Code::ZoneOffline => all.put(Kind::Zone, "west", &[], json!({})),
-        Code::IngressDown => {
+        FindingCode::CallsFail => all.call(500, 5.0),
+        FindingCode::CallsDenied => all.call(403, 5.0),
+        FindingCode::CallsSlow => all.call(200, 900.0),
+        FindingCode::ZoneOffline => all.put(Kind::Zone, "west", &[], json!({})),
+        FindingCode::IngressDown => {
             all.proxy("gate", &[(labels::LISTENER_ZONE_INGRESS, "enabled")]);
             all.disconnect("gate");
         }
-        Code::HiddenZones | Code::PlainText => {
+        FindingCode::HiddenZones | FindingCode::PlainText => {
             all.put(
                 Kind::MeshZoneAddress,
                 "gate",
@@ -108,7 +123,7 @@ fn with_fault(code: Code) -> Observation {
             );
             all.put(Kind::MeshTLS, "open", &[], json!({"rules": [{"default": {"mode": "Permissive"}}]}));
         }
-        Code::Deletions => {
+        FindingCode::Deletions => {
             let items = vec![HeldResource {
                 kind: Kind::MeshTrafficPermission.name().to_owned(),
                 ..HeldResource::default()
@@ -120,22 +135,22 @@ fn with_fault(code: Code) -> Observation {
                 ..HeldResources::default()
             });
         }
-        Code::ProxiesCutOff => ["web", "pay"].into_iter().for_each(|proxy| all.disconnect(proxy)),
-        Code::ProxiesOffline => all.disconnect("pay"),
-        Code::ProxiesBehind => all.insight("pay", "ursaBehind", json!({"since": "", "cause": "refused", "message": "why"})),
-        Code::HotRestarts => all.proxy("pay", &[LATENCY_UNMEASURED]),
-        Code::Webhooks => all.event(events::Reason::WebhooksMissing, events::Subject::zone("east")),
-        Code::Objects => all.event(
-            events::Reason::ObjectInvalid,
-            events::Subject::named(Kind::MeshTLS, "default", "shop/a"),
+        FindingCode::ProxiesCutOff => ["web", "pay"].into_iter().for_each(|proxy| all.disconnect(proxy)),
+        FindingCode::ProxiesOffline => all.disconnect("pay"),
+        FindingCode::ProxiesBehind => all.insight("pay", "ursaBehind", json!({"since": "", "cause": "refused", "message": "why"})),
+        FindingCode::HotRestarts => all.proxy("pay", &[LATENCY_UNMEASURED]),
+        FindingCode::Webhooks => all.event(events::EventReason::WebhooksMissing, events::EventSubject::zone("east")),
+        FindingCode::Objects => all.event(
+            events::EventReason::ObjectInvalid,
+            events::EventSubject::named(Kind::MeshTLS, "default", "shop/a"),
         ),
-        Code::Guards => all.put(
+        FindingCode::Guards => all.put(
             Kind::MeshPassthrough,
             "shut",
             &[],
             json!({"targetRef": web, "default": {"passthroughMode": "None"}}),
         ),
-        Code::Authorization => {
+        FindingCode::Authorization => {
             let pay = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "pay"}, "port": 80});
             let ask = json!({"externalAuth": {"backendRef": pay, "protocol": "GRPC", "failOpen": true}});
             all.put(
@@ -145,55 +160,55 @@ fn with_fault(code: Code) -> Observation {
                 json!({"targetRef": web, "rules": [{"default": ask}]}),
             );
         }
-        Code::RolledBack => all.put(Kind::Rollout, "bad", &[], json!({"status": {"phase": Phase::TakenBack}})),
-        Code::Identities => all.put(
+        FindingCode::RolledBack => all.put(Kind::Rollout, "bad", &[], json!({"status": {"phase": RolloutPhase::TakenBack}})),
+        FindingCode::Identities => all.put(
             Kind::MeshIdentity,
             "other",
             &[],
             json!({"status": {"conditions": [{"status": "False"}]}}),
         ),
-        Code::Authorities => all.put(
+        FindingCode::Authorities => all.put(
             Kind::MeshTrust,
             "old",
             &[],
             json!({"caBundles": [{"pem": {"value": expiring_ca()}}]}),
         ),
-        Code::Ca => all.global.ca_pem = expiring_ca(),
-        Code::Certificate => all.node("certificateEnds", json!(1)),
-        Code::Tokens => all
+        FindingCode::Ca => all.global.ca_pem = expiring_ca(),
+        FindingCode::Certificate => all.node("certificateEnds", json!(1)),
+        FindingCode::Tokens => all
             .zone
             .more
-            .extend(Check::all("tokens", tokens::findings(&[Default::default()], 1))),
-        Code::ZoneSecrets => all.put(
+            .extend(NamedCheckResult::all("tokens", tokens::findings(&[Default::default()], 1))),
+        FindingCode::ZoneSecrets => all.put(
             Kind::Secret,
             "dataplane-token-signing-key-default-1",
             &[(secret::PRIVATE_KEY, secret::GLOBAL_ONLY)],
             json!({}),
         ),
-        Code::DisclosedSecrets => all.put(
+        FindingCode::DisclosedSecrets => all.put(
             Kind::Secret,
             "key",
             &[(labels::ORIGIN, "global"), ("ursa.io/zones", "west")],
             json!({}),
         ),
-        Code::Leader => all.node("quorum", json!(false)),
-        Code::Members => all.node("members", json!([{"id": 2}])),
-        Code::Store => return Observation::of_store(1, Some("it has no quorum")),
-        Code::Records => {
+        FindingCode::Leader => all.node("quorum", json!(false)),
+        FindingCode::Members => all.node("members", json!([{"id": 2}])),
+        FindingCode::Store => return Observation::of_store(1, Some("it has no quorum")),
+        FindingCode::Records => {
             let (kind, name) = (RecordKind::Recovery, "ursa-recovery".to_owned());
             all.zone
                 .more
-                .extend(Check::all("records", vec![of_record(&Unreadable { kind, name })]));
+                .extend(NamedCheckResult::all("records", vec![of_record(&UnreadableRecord { kind, name })]));
         }
-        Code::Disk => all.node("diskFreeBytes", json!(0)),
-        Code::Notifications => {
+        FindingCode::Disk => all.node("diskFreeBytes", json!(0)),
+        FindingCode::Notifications => {
             let mut ledger = Ledger::default();
             ledger.failures.insert("pager".to_owned(), "it does not answer".to_owned());
             all.global
                 .more
-                .extend(Check::all("notifications", crate::alarms::failing_receivers(Ok(ledger))));
+                .extend(NamedCheckResult::all("notifications", crate::alarms::failing_receivers(Ok(ledger))));
         }
-        Code::TooMany => (0..=MAX_OPEN).for_each(|number| all.put(Kind::Zone, &format!("zone-{number}"), &[], json!({}))),
+        FindingCode::TooMany => (0..=MAX_OPEN).for_each(|number| all.put(Kind::Zone, &format!("zone-{number}"), &[], json!({}))),
         _ => {}
     }
     all.observe()
@@ -203,9 +218,9 @@ fn with_fault(code: Code) -> Observation {
 fn every_finding_code_reaches_a_receiver_or_is_exempt() {
     assert_eq!(Chat::new().during(150, &Installation::new().observe()), NOTHING);
     let mut missed = Vec::new();
-    for code in Code::ALL
+    for code in FindingCode::ALL
         .iter()
-        .filter(|code| !matches!(code.sent(), Sent::Never(_)) && !OF_ZONE_PROGRAM.contains(code))
+        .filter(|code| !matches!(code.sent(), AlarmTrigger::Never(_)) && !OF_ZONE_PROGRAM.contains(code))
     {
         let mut chat = Chat::new();
         let sent = chat.during(150, &with_fault(*code));

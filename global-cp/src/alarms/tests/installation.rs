@@ -2,15 +2,18 @@
 
 use serde_json::{Value, json};
 use ursa_diagnosis::{
-    Evidence,
+    IncidentEvidence,
     check::{
         self, ZoneChecks,
-        plane::{self, PlaneState},
+        plane::{self, SelfCheckInput},
     },
 };
-use ursa_model::{Kind, ResourceKey, Scope, Timestamp, labels};
-use ursa_questions::survey::Survey;
-use ursa_state::{Catalog, Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State, observed};
+use ursa_model::{Kind, KindScope, ResourceKey, Timestamp, labels};
+use ursa_questions::survey::ZoneReplies;
+use ursa_state::{
+    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
+    observed,
+};
 
 use crate::alarms::problems::Observation;
 
@@ -18,16 +21,16 @@ const EARLIER: &str = "2020-01-01T00:00:00Z";
 
 /// A healthy global control plane, and its zone `east` with the services `web` and `pay`.
 pub(super) struct Installation {
-    state: State,
-    observed: Observed,
-    pub(super) evidence: Evidence,
-    pub(super) global: PlaneState,
-    pub(super) zone: PlaneState,
+    state: StoreState,
+    observed: ObservedTier,
+    pub(super) evidence: IncidentEvidence,
+    pub(super) global: SelfCheckInput,
+    pub(super) zone: SelfCheckInput,
 }
 
-fn catalog(state: &State, observed: &Observed) -> Catalog {
-    Catalog {
-        role: Role::Global,
+fn catalog(state: &StoreState, observed: &ObservedTier) -> ResourceCatalog {
+    ResourceCatalog {
+        role: ControlPlaneRole::Global,
         durable: state.view().clone(),
         observed: observed.view(),
     }
@@ -35,13 +38,13 @@ fn catalog(state: &State, observed: &Observed) -> Catalog {
 
 impl Installation {
     pub(super) fn new() -> Self {
-        let (state, observed) = (State::default(), Observed::default());
+        let (state, observed) = (StoreState::default(), ObservedTier::default());
         let mut new = Self {
-            evidence: Evidence::new(catalog(&state, &observed), None, None, Timestamp::now()),
+            evidence: IncidentEvidence::new(catalog(&state, &observed), None, None, Timestamp::now()),
             state,
             observed,
-            global: PlaneState::default(),
-            zone: PlaneState::default(),
+            global: SelfCheckInput::default(),
+            zone: SelfCheckInput::default(),
         };
         new.put(Kind::Mesh, "default", &[], json!({}));
         new.put(Kind::Zone, "east", &[], json!({}));
@@ -78,13 +81,22 @@ impl Installation {
 
     /// Stores a resource. A field `status` of `spec` becomes its status.
     pub(super) fn put(&mut self, kind: Kind, name: &str, labels: &[(&str, &str)], mut spec: Value) {
-        let key = ResourceKey::new(kind, if kind.descriptor().scope == Scope::Mesh { "default" } else { "" }, name).unwrap();
+        let key = ResourceKey::new(
+            kind,
+            if kind.descriptor().scope == KindScope::Mesh {
+                "default"
+            } else {
+                ""
+            },
+            name,
+        )
+        .unwrap();
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let (status, now) = (spec.as_object_mut().unwrap().remove("status"), self.evidence.now);
         if [Kind::Dataplane, Kind::DataplaneInsight, Kind::ZoneInsight].contains(&kind) {
             self.observed.apply(
                 now,
-                [observed::Observation::Put {
+                [observed::ObservedChange::Put {
                     key,
                     labels,
                     spec: spec.into(),
@@ -95,17 +107,17 @@ impl Installation {
         } else {
             let (index, put) = (
                 self.state.applied_index() + 1,
-                Put {
+                PutOp {
                     key,
                     labels,
                     spec,
                     status,
                     owner: None,
-                    expect: Expect::Any,
+                    expect: WritePrecondition::Any,
                 },
             );
-            let set = Changeset::atomic(RequestId(index.into()), now, vec![Op::Put(put)]);
-            assert!(self.state.apply(index, &Command::Change(set)).rejected.is_none());
+            let set = Changeset::atomic(RequestId(index.into()), now, vec![WriteOp::Put(put)]);
+            assert!(self.state.apply(index, &StoreCommand::Change(set)).rejected.is_none());
         }
         self.evidence.catalog = catalog(&self.state, &self.observed);
     }
@@ -136,7 +148,7 @@ impl Installation {
 
     /// Runs the checks of the zone and of the global control plane.
     pub(super) fn observe(&self) -> Observation {
-        let in_zone = Evidence {
+        let in_zone = IncidentEvidence {
             here: Some("east".to_owned()),
             ..self.evidence.clone()
         };
@@ -150,7 +162,7 @@ impl Installation {
         Observation::of(
             &self.evidence,
             &self.global,
-            &Survey {
+            &ZoneReplies {
                 zones,
                 missing: Vec::new(),
             },

@@ -1,7 +1,7 @@
 //! Tests which services a silence and a receiver name, and who may silence them.
 
 use serde_json::json;
-use ursa_model::kind::access_role::{AccessRole, Action};
+use ursa_model::kind::access_role::{AccessRole, RequestedAction};
 
 use super::{Selector, installation::Installation};
 use crate::alarms::silences::SilenceRequest;
@@ -38,7 +38,7 @@ fn only_a_role_that_may_change_a_service_silences_it() {
     ] {
         let role: AccessRole = serde_json::from_value(json!({"rules": [rule]})).unwrap();
         assert_eq!(
-            ["pay", ""].map(|name| role.allows(&Action::on_alarms("default", name))),
+            ["pay", ""].map(|name| role.allows(&RequestedAction::on_alarms("default", name))),
             allowed,
             "{rule}"
         );

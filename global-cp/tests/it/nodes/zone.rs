@@ -3,47 +3,47 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
-use ursa_plane::Plane;
-use ursa_questions::question::{Answer, NoAnswer, Question, Respondent};
+use ursa_plane::ControlPlane;
+use ursa_questions::question::{DiagnosticQuery, QueryError, QueryHandler, ReplyFuture};
 use ursa_runtime::{
-    Stages,
-    tasks::{OnExit, Tasks},
+    PropagationLog,
+    tasks::{OnExit, TaskGroup},
 };
-use ursa_state::{Changeset, Expect, Observed, Op, Put, RequestId, Role};
+use ursa_state::{Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, WriteOp, WritePrecondition};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
-use ursa_sync::{ClientConfig, ClientParts, Deletions, KdsClient, Metrics, client::Token};
+use ursa_sync::{ClientConfig, ClientParts, DeletionRegistry, KdsClient, SyncMetrics, client::ZoneTokenSource};
 
 /// A fake that answers each query about a proxy. The response contains the query itself and the name that the proxy has in its zone.
 struct Echo;
 
-impl Respondent for Echo {
-    fn ask(&self, dataplane: &Resource, question: Question) -> Answer {
+impl QueryHandler for Echo {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
         let answer = json!({"proxy": dataplane.name(), "question": question}).to_string();
-        let answer: Result<bytes::Bytes, NoAnswer> = Ok(answer.into());
+        let answer: Result<bytes::Bytes, QueryError> = Ok(answer.into());
         Box::pin(std::future::ready(answer))
     }
 }
 
 pub struct Zone {
     pub store: Store,
-    pub deletions: Deletions,
-    plane: Plane,
-    tasks: Tasks,
+    pub deletions: DeletionRegistry,
+    plane: ControlPlane,
+    tasks: TaskGroup,
 }
 
 impl Zone {
     /// Starts the zone `east` and connects it to these addresses.
     pub async fn connect(dir: &Path, addresses: Vec<String>, ca_pem: String) -> Self {
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let store = Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await.unwrap();
-        let plane = Plane::new(Role::Zone, store.clone(), Observed::default());
+        let plane = ControlPlane::new(ControlPlaneRole::Zone, store.clone(), ObservedTier::default());
         let config = ClientConfig {
             zone: "east".parse().unwrap(),
             instance_id: "east-1".to_owned(),
             version: "3.0.0".to_owned(),
             addresses,
             ca_pem: Some(ca_pem),
-            token: Token::None,
+            token: ZoneTokenSource::None,
             display_config: r#"{"store":{"type":"raft"}}"#.to_owned(),
             keepalive: Duration::from_secs(20),
             compress: false,
@@ -51,8 +51,8 @@ impl Zone {
         let parts = ClientParts {
             source: plane.source(),
             sink: Arc::new(plane.clone()),
-            stages: Stages::new(16),
-            metrics: Metrics::default(),
+            stages: PropagationLog::new(16),
+            metrics: SyncMetrics::default(),
         };
         let (client, _) = KdsClient::new(config, parts).unwrap();
         client.answer_questions(Arc::new(Echo));
@@ -90,15 +90,15 @@ impl Zone {
 
     async fn put(&self, kind: Kind, name: &str, spec: Value) {
         let labels = [("kuma.io/origin", "zone"), ("kuma.io/zone", "east"), ("kuma.io/mesh", "default")];
-        let put = Put {
+        let put = PutOp {
             key: ResourceKey::new(kind, "default", name).unwrap(),
             labels: labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect(),
             spec,
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
-        let set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), vec![Op::Put(put)]);
+        let set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), vec![WriteOp::Put(put)]);
         assert!(self.plane.propose(set).await.unwrap().rejected.is_none());
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::from_value;
 use ursa_model::{
-    Kind, Violations,
+    FieldViolations, Kind,
     kind::{
         mesh_identity::MeshIdentity,
         mesh_trust::MeshTrust,
@@ -10,9 +10,9 @@ use ursa_model::{
     },
     name::is_dns1035_label,
 };
-use ursa_pki::token::{Family, VerifyingKey};
+use ursa_pki::token::{TokenSecretFamily, VerifyingKey};
 
-use super::{Candidate, label_field};
+use super::{CandidateResource, label_field};
 
 /// Maximum number of zones to which a secret can be limited.
 const MAX_ZONES: usize = 256;
@@ -23,16 +23,16 @@ pub fn holds_credentials(kind: Kind, mesh: &str, name: &str) -> bool {
 }
 
 /// If the secret is used to sign or revoke tokens, returns which tokens it is for.
-pub fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<Family> {
+pub fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<TokenSecretFamily> {
     match kind {
-        Kind::Secret => Family::of_mesh(mesh, name),
-        Kind::GlobalSecret => Family::of_global(name),
+        Kind::Secret => TokenSecretFamily::of_mesh(mesh, name),
+        Kind::GlobalSecret => TokenSecretFamily::of_global(name),
         _ => None,
     }
 }
 
 /// Validates a secret that holds a token signing key or a token revocation list, and the zones of any secret.
-pub(super) fn check_token_secret(candidate: &Candidate<'_>, found: &mut Violations) {
+pub(super) fn check_token_secret(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
     if let Some(family) = token_family(candidate.kind, candidate.mesh, candidate.name)
         // Skip a secret without data, because its parser has already reported that error.
         && let Some(content) = from_value::<Secret>(candidate.spec.clone()).ok().and_then(|secret| secret.bytes())
@@ -46,7 +46,7 @@ pub(super) fn check_token_secret(candidate: &Candidate<'_>, found: &mut Violatio
 }
 
 /// Validates the label that limits a secret to some zones.
-fn check_zones(candidate: &Candidate<'_>, found: &mut Violations) {
+fn check_zones(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
     let Some(zones) = secret::zones(candidate.labels) else { return };
     let field = label_field(secret::ZONES);
     if !matches!(candidate.kind, Kind::Secret | Kind::GlobalSecret) {
@@ -66,7 +66,7 @@ fn check_zones(candidate: &Candidate<'_>, found: &mut Violations) {
 
 /// Validates the CAs in a resource. Envoy accepts no peer if a MeshTrust has no self-signed certificate, and a proxy serves nothing if its
 /// CA cannot issue certificates.
-pub(super) fn check_certificates(candidate: &Candidate<'_>, found: &mut Violations) {
+pub(super) fn check_certificates(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
     match candidate.kind {
         Kind::MeshTrust => {
             if let Ok(trust) = from_value::<MeshTrust>(candidate.spec.clone())

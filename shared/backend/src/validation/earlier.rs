@@ -5,17 +5,17 @@
 
 use serde_json::Value;
 use ursa_model::{
-    Kind, Labels, Origin, Resource, Violations,
-    kind::{Encoding, mesh::is_closed},
-    validate::Violation,
+    FieldViolations, Kind, Labels, Resource, ResourceOrigin,
+    kind::{SpecEncoding, mesh::is_closed},
+    validate::FieldViolation,
 };
 use ursa_policy::select::is_shadow;
-use ursa_state::View;
+use ursa_state::StoreView;
 
-use super::{Candidate, validate, widening};
+use super::{CandidateResource, validate, widening};
 
 /// Returns the violations for which a resource would be refused if it were new. Its spec need not be canonical.
-pub fn violations(candidate: &Candidate<'_>) -> Violations {
+pub fn violations(candidate: &CandidateResource<'_>) -> FieldViolations {
     let mut found = candidate
         .kind
         .written(candidate.spec)
@@ -23,8 +23,8 @@ pub fn violations(candidate: &Candidate<'_>) -> Violations {
     if found.is_empty() {
         found = widening::empty_fields(candidate.kind, candidate.spec, "").refused;
     }
-    if candidate.kind.descriptor().encoding == Encoding::Json {
-        for Violation { field, .. } in &mut found.0 {
+    if candidate.kind.descriptor().encoding == SpecEncoding::Json {
+        for FieldViolation { field, .. } in &mut found.0 {
             let prefix = if field.is_empty() { "spec" } else { "spec." };
             field.insert_str(0, prefix);
         }
@@ -32,7 +32,7 @@ pub fn violations(candidate: &Candidate<'_>) -> Violations {
     let findings = validate(candidate);
     let others = [findings.defects, findings.harmful, findings.workload, findings.name];
     found.0.extend(others.into_iter().flat_map(|more| more.0));
-    if Origin::of(candidate.labels) == Some(Origin::Global) {
+    if ResourceOrigin::of(candidate.labels) == Some(ResourceOrigin::Global) {
         found
             .0
             .extend(widening::zone_label(candidate.kind, candidate.labels, None).refused.0);
@@ -41,7 +41,7 @@ pub fn violations(candidate: &Candidate<'_>) -> Violations {
 }
 
 /// Returns the warning about a violation that a write may keep.
-pub fn warning(Violation { field, reason }: &Violation) -> String {
+pub fn warning(FieldViolation { field, reason }: &FieldViolation) -> String {
     format!("{field}: {reason} (accepted only because it was stored before)")
 }
 
@@ -53,7 +53,7 @@ pub fn has_spec(stored: &Resource, spec: &Value) -> bool {
 /// The stored version of a resource, compared with a write.
 pub struct StoredVersion<'a> {
     /// The violations of the stored version.
-    pub violations: Violations,
+    pub violations: FieldViolations,
     pub labels: &'a Labels,
     /// Whether the write leaves the spec as it is.
     pub has_same_spec: bool,
@@ -63,7 +63,7 @@ impl<'a> StoredVersion<'a> {
     /// Validates `stored`, and compares it with the canonical `spec` of a write.
     pub fn of(stored: &'a Resource, spec: &Value) -> Self {
         let before = stored.spec.to_value();
-        let violations = violations(&Candidate {
+        let violations = violations(&CandidateResource {
             kind: stored.kind(),
             mesh: stored.mesh(),
             name: stored.name(),
@@ -78,13 +78,13 @@ impl<'a> StoredVersion<'a> {
     }
 
     /// Removes the violations that a write with these `labels` only repeats, and returns a warning for each.
-    pub fn tolerate(&self, labels: &Labels, found: &mut Violations) -> Vec<String> {
+    pub fn tolerate(&self, labels: &Labels, found: &mut FieldViolations) -> Vec<String> {
         let is_unchanged = |field: &str| match field.strip_prefix("labels[\"").and_then(|key| key.strip_suffix("\"]")) {
             Some(key) => labels.get(key) == self.labels.get(key),
             None if field == "labels" => labels.len() <= self.labels.len(),
             None => field == "name" || field.starts_with("annotations[") || self.has_same_spec,
         };
-        let is_old = |one: &Violation| is_unchanged(one.field.trim_start_matches("metadata.")) && self.violations.0.contains(one);
+        let is_old = |one: &FieldViolation| is_unchanged(one.field.trim_start_matches("metadata.")) && self.violations.0.contains(one);
         let (old, new): (Vec<_>, Vec<_>) = std::mem::take(&mut found.0).into_iter().partition(is_old);
         found.0 = new;
         old.iter().map(warning).collect()
@@ -93,10 +93,10 @@ impl<'a> StoredVersion<'a> {
 
 /// Whether a mesh already has the protection that `field` of its Mesh gave in Kuma 2. Earlier releases dropped such a field, so the stored
 /// Mesh cannot show that a file with it is unchanged.
-pub fn is_replaced(field: &str, mesh: &str, labels: &Labels, view: &View) -> bool {
+pub fn is_replaced(field: &str, mesh: &str, labels: &Labels, view: &StoreView) -> bool {
     let origin = view.list(Kind::Mesh).find(|one| one.name() == mesh).and_then(|one| one.origin());
     // A resource of one zone does not protect the others.
-    let is_everywhere = |one: &Resource| origin == Some(Origin::Zone) || one.origin() != Some(Origin::Zone);
+    let is_everywhere = |one: &Resource| origin == Some(ResourceOrigin::Zone) || one.origin() != Some(ResourceOrigin::Zone);
     let any = |kind: Kind, protects: fn(&Value) -> bool| {
         view.list_in(kind, mesh)
             .any(|one| is_everywhere(one) && !is_shadow(one) && protects(&one.spec.value()))

@@ -2,10 +2,10 @@
 //! match no caller, and their MeshTrust would let Kuma's CA in again.
 
 use serde_json::Value;
-use ursa_model::{Kind, Resource, Violations, kuma_tags, labels};
-use ursa_state::View;
+use ursa_model::{FieldViolations, Kind, Resource, kuma_tags, labels};
+use ursa_state::StoreView;
 
-use super::Candidate;
+use super::CandidateResource;
 
 /// The name of the MeshIdentity that `ursactl move identities` creates. It issues the certificates once it selects by the mesh's label.
 pub const IDENTITY: &str = "ursa";
@@ -13,9 +13,9 @@ pub const IDENTITY: &str = "ursa";
 pub const ADVICE: &str = "Replace the files of `ursactl migrate` with the stored resources: see step 5 of docs/guides/migrate-from-kuma.md";
 
 /// Checks that a write does not undo the change of identities. `stored` is the version that it replaces.
-pub fn check(candidate: &Candidate<'_>, stored: Option<&Resource>, view: &View) -> Violations {
-    let Candidate { kind, mesh, spec, .. } = *candidate;
-    let mut found = Violations::default();
+pub fn check(candidate: &CandidateResource<'_>, stored: Option<&Resource>, view: &StoreView) -> FieldViolations {
+    let CandidateResource { kind, mesh, spec, .. } = *candidate;
+    let mut found = FieldViolations::default();
     let identities = || view.list_in(Kind::MeshIdentity, mesh);
     let has_switched = identities()
         .any(|one| one.display_name() == IDENTITY && one.spec.value()["selector"]["dataplane"]["matchLabels"][labels::MESH] == mesh);

@@ -4,20 +4,20 @@
 
 mod empty_fields;
 
-use ursa_model::{Kind, Labels, Violations, labels};
+use ursa_model::{FieldViolations, Kind, Labels, labels};
 
 pub use self::empty_fields::empty_fields;
 use super::{earlier, label_field};
 
 /// The parts of a write that make it reach further than it seems to.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Widenings {
+pub struct ScopeWidenings {
     /// The parts by which a protection would be lost.
-    pub refused: Violations,
+    pub refused: FieldViolations,
     pub warnings: Vec<String>,
 }
 
-impl Widenings {
+impl ScopeWidenings {
     fn add(&mut self, loses_protection: bool, field: String, reason: String) {
         match loses_protection {
             true => self.refused.add(field, reason),
@@ -36,8 +36,8 @@ impl Widenings {
 
 /// Checks the label `kuma.io/zone` of a resource that all zones get, or that the zone `here` gets. The label only says where a resource
 /// comes from. An export of a zone has it for that reason, and gets a warning, so that it can be imported.
-pub fn zone_label(kind: Kind, written: &Labels, here: Option<&str>) -> Widenings {
-    let mut found = Widenings::default();
+pub fn zone_label(kind: Kind, written: &Labels, here: Option<&str>) -> ScopeWidenings {
+    let mut found = ScopeWidenings::default();
     let Some(zone) = written.get(labels::ZONE).filter(|zone| Some(zone.as_str()) != here) else {
         return found;
     };

@@ -3,20 +3,20 @@
 use serde_json::Value;
 use ursa_model::Kind;
 
-use crate::{Evidence, Finding, Subject, Verdict};
+use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
-pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let all = evidence.list(Kind::MeshIdentity);
     unready_identities(
         all.iter()
-            .map(|one| (Subject::of(one), one.status.as_deref().unwrap_or(&Value::Null))),
+            .map(|one| (FindingSubject::of(one), one.status.as_deref().unwrap_or(&Value::Null))),
     )
 }
 
 /// Returns a failure for each MeshIdentity whose status has a false condition. `identities` has the subject and the status of each.
-pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (Subject, &'a Value)>) -> Vec<Finding> {
+pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (FindingSubject, &'a Value)>) -> Vec<CheckFinding> {
     let has_any = identities.len() > 0;
-    let finding = |(subject, status): (Subject, &Value)| {
+    let finding = |(subject, status): (FindingSubject, &Value)| {
         let failed = status["conditions"].as_array()?.iter().find(|one| one["status"] == "False")?;
         let text = |field: &str| failed[field].as_str().filter(|text| !text.is_empty());
         let (condition, why) = (
@@ -24,17 +24,17 @@ pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (Subject
             text("message").or(text("reason")).unwrap_or_default(),
         );
         Some(
-            Finding::new(
-                Verdict::Failed,
+            CheckFinding::new(
+                CheckStatus::Failed,
                 format!("MeshIdentity {} cannot issue certificates: {condition}: {why}", subject.name),
                 "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
             )
             .about(subject),
         )
     };
-    let mut found: Vec<Finding> = identities.filter_map(finding).collect();
+    let mut found: Vec<CheckFinding> = identities.filter_map(finding).collect();
     if found.is_empty() && has_any {
-        found.push(Finding::ok("No MeshIdentity is known to have a problem"));
+        found.push(CheckFinding::ok("No MeshIdentity is known to have a problem"));
     }
     found
 }

@@ -3,12 +3,12 @@ use serde_json::{Map, Value};
 use ursa_policy::defaults::CONNECTION_LIMIT;
 
 use super::retries::{offer_update, written};
-use crate::Finding;
+use crate::CheckFinding;
 
 type Conf = Map<String, Value>;
 
 /// Returns a warning for each initial policy with old limits, with the command that updates it. Values that a user has changed stay.
-pub fn old_defaults(breakers: &[Value], timeouts: &[Value]) -> Vec<Finding> {
+pub fn old_defaults(breakers: &[Value], timeouts: &[Value]) -> Vec<CheckFinding> {
     let offers = |policies: &[Value], prefix, problem, update: &dyn Fn(&mut Conf)| {
         let offer = |policy: &Value| offer_update(policy, prefix, problem, &updated(policy, update)?);
         Vec::from_iter(policies.iter().filter_map(offer))
@@ -67,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::Verdict;
+    use crate::CheckStatus;
 
     fn policy(kind: &str, name: &str, list: &str, conf: &Value) -> Value {
         json!({"type": kind, "mesh": "shop", "name": name, "spec": {list: [{"default": conf}]}})
@@ -77,7 +77,7 @@ mod tests {
     fn offered(policy: &Value) -> Option<Value> {
         let all = std::slice::from_ref(policy);
         let found = old_defaults(all, all).pop()?;
-        assert_eq!(found.verdict, Verdict::Warning);
+        assert_eq!(found.verdict, CheckStatus::Warning);
         Some(serde_json::from_str(found.advice.split('\'').nth(1).unwrap()).unwrap())
     }
 

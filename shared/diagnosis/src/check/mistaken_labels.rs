@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use ursa_model::{
-    Kind, Scope,
+    Kind, KindScope,
     kind::ALL,
     labels::{
         MANAGED_BY,
-        table::{self, Form, Severity},
+        table::{self, LabelMistakeSeverity, LabelOrAnnotation},
     },
 };
 
-use crate::{Evidence, Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, IncidentEvidence, listed};
 
 /// Returns one warning for each mistake, with the resources that have it.
-pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let mut by_mistake = BTreeMap::<String, Vec<String>>::new();
     for &kind in ALL {
         let descriptor = kind.descriptor();
@@ -23,15 +23,15 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
             continue;
         }
         let mut all = match descriptor.scope {
-            Scope::Mesh => evidence.list(kind),
-            Scope::Global => evidence.catalog.list(kind),
+            KindScope::Mesh => evidence.list(kind),
+            KindScope::Global => evidence.catalog.list(kind),
         };
         all.retain(|one| kind != Kind::Mesh || evidence.mesh.as_deref().is_none_or(|mesh| mesh == one.name()));
         for resource in all {
             // The labels of proxies and generated resources may exist only for selectors.
             let has_free_labels = kind == Kind::Dataplane || resource.label(MANAGED_BY).is_some();
-            for mistake in table::mistakes(kind, Form::Label, &resource.labels) {
-                if mistake.severity != Severity::Unused || !has_free_labels {
+            for mistake in table::mistakes(kind, LabelOrAnnotation::Label, &resource.labels) {
+                if mistake.severity != LabelMistakeSeverity::Unused || !has_free_labels {
                     by_mistake.entry(mistake.to_string()).or_default().push(resource.key.to_string());
                 }
             }
@@ -39,7 +39,7 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
     }
     let finding = |(mistake, resources): (String, Vec<String>)| {
         let advice = "Correct or remove the label: `ursactl explain TYPE.labels` lists the known ones";
-        Finding::new(Verdict::Warning, format!("{}: {mistake}", listed(resources)), advice)
+        CheckFinding::new(CheckStatus::Warning, format!("{}: {mistake}", listed(resources)), advice)
     };
     by_mistake.into_iter().map(finding).collect()
 }

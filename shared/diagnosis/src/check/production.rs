@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use ursa_model::{Kind, Timestamp, labels};
-use ursa_questions::survey::Survey;
-use ursa_state::Catalog;
+use ursa_questions::survey::ZoneReplies;
+use ursa_state::ResourceCatalog;
 
-use super::{Check, Report, ZoneChecks, plane::PlaneState};
-use crate::{Finding, Verdict, finding::named_zones, hazards};
+use super::{HealthReport, NamedCheckResult, ZoneChecks, plane::SelfCheckInput};
+use crate::{CheckFinding, CheckStatus, finding::named_zones, hazards};
 
 /// The name of the checks.
 pub const NAME: &str = "production";
@@ -17,7 +17,7 @@ const HOUR: u64 = 3_600_000;
 
 /// The settings of the responding node that matter in production.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub struct ProductionSettings {
     pub anonymous_reads: bool,
     /// Whether a global control plane accepts zones without a token.
     pub accepts_any_zone: bool,
@@ -32,16 +32,16 @@ pub struct Settings {
     pub last_revocation: Option<Timestamp>,
 }
 
-fn point(holds: bool, good: &str, bad: &str, advice: &str) -> Finding {
+fn point(holds: bool, good: &str, bad: &str, advice: &str) -> CheckFinding {
     match holds {
-        true => Finding::ok(good),
-        false => Finding::new(Verdict::Failed, bad, advice),
+        true => CheckFinding::ok(good),
+        false => CheckFinding::new(CheckStatus::Failed, bad, advice),
     }
 }
 
 /// Checks the settings, the nodes and the backups of a control plane.
-pub fn of_plane(state: &PlaneState, now: Timestamp) -> Vec<Finding> {
-    let Settings { last_backup, .. } = state.settings;
+pub fn of_plane(state: &SelfCheckInput, now: Timestamp) -> Vec<CheckFinding> {
+    let ProductionSettings { last_backup, .. } = state.settings;
     let mut found = vec![point(
         !state.settings.anonymous_reads,
         "Reading the API needs a token",
@@ -50,15 +50,15 @@ pub fn of_plane(state: &PlaneState, now: Timestamp) -> Vec<Finding> {
     )];
     found.extend(state.settings.accepts_any_zone.then(|| {
         let message = "Everybody who reaches the port for zones can act as any zone";
-        Finding::new(
-            Verdict::Failed,
+        CheckFinding::new(
+            CheckStatus::Failed,
             message,
             "Give each zone a token, and remove `kds.require_zone_token: false`",
         )
     }));
     found.extend(state.settings.lacks_receiver.then(|| {
         let advice = "Add one to `notifications.receivers`, without `meshes`, `namespaces` and `services`";
-        Finding::new(Verdict::Warning, "No receiver of notifications gets all alarms", advice)
+        CheckFinding::new(CheckStatus::Warning, "No receiver of notifications gets all alarms", advice)
     }));
     if state.settings.in_kubernetes {
         return found;
@@ -90,13 +90,13 @@ pub fn of_plane(state: &PlaneState, now: Timestamp) -> Vec<Finding> {
     ]);
     found.extend((last_backup.is_some() && last_backup < state.settings.last_revocation).then(|| {
         let message = "The last backup is older than a revocation or a key rotation, so it accepts tokens that have ended";
-        Finding::new(Verdict::Warning, message, "Make a new backup")
+        CheckFinding::new(CheckStatus::Warning, message, "Make a new backup")
     }));
     found
 }
 
 /// Finds the zones that have exactly one ingress for a mesh.
-fn single_ingresses(catalog: &Catalog, mesh: &str) -> Option<Finding> {
+fn single_ingresses(catalog: &ResourceCatalog, mesh: &str) -> Option<CheckFinding> {
     let proxies = catalog.list_in(Kind::Dataplane, mesh);
     let mut counts = BTreeMap::<&str, usize>::new();
     for ingress in proxies.iter().filter(|proxy| proxy.label(labels::LISTENER_ZONE_INGRESS).is_some()) {
@@ -114,7 +114,7 @@ fn single_ingresses(catalog: &Catalog, mesh: &str) -> Option<Finding> {
 }
 
 /// Checks the identities, policies and ingresses of one mesh, or of all.
-pub fn of_meshes(catalog: &Catalog, only: Option<&str>) -> Vec<Finding> {
+pub fn of_meshes(catalog: &ResourceCatalog, only: Option<&str>) -> Vec<CheckFinding> {
     let meshes = catalog.list(Kind::Mesh);
     let names = meshes
         .iter()
@@ -128,20 +128,20 @@ pub fn of_meshes(catalog: &Catalog, only: Option<&str>) -> Vec<Finding> {
     names.flat_map(of_mesh).collect()
 }
 
-impl Report {
+impl HealthReport {
     /// Adds the findings of the production checklist. Zones with the same finding share one line.
-    pub fn add_production(&mut self, mut found: Vec<Finding>, zones: Option<&Survey<ZoneChecks>>) {
+    pub fn add_production(&mut self, mut found: Vec<CheckFinding>, zones: Option<&ZoneReplies<ZoneChecks>>) {
         let mut alike = BTreeMap::<_, Vec<&str>>::new();
         for zone in zones.iter().flat_map(|survey| &survey.zones) {
-            for Finding {
+            for CheckFinding {
                 verdict, message, advice, ..
             } in &zone.production
             {
                 alike.entry((*verdict, message, advice)).or_default().push(&zone.zone);
             }
         }
-        let of_zones = |((verdict, message, advice), zones): ((Verdict, &String, &String), Vec<&str>)| {
-            Finding::new(verdict, format!("In {}: {message}", named_zones(&zones)), advice)
+        let of_zones = |((verdict, message, advice), zones): ((CheckStatus, &String, &String), Vec<&str>)| {
+            CheckFinding::new(verdict, format!("In {}: {message}", named_zones(&zones)), advice)
         };
         found.extend(alike.into_iter().map(of_zones));
         let missing: Vec<&str> = zones
@@ -151,9 +151,13 @@ impl Report {
             .collect();
         if !missing.is_empty() {
             let message = format!("The settings of {} are not known", named_zones(&missing));
-            found.push(Finding::new(Verdict::Failed, message, "Connect or upgrade each of these zones"));
+            found.push(CheckFinding::new(
+                CheckStatus::Failed,
+                message,
+                "Connect or upgrade each of these zones",
+            ));
         }
         self.checks_production = true;
-        self.extend(Check::all(NAME, found));
+        self.extend(NamedCheckResult::all(NAME, found));
     }
 }

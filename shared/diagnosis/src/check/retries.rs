@@ -6,13 +6,13 @@ use ursa_model::{
 };
 use ursa_policy::defaults::HTTP_RETRY_ON as RETRY_ON;
 
-use crate::{Evidence, Finding, Subject, Verdict};
+use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
 /// The end of an advice that is a shell command. A client appends the flags that select its control plane.
 pub const APPLY: &str = "| ursactl apply -f -";
 
 /// Returns the policies of a kind that may be initial policies, in the form of the REST API.
-pub(super) fn initial(evidence: &Evidence, kind: Kind) -> Vec<Value> {
+pub(super) fn initial(evidence: &IncidentEvidence, kind: Kind) -> Vec<Value> {
     let all = evidence.list(kind).into_iter().filter(|one| one.name().starts_with("mesh-"));
     all.map(|one| json!({"type": kind.name(), "mesh": one.mesh(), "name": one.name(), "labels": one.labels, "spec": one.spec.value()}))
         .collect()
@@ -30,7 +30,7 @@ pub(super) fn written(policy: &Value) -> Value {
 }
 
 /// Returns a warning for each mesh that has the old default policy, with the command that updates the policy.
-pub fn old_defaults(policies: &[Value]) -> Vec<Finding> {
+pub fn old_defaults(policies: &[Value]) -> Vec<CheckFinding> {
     let finding = |policy: &Value| {
         let mut items = policy["spec"]["to"].as_array()?.iter();
         let problem =
@@ -46,7 +46,7 @@ pub fn old_defaults(policies: &[Value]) -> Vec<Finding> {
 }
 
 /// Returns a warning with the command that replaces `policy` by `updated`, if it is the initial policy whose name begins with `prefix`.
-pub(super) fn offer_update(policy: &Value, prefix: &str, problem: &str, updated: &Value) -> Option<Finding> {
+pub(super) fn offer_update(policy: &Value, prefix: &str, problem: &str, updated: &Value) -> Option<CheckFinding> {
     let [kind, mesh, stored_name] = ["type", "mesh", "name"].map(|field| policy[field].as_str().unwrap_or_default());
     let (name, zone) = (format!("{prefix}-{mesh}"), policy["labels"][ZONE].as_str().unwrap_or_default());
     if stored_name != name && policy["labels"][DISPLAY_NAME] != name {
@@ -60,7 +60,7 @@ pub(super) fn offer_update(policy: &Value, prefix: &str, problem: &str, updated:
         (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
         (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),
     };
-    Some(Finding::new(Verdict::Warning, message, advice).about(Subject::named(kind, &name).in_mesh(mesh)))
+    Some(CheckFinding::new(CheckStatus::Warning, message, advice).about(FindingSubject::named(kind, &name).in_mesh(mesh)))
 }
 
 /// Whether the `http` or `grpc` section of a MeshRetry retries on exactly these conditions.
@@ -119,14 +119,14 @@ mod tests {
         json!({"tcp": {"maxConnectAttempt": 5}, "http": {"numRetries": 3}, "grpc": {"numRetries": 5}})
     }
 
-    fn findings(policy: &Value) -> Vec<Finding> {
+    fn findings(policy: &Value) -> Vec<CheckFinding> {
         old_defaults(std::slice::from_ref(policy))
     }
 
     #[test]
     fn advised_command_updates_retry_conditions_and_keeps_other_values() {
         let [found] = findings(&policy("mesh-retry-all-shop", &old())).try_into().unwrap();
-        assert_eq!(found.verdict, Verdict::Warning);
+        assert_eq!(found.verdict, CheckStatus::Warning);
         let script = format!("ursactl() {{ printf '%s,' \"$@\"; echo; cat; }}; {}", found.advice);
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let output = String::from_utf8(output.stdout).unwrap();

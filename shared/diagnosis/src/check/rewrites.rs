@@ -12,9 +12,9 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp, labels::MANAGED_BY};
-use ursa_state::{KeyFilter, LogEntry, View};
+use ursa_state::{KeyFilter, LogEntry, StoreView};
 
-use crate::{Evidence, Finding, Verdict};
+use crate::{CheckFinding, CheckStatus, IncidentEvidence};
 
 /// A rate of writes that lasts: at least `writes` in each of the newest `intervals`.
 struct Rate {
@@ -54,7 +54,7 @@ impl Rate {
     }
 }
 
-pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let (view, now) = (&evidence.catalog.durable, evidence.now);
     let past = view.past();
     let since = Timestamp(now.0.saturating_sub(OF_ANYBODY.intervals * OF_ANYBODY.length));
@@ -71,8 +71,8 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let log = match log {
         Ok(log) => log,
         Err(why) => {
-            return vec![Finding::new(
-                Verdict::Unknown,
+            return vec![CheckFinding::new(
+                CheckStatus::Unknown,
                 format!("Rewritten resources are not known: {why}"),
                 "",
             )];
@@ -110,7 +110,7 @@ struct Versions {
 
 impl Versions {
     /// Compares the versions that the newest `writes` have stored. Returns `None` if most of these writes changed nothing that counts.
-    fn of(view: &View, key: &ResourceKey, writes: &[&LogEntry], counts_status: bool) -> Option<Self> {
+    fn of(view: &StoreView, key: &ResourceKey, writes: &[&LogEntry], counts_status: bool) -> Option<Self> {
         let read = |write: &&LogEntry| view.past().get(key, write.revision).ok();
         let sampled: Vec<Option<Arc<Resource>>> = writes.iter().take(SAMPLED).map(read).collect::<Option<_>>()?;
         let content = |one: &'_ Arc<Resource>| (one.labels.clone(), one.spec.clone(), one.status.clone().filter(|_| counts_status));
@@ -125,7 +125,7 @@ impl Versions {
     }
 }
 
-fn finding(resource: &Resource, writes: usize, evidence: &Evidence) -> Finding {
+fn finding(resource: &Resource, writes: usize, evidence: &IncidentEvidence) -> CheckFinding {
     let kind = resource.kind();
     let mut title = match kind.descriptor().admin_only {
         true => format!("One {kind}"),
@@ -134,12 +134,12 @@ fn finding(resource: &Resource, writes: usize, evidence: &Evidence) -> Finding {
     if let Some(zone) = resource.zone().filter(|zone| evidence.here.as_deref() != Some(*zone)) {
         title += &format!(" of zone {zone}");
     }
-    Finding::new(
-        Verdict::Warning,
+    CheckFinding::new(
+        CheckStatus::Warning,
         format!("{title} is rewritten all the time: {writes} times in the last minute. This pushes older revisions out of the history"),
         "`ursactl history` shows who writes it. Stop one of the writers that undo each other's changes",
     )
-    .about(crate::Subject::of(resource))
+    .about(crate::FindingSubject::of(resource))
 }
 
 #[cfg(test)]

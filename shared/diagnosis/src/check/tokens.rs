@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ursa_api::tokens::{TokenInfo, TokenKind, TokenState};
-use ursa_pki::token::{Kind, Summary};
+use ursa_pki::token::{TokenHolderKind, TokenSummary};
 
 use super::plane::expiry;
-use crate::{Finding, Subject, Verdict};
+use crate::{CheckFinding, CheckStatus, FindingSubject};
 
 const DAY: i64 = 86_400;
 /// The earliest warning comes this many seconds before a token expires.
@@ -16,13 +16,13 @@ const LONG_LIVED: i64 = 7 * DAY;
 
 /// Returns the facts of a token, without verifying it.
 pub fn describe(token: &str) -> Option<TokenInfo> {
-    let summary = Summary::of(token.trim())?;
+    let summary = TokenSummary::of(token.trim())?;
     Some(TokenInfo {
         id: summary.id,
         kind: match summary.kind {
-            Kind::User => TokenKind::User,
-            Kind::Zone => TokenKind::Zone,
-            Kind::Dataplane => TokenKind::Dataplane,
+            TokenHolderKind::User => TokenKind::User,
+            TokenHolderKind::Zone => TokenKind::Zone,
+            TokenHolderKind::Dataplane => TokenKind::Dataplane,
         },
         holder: summary.holder,
         mesh: summary.mesh,
@@ -57,7 +57,7 @@ pub fn of_users(issued: Vec<TokenInfo>) -> Vec<TokenInfo> {
 }
 
 /// Returns a finding for each token that has expired or soon will. `now` is in seconds since 1970.
-pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<Finding> {
+pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<CheckFinding> {
     let finding = |token: &TokenInfo| {
         let (what, advice) = match token.kind {
             TokenKind::User => (
@@ -78,33 +78,37 @@ pub fn findings(tokens: &[TokenInfo], now: i64) -> Vec<Finding> {
             ),
         };
         expiry(&what, token.expires_at.saturating_sub(now), notice(token), &advice)
-            .about(Subject::named("Token", &token.id).in_mesh(&token.mesh))
+            .about(FindingSubject::named("Token", &token.id).in_mesh(&token.mesh))
     };
-    tokens.iter().map(finding).filter(|finding| finding.verdict > Verdict::Ok).collect()
+    tokens
+        .iter()
+        .map(finding)
+        .filter(|finding| finding.verdict > CheckStatus::Ok)
+        .collect()
 }
 
 /// Returns the finding for a key that has leaked and is still accepted. Only the keys of proxies have a mesh.
-pub fn leaked_key(kind: Kind, mesh: &str) -> Finding {
+pub fn leaked_key(kind: TokenHolderKind, mesh: &str) -> CheckFinding {
     let (place, flag) = match mesh {
         "" => Default::default(),
         mesh => (format!(" in mesh {mesh}"), format!(" --mesh {mesh}")),
     };
-    Finding::new(
-        Verdict::Failed,
+    CheckFinding::new(
+        CheckStatus::Failed,
         format!("A leaked key of {kind} tokens{place} is still accepted, and no such token is renewed"),
         format!("Issue new tokens, and run `ursactl token rotate-key {kind}{flag} --finish`"),
     )
-    .about(Subject::named("SigningKey", &kind.to_string()).in_mesh(mesh))
+    .about(FindingSubject::named("SigningKey", &kind.to_string()).in_mesh(mesh))
 }
 
 /// Returns the finding for a zone that has a valid token, and that the global control plane does not list.
-pub fn absent_zone(zone: &str) -> Finding {
-    Finding::new(
-        Verdict::Warning,
+pub fn absent_zone(zone: &str) -> CheckFinding {
+    CheckFinding::new(
+        CheckStatus::Warning,
         format!("Zone {zone} has a token, but has not connected yet, or was deleted"),
         format!("Start its control plane, and read its log. If you do not need the zone: `ursactl token revoke --zone {zone}`"),
     )
-    .about(Subject::zone(zone))
+    .about(FindingSubject::zone(zone))
 }
 
 #[cfg(test)]
@@ -130,7 +134,7 @@ mod tests {
             assert_eq!(is_expiring(&token, now * DAY), verdict.is_some());
             verdict
         };
-        let (soon, over) = (Some(Verdict::Warning), Some(Verdict::Failed));
+        let (soon, over) = (Some(CheckStatus::Warning), Some(CheckStatus::Failed));
         assert_eq!([23, 25, 30].map(|now| verdict(30, now)), [None, soon, over]);
         assert_eq!([334, 336].map(|now| verdict(365, now)), [None, soon]);
     }

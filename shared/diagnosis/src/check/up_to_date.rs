@@ -3,28 +3,28 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_api::{
-    applied::{Applied, ZoneState},
-    in_effect::InEffect,
+    applied::{ZoneSyncState, ZonesApplied},
+    in_effect::PropagationStatus,
 };
 use ursa_model::{
     Kind, Resource,
-    capabilities::Release,
+    capabilities::UrsaRelease,
     kind::dataplane_insight::{BEHIND_AFTER, LagCause},
 };
 
-use crate::{Evidence, Finding, Verdict, health, listed};
+use crate::{CheckFinding, CheckStatus, IncidentEvidence, health, listed};
 
 /// The advice for an Envoy that has refused a configuration.
 const REFUSAL_ADVICE: &str = "`ursactl events --reason ConfigRefused` says what they refuse";
 
 /// Runs the checks that need only the catalog. Returns the name and the findings of each.
-pub(super) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
+pub(super) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFinding>); 3] {
     let (catalog, mut of_zones, mut distances, mut older) = (&evidence.catalog, BTreeMap::new(), Vec::new(), Vec::new());
     let (zones, proxies) = (catalog.list(Kind::Zone), evidence.list(Kind::Dataplane));
     for zone in zones.iter().filter(|_| evidence.here.is_none()) {
         let insight = health::zone_insight(catalog, zone.name()).unwrap_or_default();
         distances.extend(insight.ursa_round_trip_ms.filter(|_| insight.is_online()).zip(Some(zone.name())));
-        older.extend((insight.release() < Some(Release::V0_5)).then_some(zone.name()));
+        older.extend((insight.release() < Some(UrsaRelease::V0_5)).then_some(zone.name()));
         // A disconnected zone counts with its last version, because the global control plane may be newer.
         let last = insight
             .subscriptions
@@ -55,8 +55,8 @@ pub(super) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
 }
 
 /// Names the farthest zone. `zones` has the round trip in milliseconds, and the name, of each.
-pub fn round_trips<'a>(zones: impl IntoIterator<Item = (u32, &'a str)>) -> Vec<Finding> {
-    let describe = |(millis, zone)| Finding::ok(format!("The longest round trip to a zone is {millis} ms, to {zone}"));
+pub fn round_trips<'a>(zones: impl IntoIterator<Item = (u32, &'a str)>) -> Vec<CheckFinding> {
+    let describe = |(millis, zone)| CheckFinding::ok(format!("The longest round trip to a zone is {millis} ms, to {zone}"));
     Vec::from_iter(zones.into_iter().max().map(describe))
 }
 
@@ -66,22 +66,26 @@ pub fn own_version(version: &str) -> &str {
 }
 
 /// Finds old proxies. `proxies` has the name and the version of each, and the version of its control plane.
-pub fn versions<'a>(proxies: impl ExactSizeIterator<Item = (&'a str, String, &'a str)>) -> Vec<Finding> {
+pub fn versions<'a>(proxies: impl ExactSizeIterator<Item = (&'a str, String, &'a str)>) -> Vec<CheckFinding> {
     let numbers = |version: &str| Vec::<u64>::from_iter(own_version(version).split(['.', '-', '+']).map_while(|part| part.parse().ok()));
     let count = proxies.len();
     let older = proxies.filter(|(_, version, wanted)| !version.is_empty() && numbers(version) < numbers(wanted));
     match listed(older.map(|(name, ..)| name)).as_str() {
         _ if count == 0 => Vec::new(),
-        "" => vec![Finding::ok("No proxy is older than its control plane")],
+        "" => vec![CheckFinding::ok("No proxy is older than its control plane")],
         older => {
             let message = format!("Proxies that are older than their control plane: {older}");
-            vec![Finding::new(Verdict::Warning, message, "Restart them with the new version")]
+            vec![CheckFinding::new(
+                CheckStatus::Warning,
+                message,
+                "Restart them with the new version",
+            )]
         }
     }
 }
 
 /// Finds the Envoys of one mesh, or of all, that refuse their configuration. After ten seconds, they are reported as behind instead.
-pub fn refusing(in_effect: &InEffect, mesh: Option<&str>) -> Vec<Finding> {
+pub fn refusing(in_effect: &PropagationStatus, mesh: Option<&str>) -> Vec<CheckFinding> {
     let lagging = in_effect.zones.iter().flat_map(|zone| &zone.lagging);
     let refusing = lagging.filter(|proxy| proxy.cause == LagCause::Refused && proxy.seconds <= BEHIND_AFTER.as_secs());
     let names = listed(
@@ -90,24 +94,24 @@ pub fn refusing(in_effect: &InEffect, mesh: Option<&str>) -> Vec<Finding> {
             .map(|proxy| &proxy.name),
     );
     let message = format!("The Envoys of {names} refuse a part of their configuration");
-    Vec::from_iter((!names.is_empty()).then(|| Finding::new(Verdict::Failed, message, REFUSAL_ADVICE)))
+    Vec::from_iter((!names.is_empty()).then(|| CheckFinding::new(CheckStatus::Failed, message, REFUSAL_ADVICE)))
 }
 
 /// Warns of proxies whose zone runs Kuma or a release before 0.5, and so only counts the refusals since they connected.
-pub fn have_refused<'a>(proxies: impl Iterator<Item = &'a str>) -> Option<Finding> {
+pub fn have_refused<'a>(proxies: impl Iterator<Item = &'a str>) -> Option<CheckFinding> {
     let names = Some(listed(proxies)).filter(|names| !names.is_empty())?;
     let message = format!("The Envoys of {names} have refused a configuration since they connected; it is not known whether they still do");
-    Some(Finding::new(Verdict::Warning, message, REFUSAL_ADVICE))
+    Some(CheckFinding::new(CheckStatus::Warning, message, REFUSAL_ADVICE))
 }
 
 /// Checks that the connected zones have stored the newest revision.
-pub fn changes(applied: &Applied) -> Vec<Finding> {
+pub fn changes(applied: &ZonesApplied) -> Vec<CheckFinding> {
     let online = applied.zones.iter().filter(|zone| zone.online && zone.reports);
-    let (behind, current): (Vec<&ZoneState>, Vec<&ZoneState>) = online.partition(|zone| !zone.applied);
+    let (behind, current): (Vec<&ZoneSyncState>, Vec<&ZoneSyncState>) = online.partition(|zone| !zone.applied);
     if behind.is_empty() {
         return match current.is_empty() {
             true => Vec::new(),
-            false => vec![Finding::ok(format!(
+            false => vec![CheckFinding::ok(format!(
                 "Every connected zone has revision {}, the newest",
                 applied.revision
             ))],
@@ -117,5 +121,5 @@ pub fn changes(applied: &Applied) -> Vec<Finding> {
     let shown: Vec<String> = shown.collect();
     let message = format!("Not every zone has revision {}: {}", applied.revision, listed(&shown));
     let advice = "Look for a finding about that zone, such as a full disk. If there is none, wait a moment and check again";
-    vec![Finding::new(Verdict::Warning, message, advice)]
+    vec![CheckFinding::new(CheckStatus::Warning, message, advice)]
 }

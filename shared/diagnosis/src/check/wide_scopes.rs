@@ -7,26 +7,29 @@ use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
         ALL,
-        access_role::{AccessRole, EVERY_TYPE, Rule},
+        access_role::{AccessRole, AccessRoleRule, EVERY_TYPE},
         common::{TargetKind, TargetRef},
     },
     labels,
 };
-use ursa_state::{Catalog, Role};
+use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
-use super::Check;
-use crate::{Code, Finding, Verdict, listed};
+use super::NamedCheckResult;
+use crate::{CheckFinding, CheckStatus, FindingCode, listed};
 
 /// Checks the roles, and the zone labels in `mesh` or in all meshes.
-pub fn checks(catalog: &Catalog, mesh: Option<&str>, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<Check> {
-    let of_roles = Check::all(Code::Roles.name(), roles(catalog, may_read));
+pub fn checks(catalog: &ResourceCatalog, mesh: Option<&str>, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<NamedCheckResult> {
+    let of_roles = NamedCheckResult::all(FindingCode::Roles.name(), roles(catalog, may_read));
     of_roles
-        .chain(Check::all(Code::Labels.name(), zone_labels(catalog, mesh, may_read)))
+        .chain(NamedCheckResult::all(
+            FindingCode::Labels.name(),
+            zone_labels(catalog, mesh, may_read),
+        ))
         .collect()
 }
 
 /// Earlier releases stored an empty field as a missing one, so only a wildcard shows that "all" is meant.
-fn roles(catalog: &Catalog, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<Finding> {
+fn roles(catalog: &ResourceCatalog, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<CheckFinding> {
     let mut by_gap = BTreeMap::<_, Vec<Arc<Resource>>>::new();
     for role in catalog.list(Kind::AccessRole) {
         let rules = role.spec::<AccessRole>().unwrap_or_default().rules;
@@ -37,13 +40,13 @@ fn roles(catalog: &Catalog, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<Find
         }
     }
     let finding = |((gap, advice), roles): ((&str, &str), Vec<Arc<Resource>>)| {
-        Finding::new(Verdict::Warning, format!("{}: {gap}", named(&roles, may_read)), advice)
+        CheckFinding::new(CheckStatus::Warning, format!("{}: {gap}", named(&roles, may_read)), advice)
     };
     by_gap.into_iter().map(finding).collect()
 }
 
 /// A limit that a rule can lack: its test, its description, and the advice.
-type MissingLimit = (fn(&Rule) -> bool, &'static str, &'static str);
+type MissingLimit = (fn(&AccessRoleRule) -> bool, &'static str, &'static str);
 
 const GAPS: [MissingLimit; 3] = [
     (
@@ -67,8 +70,8 @@ fn selects_all(target: &TargetRef) -> bool {
     target.kind == TargetKind::Dataplane && target.labels.as_ref().is_none_or(|labels| labels.is_empty())
 }
 
-fn zone_labels(catalog: &Catalog, mesh: Option<&str>, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<Finding> {
-    let is_written_here = |kind: &&Kind| catalog.role == Role::Global && kind.descriptor().flags.provided_by_global();
+fn zone_labels(catalog: &ResourceCatalog, mesh: Option<&str>, may_read: &dyn Fn(&ResourceKey) -> bool) -> Vec<CheckFinding> {
+    let is_written_here = |kind: &&Kind| catalog.role == ControlPlaneRole::Global && kind.descriptor().flags.provided_by_global();
     let mut all: Vec<_> = ALL.iter().filter(is_written_here).flat_map(|kind| catalog.list(*kind)).collect();
     all.retain(|one| {
         !one.kind().descriptor().read_only
@@ -81,7 +84,7 @@ fn zone_labels(catalog: &Catalog, mesh: Option<&str>, may_read: &dyn Fn(&Resourc
     let message = format!("{}: the label {} limits nothing to that zone", named(&all, may_read), labels::ZONE);
     let advice = "Remove the label, or replace a MeshIdentity that has it. Limit a policy by the labels of its `targetRef`, and a secret by \
                   the label `ursa.io/zones`";
-    vec![Finding::new(Verdict::Warning, message, advice)]
+    vec![CheckFinding::new(CheckStatus::Warning, message, advice)]
 }
 
 fn named(resources: &[Arc<Resource>], may_read: &dyn Fn(&ResourceKey) -> bool) -> String {

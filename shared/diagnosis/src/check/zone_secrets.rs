@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Kind, Origin, Resource,
+    Kind, Resource, ResourceOrigin,
     kind::secret::{self, GLOBAL_ONLY, PRIVATE_KEY, Secret, is_withheld},
 };
-use ursa_pki::token::{Family, stored::Purpose};
-use ursa_state::Catalog;
+use ursa_pki::token::{TokenSecretFamily, stored::SecretPurpose};
+use ursa_state::ResourceCatalog;
 
-use crate::{Evidence, Finding, Verdict, finding::named_zones, health};
+use crate::{CheckFinding, CheckStatus, IncidentEvidence, finding::named_zones, health};
 
 /// The zones that need the private half of the global's key of proxy tokens.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub struct OlderZones {
 
 impl OlderZones {
     /// Finds the zones by what they announced at their last connection.
-    pub fn of(catalog: &Catalog) -> Self {
+    pub fn of(catalog: &ResourceCatalog) -> Self {
         let mut older = Self::default();
         for zone in catalog.list(Kind::Zone) {
             match health::zone_insight(catalog, zone.name()).filter(|one| !one.ursa_own_token_keys && !one.subscriptions.is_empty()) {
@@ -43,14 +43,14 @@ impl OlderZones {
 
 /// Returns the number of a Secret that holds a key of proxy tokens.
 fn serial(secret: &Resource) -> Option<u64> {
-    match Family::dataplane(secret.mesh()).purpose(secret.name())? {
-        Purpose::Key { serial, .. } => Some(serial),
+    match TokenSecretFamily::dataplane(secret.mesh()).purpose(secret.name())? {
+        SecretPurpose::Key { serial, .. } => Some(serial),
         _ => None,
     }
 }
 
 /// Checks the keys of each mesh, at the global control plane.
-pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
+pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     if evidence.here.is_some() {
         return Vec::new();
     }
@@ -66,22 +66,22 @@ pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
         .flat_map(|(mesh, keys)| {
             of_mesh(mesh, keys, &older)
                 .into_iter()
-                .map(|one| one.about(crate::Subject::mesh(mesh)))
+                .map(|one| one.about(crate::FindingSubject::mesh(mesh)))
         })
         .collect()
 }
 
 /// Checks one mesh. `keys` has the label `ursa.io/private-key` of each of its keys, oldest first.
-fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &OlderZones) -> Vec<Finding> {
+fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &OlderZones) -> Vec<CheckFinding> {
     let command = |flag: &str| format!("`ursactl token rotate-key dataplane --mesh {mesh} --{flag}`");
     let newest = keys.last().copied().flatten();
     let moving = format!("{}; existing tokens stay valid", command("per-zone"));
     if newest.is_none_or(|value| value == secret::SHARED) {
         let message = format!("In mesh {mesh}, every zone has the key of proxy tokens, so one zone can get the identities of all others");
         return vec![match older.named() {
-            Some(zones) if newest.is_some() => Finding::ok(format!("{message}. You have chosen that for {zones}")),
-            Some(zones) => Finding::new(Verdict::Warning, message, format!("Upgrade {zones}. Then run {moving}")),
-            None => Finding::new(Verdict::Warning, message, format!("Run {moving}")),
+            Some(zones) if newest.is_some() => CheckFinding::ok(format!("{message}. You have chosen that for {zones}")),
+            Some(zones) => CheckFinding::new(CheckStatus::Warning, message, format!("Upgrade {zones}. Then run {moving}")),
+            None => CheckFinding::new(CheckStatus::Warning, message, format!("Run {moving}")),
         }];
     }
     let mut found = Vec::new();
@@ -94,13 +94,13 @@ fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &OlderZones) -> Vec<Finding
             "Kuma accepts no proxy token of mesh {mesh} in {}: it needs the private key",
             named_zones(&older.kuma)
         );
-        found.push(Finding::new(Verdict::Failed, message, format!("Run {sharing}")));
+        found.push(CheckFinding::new(CheckStatus::Failed, message, format!("Run {sharing}")));
     }
     if !older.ursa.is_empty() {
         let zones = named_zones(&older.ursa);
         let message = format!("Ursa 0.5 or older cannot issue proxy tokens of mesh {mesh} in {zones}, so no Pod or machine can join there");
-        found.push(Finding::new(
-            Verdict::Warning,
+        found.push(CheckFinding::new(
+            CheckStatus::Warning,
             message,
             format!("Upgrade {zones}. Or run {sharing}"),
         ));
@@ -108,10 +108,10 @@ fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &OlderZones) -> Vec<Finding
     if newest != Some(GLOBAL_ONLY) {
         let message =
             format!("In mesh {mesh}, the key of proxy tokens was imported. A zone that knows it can get the identities of all others");
-        found.push(Finding::new(Verdict::Warning, message, format!("Run {moving}")));
+        found.push(CheckFinding::new(CheckStatus::Warning, message, format!("Run {moving}")));
     } else if keys.iter().any(|key| *key != Some(GLOBAL_ONLY)) {
-        found.push(Finding::new(
-            Verdict::Warning,
+        found.push(CheckFinding::new(
+            CheckStatus::Warning,
             format!("In mesh {mesh}, an old key of proxy tokens still lets one zone get the identities of all others"),
             format!(
                 "Replace its tokens, which `ursactl token list dataplane` shows. Then run {}",
@@ -123,11 +123,11 @@ fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &OlderZones) -> Vec<Finding
 }
 
 /// Checks that this zone has got nothing that its labels withhold. Kuma and Ursa 0.5 ignore these labels.
-pub(super) fn disclosed(evidence: &Evidence) -> Vec<Finding> {
+pub(super) fn disclosed(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let Some(here) = evidence.here.as_deref() else { return Vec::new() };
     let is_disclosed = |one: &Arc<Resource>| {
         let has_key = is_withheld(&one.labels) && serial(one).is_some() && one.spec::<Secret>().is_ok_and(|key| !key.is_public_key());
-        one.origin() == Some(Origin::Global) && (has_key || secret::zones(&one.labels).is_some_and(|zones| !zones.contains(here)))
+        one.origin() == Some(ResourceOrigin::Global) && (has_key || secret::zones(&one.labels).is_some_and(|zones| !zones.contains(here)))
     };
     let all = evidence
         .list(Kind::Secret)
@@ -135,8 +135,8 @@ pub(super) fn disclosed(evidence: &Evidence) -> Vec<Finding> {
         .chain(evidence.catalog.list(Kind::GlobalSecret));
     match all.filter(is_disclosed).count() {
         0 => Vec::new(),
-        count => vec![Finding::new(
-            Verdict::Warning,
+        count => vec![CheckFinding::new(
+            CheckStatus::Warning,
             format!("An older global control plane has sent this zone secrets that their labels withhold from it: {count}"),
             "Upgrade all its nodes. Then run `ursactl token rotate-key dataplane`, and replace each Secret with the label `ursa.io/zones`",
         )],
@@ -164,16 +164,16 @@ mod tests {
             (
                 vec![None],
                 &none,
-                Verdict::Warning,
+                CheckStatus::Warning,
                 "Run `ursactl token rotate-key dataplane --mesh m --per-zone`",
             ),
-            (vec![None], &ursa, Verdict::Warning, "Upgrade zone west. Then"),
-            (vec![None, own], &none, Verdict::Warning, "--finish"),
-            (vec![Some(secret::IMPORTED)], &none, Verdict::Warning, "--per-zone"),
-            (vec![own], &kuma, Verdict::Failed, "--share-with-zones"),
-            (vec![own], &ursa, Verdict::Warning, "--share-with-zones"),
-            (vec![shared], &kuma, Verdict::Ok, ""),
-            (vec![shared], &none, Verdict::Warning, "--per-zone"),
+            (vec![None], &ursa, CheckStatus::Warning, "Upgrade zone west. Then"),
+            (vec![None, own], &none, CheckStatus::Warning, "--finish"),
+            (vec![Some(secret::IMPORTED)], &none, CheckStatus::Warning, "--per-zone"),
+            (vec![own], &kuma, CheckStatus::Failed, "--share-with-zones"),
+            (vec![own], &ursa, CheckStatus::Warning, "--share-with-zones"),
+            (vec![shared], &kuma, CheckStatus::Ok, ""),
+            (vec![shared], &none, CheckStatus::Warning, "--per-zone"),
         ] {
             let found = of_mesh("m", &keys, older);
             assert!(

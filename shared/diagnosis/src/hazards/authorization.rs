@@ -13,14 +13,14 @@ use ursa_model::{
     },
     labels::{DISPLAY_NAME, K8S_NAMESPACE},
 };
-use ursa_policy::{Destinations, Policy, Unresolved, resolve_guard};
+use ursa_policy::{DestinationIndex, ParsedPolicy, UnresolvedAuthService, resolve_guard};
 
 use super::{
     MAX_FINDINGS,
     ports::{self, Entrance, Port},
-    survey::{Survey, namespace},
+    survey::{MeshCheckCache, namespace},
 };
-use crate::{Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, listed};
 
 /// One `externalAuth` of a policy.
 pub(crate) struct Authorization {
@@ -91,19 +91,19 @@ impl Authorization {
     }
 
     /// Returns the services that the reference can match in a zone. Returns `None` for a backend of a gateway, which is no service of the mesh.
-    fn services(&self, survey: &Survey, zone: &str) -> Option<Arc<Destinations>> {
+    fn services(&self, survey: &MeshCheckCache, zone: &str) -> Option<Arc<DestinationIndex>> {
         let kind = Some(self.auth.backend_ref.kind).filter(|kind| *kind != TargetKind::GatewayBackend)?;
         Some(survey.services(kind.kind()?, self.label(DISPLAY_NAME), zone))
     }
 
     /// Returns the port that the proxies of a zone ask, if the reference means exactly one.
-    pub(crate) fn resolve(&self, survey: &Survey, zone: &str) -> Option<Kri> {
+    pub(crate) fn resolve(&self, survey: &MeshCheckCache, zone: &str) -> Option<Kri> {
         let services = self.services(survey, zone)?;
         Some(resolve_guard(&self.auth.backend_ref, &self.namespace, &services).ok()?.kri())
     }
 
     /// Whether `port` is a port of the authorization service. It skips the checks of all policies in this policy's namespace, to avoid a loop.
-    pub(crate) fn is_served_at(&self, port: &Port<'_>, survey: &Survey) -> bool {
+    pub(crate) fn is_served_at(&self, port: &Port<'_>, survey: &MeshCheckCache) -> bool {
         let proxy = &port.proxy.resource;
         let Some(services) = self.services(survey, proxy.zone().unwrap_or_default()) else {
             return false;
@@ -122,35 +122,35 @@ impl Authorization {
     }
 
     /// Returns the finding about the authorization service, for the proxies of one zone. `field` names the reference in the message.
-    pub(crate) fn of_service(&self, field: &str, survey: &Survey, zone: &str) -> Option<(Outcome, Finding)> {
+    pub(crate) fn of_service(&self, field: &str, survey: &MeshCheckCache, zone: &str) -> Option<(Outcome, CheckFinding)> {
         let services = self.services(survey, zone)?;
         match resolve_guard(&self.auth.backend_ref, &self.namespace, &services) {
             Ok(service) => {
                 let is_unplaced = self.label(K8S_NAMESPACE).is_none();
                 let found = namespace(service.destination.resource()).filter(|found| is_unplaced && *found != self.namespace)?;
-                let finding = Finding::new(
-                    Verdict::Ok,
+                let finding = CheckFinding::new(
+                    CheckStatus::Ok,
                     format!("{field} names no namespace: if another namespace creates a service with these labels, every request gets 503"),
                     format!("Add the label `{K8S_NAMESPACE}: {found}` to the reference"),
                 );
                 Some((Outcome::Checked, finding))
             }
-            Err(Unresolved::Ambiguous(matches)) => {
+            Err(UnresolvedAuthService::Ambiguous(matches)) => {
                 let matches: BTreeSet<String> = matches.iter().map(title).collect();
-                let finding = Finding::new(
-                    Verdict::Failed,
+                let finding = CheckFinding::new(
+                    CheckStatus::Failed,
                     format!("{field} matches several services, so every request gets 503: {}", listed(matches)),
                     format!("Add labels to the reference that select one of them, such as `{K8S_NAMESPACE}` or `kuma.io/zone`"),
                 );
                 Some((Outcome::Refused, finding))
             }
-            Err(Unresolved::Missing) => {
+            Err(UnresolvedAuthService::Missing) => {
                 let (outcome, verdict, effect) = match self.auth.fail_open {
-                    true => (Outcome::Unchecked, Verdict::Failed, "pass unchecked"),
-                    false => (Outcome::Refused, Verdict::Warning, "get 503"),
+                    true => (Outcome::Unchecked, CheckStatus::Failed, "pass unchecked"),
+                    false => (Outcome::Refused, CheckStatus::Warning, "get 503"),
                 };
                 let reason = self.why_missing(&services);
-                let finding = Finding::new(
+                let finding = CheckFinding::new(
                     verdict,
                     format!("{field} leads nowhere: {reason}; requests {effect} until such a service exists"),
                     "Start the service, or correct the reference",
@@ -161,7 +161,7 @@ impl Authorization {
     }
 
     /// Says whether the service or only its port is missing.
-    fn why_missing(&self, services: &Destinations) -> String {
+    fn why_missing(&self, services: &DestinationIndex) -> String {
         let backend = &self.auth.backend_ref;
         let mut wanted = backend.labels.clone().unwrap_or_default();
         if backend.kind == TargetKind::MeshService && !self.namespace.is_empty() {
@@ -178,10 +178,10 @@ impl Authorization {
     }
 
     /// Returns the zones whose proxies ask the service. If there is no such proxy yet, returns the policy's zone, or else the zones of the services.
-    fn zones<'a>(&self, of_policy: &BTreeSet<&'a str>, policy: &'a Policy, survey: &'a Survey) -> BTreeSet<String> {
+    fn zones<'a>(&self, of_policy: &BTreeSet<&'a str>, policy: &'a ParsedPolicy, survey: &'a MeshCheckCache) -> BTreeSet<String> {
         let mut zones = of_policy.clone();
         if let Some(target) = &self.gateway {
-            let is_target = |gateway: &&Policy| target.labels.as_ref().is_some_and(|wanted| gateway.resource.matches_labels(wanted));
+            let is_target = |gateway: &&ParsedPolicy| target.labels.as_ref().is_some_and(|wanted| gateway.resource.matches_labels(wanted));
             let gateways = survey.gateways().iter().map(|(gateway, _)| gateway).filter(is_target);
             let of_gateways: BTreeSet<&str> = gateways.flat_map(|gateway| zones_of(gateway, survey)).collect();
             zones.retain(|zone| of_gateways.contains(zone));
@@ -214,20 +214,22 @@ fn title(service: &Kri) -> String {
 }
 
 /// Returns the zones of the proxies that a policy selects.
-fn zones_of<'a>(policy: &Policy, survey: &'a Survey) -> BTreeSet<&'a str> {
+fn zones_of<'a>(policy: &ParsedPolicy, survey: &'a MeshCheckCache) -> BTreeSet<&'a str> {
     let proxies = survey.candidates(policy).into_iter();
     proxies.map(|proxy| proxy.resource.zone().unwrap_or_default()).collect()
 }
 
 /// Returns each stored `externalAuth` that has `failOpen`, with the proxies that ask its service. Its title names its policy.
-pub(crate) fn failing_open(survey: &Survey) -> Vec<(Authorization, Vec<Arc<Resource>>)> {
+pub(crate) fn failing_open(survey: &MeshCheckCache) -> Vec<(Authorization, Vec<Arc<Resource>>)> {
     let stored = [Kind::MeshTrafficPermission, Kind::MeshHTTPRoute]
         .into_iter()
         .flat_map(|kind| survey.list(kind));
     let mut found = Vec::new();
     for resource in stored.filter(|stored| !ursa_policy::select::is_shadow(stored)) {
         for mut check in Authorization::all_of(&resource).into_iter().filter(|check| check.auth.fail_open) {
-            let Ok(policy) = Policy::parse(resource.clone()) else { continue };
+            let Ok(policy) = ParsedPolicy::parse(resource.clone()) else {
+                continue;
+            };
             let proxies = survey.candidates(&policy).into_iter().filter_map(|proxy| proxy.parsed());
             let asking = proxies.filter(|proxy| {
                 let gateway = survey
@@ -255,10 +257,10 @@ pub(crate) fn failing_open(survey: &Survey) -> Vec<(Authorization, Vec<Arc<Resou
 }
 
 /// Returns the findings about the `externalAuth` of a MeshTrafficPermission or a MeshHTTPRoute.
-pub(super) fn findings(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+pub(super) fn findings(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     let own = Authorization::all_of(resource);
     let Some(first) = own.first() else { return Vec::new() };
-    let Ok(policy) = Policy::parse(Arc::new(resource.clone())) else {
+    let Ok(policy) = ParsedPolicy::parse(Arc::new(resource.clone())) else {
         return Vec::new();
     };
     let (mut found, of_policy) = (Vec::new(), zones_of(&policy, survey));
@@ -277,7 +279,7 @@ pub(super) fn findings(resource: &Resource, survey: &Survey) -> Vec<Finding> {
     for one in &own {
         let (field, zones) = (format!("{}.backendRef", one.title), one.zones(&of_policy, &policy, survey));
         // Group the zones that have the same finding. Usually all have.
-        let mut groups: Vec<(Finding, Vec<&str>)> = Vec::new();
+        let mut groups: Vec<(CheckFinding, Vec<&str>)> = Vec::new();
         for (zone, finding) in zones
             .iter()
             .filter_map(|zone| Some((zone, one.of_service(&field, survey, zone)?.1)))

@@ -12,16 +12,16 @@ use ursa_model::{
     labels::{DISPLAY_NAME, K8S_NAMESPACE},
 };
 use ursa_policy::{
-    Policy,
-    select::{Role, is_shadow},
+    ParsedPolicy,
+    select::{PolicyRole, is_shadow},
 };
 
 use super::{
     MAX_FINDINGS,
     ports::{Port, applies_to, is_http},
-    survey::{Proxy, Survey, namespace},
+    survey::{MeshCheckCache, Proxy, namespace},
 };
-use crate::{Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, listed};
 
 /// The kinds whose settings can all be about HTTP. Guards have findings of their own.
 pub(super) const OF_HTTP: [Kind; 5] = [
@@ -33,12 +33,12 @@ pub(super) const OF_HTTP: [Kind; 5] = [
 ];
 
 /// Parses a policy that is in force. Returns `None` for a shadow policy, and for a resource that is no policy.
-pub(super) fn active(resource: &Resource) -> Option<Policy> {
+pub(super) fn active(resource: &Resource) -> Option<ParsedPolicy> {
     let is_active = resource.kind().descriptor().policy.is_some() && !is_shadow(resource);
-    is_active.then(|| Policy::parse(Arc::new(resource.clone())).ok())?
+    is_active.then(|| ParsedPolicy::parse(Arc::new(resource.clone())).ok())?
 }
 
-impl Survey {
+impl MeshCheckCache {
     /// Returns the Dataplanes that a policy selects. Returns `None` for a shadow policy, and for a resource that is no policy.
     pub fn selected_by(&self, resource: &Resource) -> Option<Vec<&Resource>> {
         let policy = active(resource)?;
@@ -57,9 +57,9 @@ impl Survey {
     }
 
     /// Returns why a policy selects none of the mesh's proxies. A zone does not judge a policy that other zones apply too.
-    pub fn selects_nothing(&self, resource: &Resource) -> Option<Finding> {
-        let (policy, role) = (active(resource)?, Role::of(resource));
-        let home = namespace(resource).filter(|_| matches!(role, Role::Consumer | Role::WorkloadOwner));
+    pub fn selects_nothing(&self, resource: &Resource) -> Option<CheckFinding> {
+        let (policy, role) = (active(resource)?, PolicyRole::of(resource));
+        let home = namespace(resource).filter(|_| matches!(role, PolicyRole::Consumer | PolicyRole::WorkloadOwner));
         let labels = policy.target.as_ref().and_then(|target| target.labels.as_ref());
         let section = policy.target.as_ref().and_then(|target| target.section_name.as_deref());
         let is_narrow = home.is_some() || labels.is_some() || section.is_some();
@@ -70,16 +70,21 @@ impl Survey {
         wanted.extend(section.map(|section| format!(" with a port named {section}")));
         wanted.extend(home.map(|home| format!(" in namespace {home}")));
         let message = format!("spec.targetRef selects no proxy: there is no {wanted}");
-        Some(Finding::new(Verdict::Warning, message, "Correct the policy, or start the workload"))
+        Some(CheckFinding::new(
+            CheckStatus::Warning,
+            message,
+            "Correct the policy, or start the workload",
+        ))
     }
 
     fn knows_proxies_of(&self, policy: &Resource) -> bool {
-        self.catalog.role == ursa_state::Role::Global || (policy.zone().is_some() && Role::of(policy) != Role::Producer)
+        self.catalog.role == ursa_state::ControlPlaneRole::Global
+            || (policy.zone().is_some() && PolicyRole::of(policy) != PolicyRole::Producer)
     }
 }
 
 /// Returns the finding for a policy that should keep callers out, and selects no proxy. A service that is scaled to zero is no mistake.
-pub(super) fn of_idle_guard(resource: &Resource, survey: &Survey) -> Option<Finding> {
+pub(super) fn of_idle_guard(resource: &Resource, survey: &MeshCheckCache) -> Option<CheckFinding> {
     let policy = active(resource)?;
     let refuses = |conf: &Value| {
         ["/deny/0", "/externalAuth", "/providers/0"]
@@ -89,7 +94,7 @@ pub(super) fn of_idle_guard(resource: &Resource, survey: &Survey) -> Option<Find
     policy.rules.iter().find(|rule| refuses(&rule.conf))?;
     let finding = survey.selects_nothing(resource)?;
     let wanted = policy.target.as_ref().and_then(|target| target.labels.as_ref());
-    let home = namespace(resource).filter(|_| Role::of(resource) != Role::System);
+    let home = namespace(resource).filter(|_| PolicyRole::of(resource) != PolicyRole::System);
     let services = survey.services(Kind::MeshService, None, resource.zone().unwrap_or_default());
     let has_service = services.iter().filter_map(|one| one.service()).any(|service| {
         let selector = service.spec.selector.dataplane_labels.as_ref();
@@ -112,7 +117,7 @@ fn names_backends(route: &Value) -> bool {
 }
 
 /// Whether a route makes callers speak HTTP to a service.
-fn is_routed(service: &Resource, survey: &Survey) -> bool {
+fn is_routed(service: &Resource, survey: &MeshCheckCache) -> bool {
     let routes = survey.policies(Kind::MeshHTTPRoute);
     let mut items = routes.iter().flat_map(|route| &route.to);
     items.any(|item| item.target.labels.as_ref().is_some_and(|wanted| service.matches_labels(wanted)) && names_backends(&item.conf))
@@ -126,7 +131,7 @@ fn needs_http(kind: Kind, conf: &Value) -> bool {
 }
 
 /// Returns a finding for each part of a policy that needs HTTP, and has only other ports.
-pub(super) fn without_http(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+pub(super) fn without_http(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     let Some(policy) = OF_HTTP.contains(&resource.kind()).then(|| active(resource)).flatten() else {
         return Vec::new();
     };
@@ -150,9 +155,9 @@ pub(super) fn without_http(resource: &Resource, survey: &Survey) -> Vec<Finding>
 type Ports = BTreeSet<(String, String)>;
 
 /// Returns the ports that a `to` item names, or `None` if one of them is called by HTTP.
-fn called_ports(policy: &Policy, target: &TargetRef, survey: &Survey) -> Option<Ports> {
+fn called_ports(policy: &ParsedPolicy, target: &TargetRef, survey: &MeshCheckCache) -> Option<Ports> {
     let (kind, mut wanted) = (target.kind.kind()?, target.labels.clone()?);
-    let home = namespace(&policy.resource).filter(|_| Role::of(&policy.resource) == Role::Producer);
+    let home = namespace(&policy.resource).filter(|_| PolicyRole::of(&policy.resource) == PolicyRole::Producer);
     wanted.extend(home.map(|home| (K8S_NAMESPACE.to_owned(), home.to_owned())));
     let section = target.section_name.as_deref().filter(|section| !section.is_empty());
     let services = survey.services(
@@ -186,7 +191,7 @@ fn called_ports(policy: &Policy, target: &TargetRef, survey: &Survey) -> Option<
 }
 
 /// Returns the ports that a policy selects, or `None` if one of them may take HTTP.
-fn own_ports(policy: &Policy, survey: &Survey) -> Option<Ports> {
+fn own_ports(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Option<Ports> {
     let mut ports = Ports::new();
     for proxy in survey.candidates(policy).into_iter().filter_map(Proxy::parsed) {
         if proxy.spec.networking.gateway.is_some() || !proxy.spec.networking.listeners.is_empty() {
@@ -202,7 +207,7 @@ fn own_ports(policy: &Policy, survey: &Survey) -> Option<Ports> {
     Some(ports)
 }
 
-fn finding(field: &str, ports: &Ports) -> Option<Finding> {
+fn finding(field: &str, ports: &Ports) -> Option<CheckFinding> {
     let titles = listed(ports.iter().map(|(title, _)| title));
     let message = format!("{field} has no effect: it needs HTTP, but the mesh sees only TCP at {titles}");
     let named = ports
@@ -213,5 +218,5 @@ fn finding(field: &str, ports: &Ports) -> Option<Finding> {
         ("The port's name gives no protocol here:", protocol)
     });
     let advice = format!("{hint} set `appProtocol: {protocol}` in the Service, or `protocol: {protocol}` in the Dataplane");
-    (!ports.is_empty()).then(|| Finding::new(Verdict::Warning, message, advice))
+    (!ports.is_empty()).then(|| CheckFinding::new(CheckStatus::Warning, message, advice))
 }

@@ -13,17 +13,17 @@ use ursa_model::{
     },
     labels::DISPLAY_NAME,
 };
-use ursa_policy::{Destination, Policy, policy::ToItem};
+use ursa_policy::{ParsedPolicy, ServiceDestination, policy::ToItem};
 
-use super::{MAX_FINDINGS, effect::active, survey::Survey};
-use crate::{Finding, Verdict, listed};
+use super::{MAX_FINDINGS, effect::active, survey::MeshCheckCache};
+use crate::{CheckFinding, CheckStatus, listed};
 
 const DEFAULT_PERCENT: u64 = 10;
 /// The default of `minimumHosts` in the detectors that compare instances.
 const DEFAULT_MINIMUM_HOSTS: u64 = 5;
 
 /// Returns a finding for each item in `to` whose outlier detection cannot eject an instance.
-pub(super) fn without_effect(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+pub(super) fn without_effect(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     let Some(policy) = (resource.kind() == Kind::MeshCircuitBreaker).then(|| active(resource)).flatten() else {
         return Vec::new();
     };
@@ -36,7 +36,7 @@ pub(super) fn without_effect(resource: &Resource, survey: &Survey) -> Vec<Findin
             survey,
         )?;
         let message = format!("spec.to[{index}].default.outlierDetection {what}");
-        Some(Finding::new(Verdict::Warning, message, advice))
+        Some(CheckFinding::new(CheckStatus::Warning, message, advice))
     };
     policy.to.iter().enumerate().filter_map(of_item).take(MAX_FINDINGS).collect()
 }
@@ -45,7 +45,7 @@ pub(super) fn without_effect(resource: &Resource, survey: &Survey) -> Vec<Findin
 struct MergedDetection(Vec<Value>);
 
 impl MergedDetection {
-    fn new(policy: &Policy, target: &TargetRef, own: &Value, survey: &Survey) -> Self {
+    fn new(policy: &ParsedPolicy, target: &TargetRef, own: &Value, survey: &MeshCheckCache) -> Self {
         let stored = survey.policies(Kind::MeshCircuitBreaker);
         let others = stored.iter().filter(|other| other.resource.key != policy.resource.key);
         let items = [policy].into_iter().chain(others).flat_map(|policy| &policy.to);
@@ -79,7 +79,7 @@ impl MergedDetection {
 }
 
 /// Returns what keeps the settings from ejecting an instance, and the advice.
-fn obstacle(merged: &MergedDetection, policy: &Policy, target: &TargetRef, survey: &Survey) -> Option<(String, String)> {
+fn obstacle(merged: &MergedDetection, policy: &ParsedPolicy, target: &TargetRef, survey: &MeshCheckCache) -> Option<(String, String)> {
     let percent = merged.get("/maxEjectionPercent").and_then(Value::as_u64);
     // A limit of 0 is meant to eject nothing.
     if merged.is_on("/disabled") || percent == Some(0) {
@@ -113,12 +113,12 @@ fn obstacle(merged: &MergedDetection, policy: &Policy, target: &TargetRef, surve
 }
 
 /// Returns the titles of the target's services that have instances, each with their number.
-fn instances(policy: &Policy, target: &TargetRef, survey: &Survey) -> Vec<(String, u64)> {
+fn instances(policy: &ParsedPolicy, target: &TargetRef, survey: &MeshCheckCache) -> Vec<(String, u64)> {
     let kind = target.kind.kind().filter(|kind| *kind != Kind::Mesh).unwrap_or(Kind::MeshService);
     let labels = target.labels.clone().unwrap_or_default();
     let name = labels.get(DISPLAY_NAME).map(String::as_str);
     let services = survey.services(kind, name, policy.resource.zone().unwrap_or_default());
-    let count = |service: &Destination| {
+    let count = |service: &ServiceDestination| {
         let statuses = service
             .members()
             .iter()

@@ -7,18 +7,18 @@ use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
         mesh_identity::MeshIdentity,
-        mesh_traffic_permission::{Access, MeshTrafficPermission},
+        mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
     },
     labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, WORKLOAD},
     template,
 };
-use ursa_policy::{Parsed, identity, select::is_shadow};
-use ursa_state::{Catalog, Op};
+use ursa_policy::{ParsedResource, identity, select::is_shadow};
+use ursa_state::{ResourceCatalog, WriteOp};
 
-use super::survey::{Proxy, Survey, is_known_in};
-use crate::{Finding, Verdict, listed};
+use super::survey::{MeshCheckCache, Proxy, is_known_in};
+use crate::{CheckFinding, CheckStatus, listed};
 
-type Identity = Arc<Parsed<MeshIdentity>>;
+type Identity = Arc<ParsedResource<MeshIdentity>>;
 
 /// Returns the identity that issues a proxy's certificate.
 fn issuer<'a>(identities: &'a [Identity], proxy: &Proxy) -> Option<&'a Identity> {
@@ -34,27 +34,27 @@ pub(super) fn has_identity(identities: &[Identity], proxy: &Proxy) -> bool {
 /// Returns the mesh's identities after a resource was written or deleted.
 fn replace(identities: &mut Vec<Identity>, key: &ResourceKey, new: Option<Resource>) {
     identities.retain(|stored| stored.resource.key != *key);
-    identities.extend(new.and_then(|new| Parsed::parse(Arc::new(new)).ok()).map(Arc::new));
+    identities.extend(new.and_then(|new| ParsedResource::parse(Arc::new(new)).ok()).map(Arc::new));
 }
 
 /// Returns a finding for each mesh in which the operations of one write delete the last MeshIdentity, or leave proxies without an identity.
-pub fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<Finding> {
+pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFinding> {
     let of_identities = || ops.iter().filter(|op| op.key().kind() == Kind::MeshIdentity);
     let mut meshes: BTreeSet<&str> = of_identities().map(|op| op.key().mesh()).collect();
     for op in ops
         .iter()
-        .filter(|op| matches!(op, Op::Delete { key, .. } if key.kind() == Kind::Mesh))
+        .filter(|op| matches!(op, WriteOp::Delete { key, .. } if key.kind() == Kind::Mesh))
     {
         meshes.remove(op.key().name());
     }
     let finding = |mesh: &str| {
-        let survey = Survey::new(catalog, mesh);
+        let survey = MeshCheckCache::new(catalog, mesh);
         let before = Some(survey.identities()).filter(|before| !before.is_empty())?;
         let mut after = before.to_vec();
         for op in of_identities().filter(|op| op.key().mesh() == mesh) {
             let new = match op {
-                Op::Put(put) => Some(Resource::unstored(put.key.clone(), put.labels.clone(), put.spec.clone())),
-                Op::Delete { .. } => None,
+                WriteOp::Put(put) => Some(Resource::unstored(put.key.clone(), put.labels.clone(), put.spec.clone())),
+                WriteOp::Delete { .. } => None,
             };
             replace(&mut after, op.key(), new);
         }
@@ -73,8 +73,8 @@ pub fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<Finding> {
             ),
             (false, true) => return None,
         };
-        Some(Finding::new(
-            Verdict::Warning,
+        Some(CheckFinding::new(
+            CheckStatus::Warning,
             format!("{who} accept every caller in plain text, whatever the permissions allow, and calls between zones fail"),
             "If you did not mean that, apply a MeshIdentity that selects them, or undo the change with `ursactl rollback`",
         ))
@@ -83,7 +83,7 @@ pub fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<Finding> {
 }
 
 /// Returns a finding if the mesh has permissions for callers, but the mesh or one of its zones has no MeshIdentity.
-pub(super) fn idle_permissions(survey: &Survey) -> Option<Finding> {
+pub(super) fn idle_permissions(survey: &MeshCheckCache) -> Option<CheckFinding> {
     let identities = survey.identities();
     let zones: BTreeSet<&str> = survey.proxies().iter().filter_map(|proxy| proxy.resource.zone()).collect();
     let lacks_one = |zone: &&str| !identities.iter().any(|identity| is_known_in(&identity.resource, zone));
@@ -97,14 +97,16 @@ pub(super) fn idle_permissions(survey: &Survey) -> Option<Finding> {
     let needs_identity = |permission: &Arc<Resource>| {
         let rules = permission.spec.read::<MeshTrafficPermission>().unwrap_or_default().rules;
         let mut confs = rules.iter().map(|rule| &rule.default);
-        confs.any(|conf| !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty() || conf.deny.iter().any(Access::names_callers))
+        confs.any(|conf| {
+            !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty() || conf.deny.iter().any(PermissionMatch::names_callers)
+        })
     };
     let applies = |permission: &Arc<Resource>| identities.is_empty() || zones.iter().any(|zone| is_known_in(permission, zone));
     let permissions = survey.list(Kind::MeshTrafficPermission);
     let is_idle = |permission: &Arc<Resource>| !is_shadow(permission) && applies(permission) && needs_identity(permission);
     permissions.iter().any(is_idle).then(|| {
-        Finding::new(
-            Verdict::Warning,
+        CheckFinding::new(
+            CheckStatus::Warning,
             format!(
                 "Mesh {} has MeshTrafficPermissions, but no MeshIdentity{place}, so its proxies accept every caller in plain text",
                 survey.mesh
@@ -132,7 +134,7 @@ fn confuses_namespaces(path: &str) -> bool {
 }
 
 /// Returns a finding if a MeshIdentity issues the certificates of Pods, and a Pod of another namespace can get the same SPIFFE ID.
-pub(super) fn shared_ids(resource: &Resource, survey: &Survey) -> Option<Finding> {
+pub(super) fn shared_ids(resource: &Resource, survey: &MeshCheckCache) -> Option<CheckFinding> {
     let spec: MeshIdentity = resource.spec().ok()?;
     let path = identity::path_template(&spec).filter(|path| !spec.has_kuma_form() && confuses_namespaces(path))?;
     let wanted = &spec.selector.as_ref()?.dataplane.as_ref()?.match_labels;
@@ -146,8 +148,8 @@ pub(super) fn shared_ids(resource: &Resource, survey: &Survey) -> Option<Finding
         .iter()
         .filter(|proxy| proxy.resource.label(ENV) == Some(KUBERNETES));
     pods.find(|pod| issuer(&identities, pod).is_some_and(|issuer| issuer.resource.key == resource.key))?;
-    Some(Finding::new(
-        Verdict::Warning,
+    Some(CheckFinding::new(
+        CheckStatus::Warning,
         format!(
             "spec.spiffeID.path {path:?} can give Pods of different namespaces the same ID, so any namespace can get the permissions of another"
         ),

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use ursa_model::{Resource, kind::dataplane::ListenerType};
-use ursa_policy::Policy;
+use ursa_policy::ParsedPolicy;
 
 use super::{
     ports::applies_to,
-    survey::{Proxy, Survey},
+    survey::{MeshCheckCache, Proxy},
 };
-use crate::{Finding, Verdict};
+use crate::{CheckFinding, CheckStatus};
 
 /// Returns a finding if a MeshTrafficPermission has a `deny` that none of its selected proxies can apply.
-pub(super) fn without_denial(permission: &Resource, survey: &Survey) -> Option<Finding> {
+pub(super) fn without_denial(permission: &Resource, survey: &MeshCheckCache) -> Option<CheckFinding> {
     let spec = permission.spec.value();
     let denials = Vec::from_iter(
         spec["rules"]
@@ -26,7 +26,7 @@ pub(super) fn without_denial(permission: &Resource, survey: &Survey) -> Option<F
     if denials.is_empty() || spec["targetRef"]["labels"].as_object()?.is_empty() {
         return None;
     }
-    let policy = Policy::parse(Arc::new(permission.clone())).ok()?;
+    let policy = ParsedPolicy::parse(Arc::new(permission.clone())).ok()?;
     let candidates = survey.candidates(&policy).into_iter().filter_map(Proxy::parsed);
     let mut selected = candidates.filter(|proxy| applies_to(&policy, proxy)).peekable();
     selected.peek()?;
@@ -38,8 +38,8 @@ pub(super) fn without_denial(permission: &Resource, survey: &Survey) -> Option<F
         inbounds.is_empty() && !listeners.is_empty() && listeners.iter().all(|listener| is_ignored_by(&listener.kind))
     });
     is_ignored.then(|| {
-        Finding::new(
-            Verdict::Warning,
+        CheckFinding::new(
+            CheckStatus::Warning,
             "spec.rules denies no call to a service of the mesh: a zone ingress applies no permissions",
             "Select the called service's own proxies, for example with `ursactl deny CALLER SERVICE`",
         )

@@ -1,15 +1,15 @@
 //! Finds the hazards of a mesh: valid policies and identities that protect less than their author thinks, or that refuse everybody.
 //!
-//! In: one resource and a [`Survey`] of its mesh. Out: [`Finding`]s. The response to a write, the resource's status and `ursactl check` all show the
+//! In: one resource and a [`MeshCheckCache`] of its mesh. Out: [`CheckFinding`]s. The response to a write, the resource's status and `ursactl check` all show the
 //! findings of [`of`]. `ursactl why` uses the same rules for one call.
 //! Invariant: a resource that is no guard or denial, no rule for incoming HTTP, no limit on calls to the outside, no `Permissive` MeshTLS and no MeshIdentity with a path template reads no Dataplane.
 
 use std::sync::Arc;
 
 use ursa_model::{Kind, Resource, kind::mesh::closes_guards};
-use ursa_policy::{Policy, policy::GUARD_KINDS, select::is_shadow};
+use ursa_policy::{ParsedPolicy, policy::GUARD_KINDS, select::is_shadow};
 
-use crate::{Evidence, Finding, Subject, Verdict};
+use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
 mod authorization;
 mod effect;
@@ -31,7 +31,7 @@ pub(crate) use plain_text::FOR_OUTSIDE;
 pub use plain_text::{LOCKED, UNLOCKED};
 pub(crate) use ports::{Denials, Entrance, Port, checks_tokens, is_http};
 pub(crate) use production::for_production;
-pub use survey::Survey;
+pub use survey::MeshCheckCache;
 
 /// Maximum number of findings about the write of a Mesh.
 const MAX_FINDINGS: usize = 20;
@@ -39,8 +39,8 @@ const MAX_FINDINGS: usize = 20;
 const GUARDS: [Kind; 3] = [Kind::MeshJWT, Kind::MeshTrafficPermission, Kind::MeshHTTPRoute];
 
 /// Returns the hazards of a resource, which may differ from its stored version. Each message begins with the path of a field. A finding with
-/// [`Verdict::Ok`] does no harm yet, so only the resource's author is told.
-pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+/// [`CheckStatus::Ok`] does no harm yet, so only the resource's author is told.
+pub fn of(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     [
         harm_of(resource, survey),
         effect::without_http(resource, survey),
@@ -49,11 +49,11 @@ pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
     .concat()
 }
 
-fn harm_of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+fn harm_of(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     if is_shadow(resource) {
         return Vec::new();
     }
-    let policy = || Policy::parse(Arc::new(resource.clone())).ok();
+    let policy = || ParsedPolicy::parse(Arc::new(resource.clone())).ok();
     let found = match resource.kind() {
         Kind::MeshJWT => policy().map(|policy| Vec::from_iter(ports::without_token_check(&policy, survey))),
         Kind::MeshTrafficPermission => {
@@ -84,12 +84,12 @@ fn harm_of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
 }
 
 /// Returns the ports that a write of the Mesh closes or opens, by changing its label `ursa.io/guards`.
-fn of_mesh(mesh: &Resource, survey: &Survey) -> Vec<Finding> {
+fn of_mesh(mesh: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     let is_closed = closes_guards(&mesh.labels);
     if is_closed == survey.closes_guards {
         return Vec::new();
     }
-    let mut after = Survey::new(&survey.catalog, mesh.name());
+    let mut after = MeshCheckCache::new(&survey.catalog, mesh.name());
     after.closes_guards = is_closed;
     let stored: Vec<Arc<Resource>> = GUARDS.into_iter().flat_map(|kind| survey.list(kind)).collect();
     let changed = stored.iter().flat_map(|guard| {
@@ -100,13 +100,13 @@ fn of_mesh(mesh: &Resource, survey: &Survey) -> Vec<Finding> {
 }
 
 /// Returns the harmful findings about a stored resource, each with the resource's name.
-fn titled(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+fn titled(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     with_title(harm_of(resource, survey), resource, survey)
 }
 
-fn with_title(found: Vec<Finding>, resource: &Resource, survey: &Survey) -> Vec<Finding> {
-    let harmful = found.into_iter().filter(|finding| finding.verdict != Verdict::Ok);
-    let title = |finding: Finding| Finding {
+fn with_title(found: Vec<CheckFinding>, resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
+    let harmful = found.into_iter().filter(|finding| finding.verdict != CheckStatus::Ok);
+    let title = |finding: CheckFinding| CheckFinding {
         message: format!(
             "{} {} of mesh {}: {}",
             resource.kind(),
@@ -114,19 +114,19 @@ fn with_title(found: Vec<Finding>, resource: &Resource, survey: &Survey) -> Vec<
             survey.mesh,
             finding.message
         ),
-        ..finding.about(Subject::of(resource))
+        ..finding.about(FindingSubject::of(resource))
     };
     harmful.map(title).collect()
 }
 
 /// Runs the checks of hazards for `ursactl check`. Returns the name and the findings of each check.
-pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
+pub(crate) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFinding>); 4] {
     let mut idle = Vec::new();
     let (mut guards, mut plain, mut ids) = (Vec::new(), Vec::new(), Vec::new());
     let meshes = evidence.catalog.list(Kind::Mesh);
     let names = meshes.iter().map(|mesh| mesh.name());
     for mesh in names.filter(|name| evidence.mesh.as_deref().is_none_or(|wanted| wanted == *name)) {
-        let survey = Survey::new(&evidence.catalog, mesh);
+        let survey = MeshCheckCache::new(&evidence.catalog, mesh);
         let of_kind = |kind: Kind| Vec::from_iter(survey.list(kind).iter().flat_map(|stored| titled(stored, &survey)));
         guards.extend(GUARDS.into_iter().flat_map(of_kind));
         guards.extend(of_kind(Kind::MeshPassthrough));
@@ -140,7 +140,7 @@ pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 4] {
         let of_mesh = identities::idle_permissions(&survey)
             .into_iter()
             .chain(plain_text::without_identity(&survey));
-        plain.extend(of_mesh.map(|finding| finding.about(Subject::mesh(mesh))));
+        plain.extend(of_mesh.map(|finding| finding.about(FindingSubject::mesh(mesh))));
         ids.extend(of_kind(Kind::MeshIdentity));
         for stored in effect::OF_HTTP.into_iter().flat_map(|kind| survey.list(kind)) {
             idle.extend(with_title(effect::without_http(&stored, &survey), &stored, &survey));

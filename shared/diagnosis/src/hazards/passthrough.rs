@@ -9,13 +9,13 @@ use ursa_model::{
     labels::{ENV, KUBERNETES},
     proxy_faults::CAPTURES_ALL,
 };
-use ursa_policy::Policy;
+use ursa_policy::ParsedPolicy;
 
 use super::{
     ports::applies_to,
-    survey::{Proxy, Survey, rank},
+    survey::{MeshCheckCache, Proxy, rank},
 };
-use crate::{Finding, Verdict, health::insight_of, listed};
+use crate::{CheckFinding, CheckStatus, health::insight_of, listed};
 
 /// Where the metadata of a sidecar says that it reports [`CAPTURES_ALL`].
 const REPORTS_CAPTURE: &str = "/dynamicMetadata/ursa.reportsCapture";
@@ -30,7 +30,7 @@ enum Bypass {
 
 impl Bypass {
     /// Judges a connected sidecar on a machine. Returns `None` for any other proxy.
-    fn of(proxy: &Proxy, survey: &Survey) -> Option<Self> {
+    fn of(proxy: &Proxy, survey: &MeshCheckCache) -> Option<Self> {
         if proxy.resource.label(ENV) == Some(KUBERNETES) {
             return None;
         }
@@ -58,28 +58,28 @@ impl Bypass {
         })
     }
 
-    fn finding(self, field: &str, workloads: BTreeSet<String>) -> Finding {
+    fn finding(self, field: &str, workloads: BTreeSet<String>) -> CheckFinding {
         let (verdict, effect, reason, advice) = match self {
             Self::WithoutRedirect => (
-                Verdict::Failed,
+                CheckStatus::Failed,
                 "blocks",
                 "these sidecars are not transparent proxies",
                 "Run them with `--transparent-proxy` and `dataplane transparent-proxy install --capture-all`, or let the policy select other proxies",
             ),
             Self::NotRedirected => (
-                Verdict::Failed,
+                CheckStatus::Failed,
                 "blocks",
                 "their machines do not redirect calls to the outside",
                 "Run `dataplane transparent-proxy install` there again, with its present settings and `--capture-all`. A sidecar reports that within 10 s",
             ),
             Self::Unreported => (
-                Verdict::Warning,
+                CheckStatus::Warning,
                 "may block",
                 "these sidecars do not report whether their machines redirect calls to the outside",
                 "Upgrade them. Their machines need `dataplane transparent-proxy install --capture-all`",
             ),
         };
-        Finding::new(
+        CheckFinding::new(
             verdict,
             format!("{field} {effect} nothing at {}: {reason}", listed(workloads)),
             advice,
@@ -88,7 +88,7 @@ impl Bypass {
 }
 
 /// Groups the workloads of `proxies` by the reason for which calls pass by them.
-fn bypassed<'a>(proxies: impl Iterator<Item = &'a Proxy>, survey: &Survey) -> BTreeMap<Bypass, BTreeSet<String>> {
+fn bypassed<'a>(proxies: impl Iterator<Item = &'a Proxy>, survey: &MeshCheckCache) -> BTreeMap<Bypass, BTreeSet<String>> {
     let mut found: BTreeMap<Bypass, BTreeSet<String>> = BTreeMap::new();
     for proxy in proxies {
         if let Some(bypass) = Bypass::of(proxy, survey) {
@@ -102,16 +102,16 @@ fn bypassed<'a>(proxies: impl Iterator<Item = &'a Proxy>, survey: &Survey) -> BT
 }
 
 /// Whether a MeshPassthrough has the mode `All`. Returns `None` if it sets no mode.
-fn allows_all(policy: &Policy) -> Option<bool> {
+fn allows_all(policy: &ParsedPolicy) -> Option<bool> {
     Some(policy.conf.as_ref()?.get("passthroughMode")?.as_str()? == "All")
 }
 
-fn selects(policy: &Policy, proxy: &Proxy) -> bool {
+fn selects(policy: &ParsedPolicy, proxy: &Proxy) -> bool {
     proxy.parsed().is_some_and(|proxy| applies_to(policy, proxy))
 }
 
 /// Returns the findings about a MeshPassthrough, which replaces its stored version.
-pub(super) fn of_policy(policy: &Policy, survey: &Survey) -> Vec<Finding> {
+pub(super) fn of_policy(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     if allows_all(policy) == Some(true) {
         return Vec::new();
     }
@@ -132,7 +132,7 @@ pub(super) fn of_policy(policy: &Policy, survey: &Survey) -> Vec<Finding> {
 }
 
 /// Warns of the machines in a closed Mesh that can call the outside without a MeshPassthrough. The label still limits their calls to services.
-pub(super) fn of_mesh(mesh: &Resource, survey: &Survey) -> Option<Finding> {
+pub(super) fn of_mesh(mesh: &Resource, survey: &MeshCheckCache) -> Option<CheckFinding> {
     if !is_closed(&mesh.labels) {
         return None;
     }
@@ -142,8 +142,8 @@ pub(super) fn of_mesh(mesh: &Resource, survey: &Survey) -> Option<Finding> {
         .iter()
         .filter(|proxy| !policies.iter().any(|policy| selects(policy, proxy)));
     let workloads = bypassed(proxies, survey).remove(&Bypass::NotRedirected)?;
-    Some(Finding {
-        verdict: Verdict::Warning,
+    Some(CheckFinding {
+        verdict: CheckStatus::Warning,
         ..Bypass::NotRedirected.finding("outside of the mesh, the label `ursa.io/outbound: closed`", workloads)
     })
 }

@@ -9,17 +9,17 @@ use std::{
 use serde_json::Value;
 use ursa_model::{
     Kind,
-    kind::dataplane::{Inbound, Networking},
+    kind::dataplane::{DataplaneInbound, DataplaneNetworking},
     labels::{K8S_NAMESPACE, ZONE},
 };
-use ursa_policy::Policy;
+use ursa_policy::ParsedPolicy;
 
 use super::{
     identities::has_identity,
     ports::Port,
-    survey::{Proxy, Survey, rank},
+    survey::{MeshCheckCache, Proxy, rank},
 };
-use crate::{Code, Finding, Subject, Verdict, hidden_zones, listed};
+use crate::{CheckFinding, CheckStatus, FindingCode, FindingSubject, hidden_zones, listed};
 
 /// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
 pub const UNLOCKED: &str = "ursa.io/unlocked";
@@ -35,7 +35,7 @@ fn sets_permissive(conf: &Value) -> Option<bool> {
 }
 
 /// Returns a test whether the stored MeshTLS policies make a port `Permissive`.
-pub(super) fn is_permissive(survey: &Survey) -> impl Fn(&Port<'_>) -> bool + use<> {
+pub(super) fn is_permissive(survey: &MeshCheckCache) -> impl Fn(&Port<'_>) -> bool + use<> {
     let mut policies = survey.policies(Kind::MeshTLS).to_vec();
     policies.sort_by(|a, b| rank(b).cmp(&rank(a)));
     move |port: &Port<'_>| {
@@ -48,7 +48,7 @@ pub(super) fn is_permissive(survey: &Survey) -> impl Fn(&Port<'_>) -> bool + use
 }
 
 /// Returns the findings about a MeshTLS, if it makes inbounds `Permissive`.
-pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
+pub(super) fn of_permissive(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     if policy.rules.iter().rev().find_map(|rule| sets_permissive(&rule.conf)) != Some(true) {
         return Vec::new();
     }
@@ -58,7 +58,7 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
         .into_iter()
         .filter_map(Proxy::parsed)
         .flat_map(Port::inbounds);
-    let open: Vec<(Port<'_>, &Inbound)> = inbounds
+    let open: Vec<(Port<'_>, &DataplaneInbound)> = inbounds
         .filter(|(port, _)| port.is_selected_by(policy) && !is_strict(port))
         .collect();
     let mut found = Vec::new();
@@ -67,8 +67,8 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
         let ports = open.iter().filter(|(port, _)| port.proxy.resource.zone() == Some(zone.as_str()));
         let titles: BTreeSet<String> = ports.map(|(port, _)| port.title(survey)).collect();
         if !titles.is_empty() {
-            found.push(Finding::new(
-                Verdict::Failed,
+            found.push(CheckFinding::new(
+                CheckStatus::Failed,
                 format!(
                     "spec.rules sets the mode Permissive in the hidden zone {zone}, so anybody who reaches the ingress of its relay {relay} can \
                      call {} without a certificate",
@@ -88,8 +88,8 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
                 zone.unwrap_or("any zone")
             );
             let advice = format!("Run `ursactl lock {namespace}` when its callers have called. {TRUSTS_LOOPBACK}");
-            let finding = Finding::new(Verdict::Warning, message, advice).code(Code::NamespaceUnlocked);
-            found.push(finding.about(Subject::of(&policy.resource)));
+            let finding = CheckFinding::new(CheckStatus::Warning, message, advice).code(FindingCode::NamespaceUnlocked);
+            found.push(finding.about(FindingSubject::of(&policy.resource)));
             return found;
         }
         // `lock` writes such a policy for the API server, which can never have a proxy.
@@ -100,8 +100,8 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
     };
     found.extend(look_local(&open, survey).map(|effect| {
         let advice = format!("{TRUSTS_LOOPBACK}. {remedy} when all callers have a proxy");
-        Finding::new(
-            Verdict::Warning,
+        CheckFinding::new(
+            CheckStatus::Warning,
             format!("spec.rules sets the mode Permissive, so {effect}"),
             advice,
         )
@@ -110,11 +110,11 @@ pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
 }
 
 /// Returns the finding about the proxies that no MeshIdentity selects, if their applications see outside callers as local.
-pub(super) fn without_identity(survey: &Survey) -> Option<Finding> {
+pub(super) fn without_identity(survey: &MeshCheckCache) -> Option<CheckFinding> {
     let proxies = survey.proxies().iter().filter(|proxy| !has_identity(survey.identities(), proxy));
-    let open: Vec<(Port<'_>, &Inbound)> = proxies.filter_map(Proxy::parsed).flat_map(Port::inbounds).collect();
-    Some(Finding::new(
-        Verdict::Warning,
+    let open: Vec<(Port<'_>, &DataplaneInbound)> = proxies.filter_map(Proxy::parsed).flat_map(Port::inbounds).collect();
+    Some(CheckFinding::new(
+        CheckStatus::Warning,
         format!(
             "In mesh {}, proxies without an identity accept everybody, and {}",
             survey.mesh,
@@ -125,7 +125,7 @@ pub(super) fn without_identity(survey: &Survey) -> Option<Finding> {
 }
 
 /// Describes the inbounds whose application sees callers from other machines with a loopback address. Returns `None` if there are none.
-fn look_local(open: &[(Port<'_>, &Inbound)], survey: &Survey) -> Option<String> {
+fn look_local(open: &[(Port<'_>, &DataplaneInbound)], survey: &MeshCheckCache) -> Option<String> {
     let (mut titles, mut addresses) = (BTreeSet::new(), BTreeSet::new());
     for (port, inbound) in open {
         if let Some(address) = loopback_source(&port.proxy.spec.networking, inbound) {
@@ -144,7 +144,7 @@ fn look_local(open: &[(Port<'_>, &Inbound)], survey: &Survey) -> Option<String> 
 
 /// Returns the loopback address from which a proxy connects to the application of an inbound. Returns `None` if the proxy uses another address, or if
 /// only its own machine can reach the inbound.
-fn loopback_source(networking: &Networking, inbound: &Inbound) -> Option<&'static str> {
+fn loopback_source(networking: &DataplaneNetworking, inbound: &DataplaneInbound) -> Option<&'static str> {
     let own = if inbound.address.is_empty() {
         &networking.address
     } else {

@@ -9,26 +9,26 @@ use serde_json::Value;
 use ursa_model::{
     Resource,
     kind::{
-        dataplane::{Dataplane, Inbound, ListenerType, NO_SERVICE_PORT},
+        dataplane::{Dataplane, DataplaneInbound, ListenerType, NO_SERVICE_PORT},
         mesh::GUARDS,
         mesh_external_service::EGRESS_ZONE,
-        mesh_gateway::Protocol,
-        mesh_jwt::Conf,
-        mesh_traffic_permission::Access,
+        mesh_gateway::GatewayProtocol,
+        mesh_jwt::JwtConf,
+        mesh_traffic_permission::PermissionMatch,
     },
 };
-use ursa_policy::{Parsed, Policy, selects};
+use ursa_policy::{ParsedPolicy, ParsedResource, selects};
 
 use super::{
     identities::has_identity,
     plain_text,
-    survey::{Proxy, Survey, is_known_in},
+    survey::{MeshCheckCache, Proxy, is_known_in},
 };
-use crate::{Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, listed};
 
 /// A place where a proxy accepts connections.
 pub(crate) struct Port<'a> {
-    pub(crate) proxy: &'a Parsed<Dataplane>,
+    pub(crate) proxy: &'a ParsedResource<Dataplane>,
     /// The name by which a policy's `sectionName` selects the port.
     pub(crate) section: String,
     pub(crate) entrance: Entrance<'a>,
@@ -37,7 +37,7 @@ pub(crate) struct Port<'a> {
 /// The kind of a [`Port`].
 #[derive(Clone, Copy)]
 pub(crate) enum Entrance<'a> {
-    Inbound(&'a Inbound),
+    Inbound(&'a DataplaneInbound),
     /// A listener of this MeshGateway.
     Gateway(&'a Resource),
     /// An egress listener, for calls to this MeshExternalService.
@@ -50,7 +50,7 @@ pub(crate) fn is_http(protocol: &str) -> bool {
 }
 
 /// Whether a merged MeshJWT asks for tokens. `providers: []` switches it off.
-pub(crate) fn checks_tokens(conf: &Conf) -> bool {
+pub(crate) fn checks_tokens(conf: &JwtConf) -> bool {
     conf.providers
         .as_ref()
         .map_or(conf.requirements.is_some(), |providers| !providers.is_empty())
@@ -58,7 +58,7 @@ pub(crate) fn checks_tokens(conf: &Conf) -> bool {
 
 impl<'a> Port<'a> {
     /// Returns the inbounds of a proxy that have a listener.
-    pub(super) fn inbounds(proxy: &'a Parsed<Dataplane>) -> impl Iterator<Item = (Self, &'a Inbound)> {
+    pub(super) fn inbounds(proxy: &'a ParsedResource<Dataplane>) -> impl Iterator<Item = (Self, &'a DataplaneInbound)> {
         let inbounds = proxy
             .spec
             .networking
@@ -72,8 +72,8 @@ impl<'a> Port<'a> {
     }
 
     /// Returns the ports of a proxy that are not HTTP.
-    fn not_http(proxy: &'a Parsed<Dataplane>, survey: &'a Survey) -> Vec<Self> {
-        let is_unlisted = |inbound: &Inbound| inbound.is_ignored() && ursa_model::service_labels::is_pod(&proxy.resource);
+    fn not_http(proxy: &'a ParsedResource<Dataplane>, survey: &'a MeshCheckCache) -> Vec<Self> {
+        let is_unlisted = |inbound: &DataplaneInbound| inbound.is_ignored() && ursa_model::service_labels::is_pod(&proxy.resource);
         let inbounds = Self::inbounds(proxy).filter(|(_, inbound)| !is_http(inbound.protocol()) && !is_unlisted(inbound));
         let mut ports: Vec<Self> = inbounds.map(|(port, _)| port).collect();
         let mut add = |section: String, entrance| ports.push(Self { proxy, section, entrance });
@@ -82,7 +82,7 @@ impl<'a> Port<'a> {
             && let Some((policy, gateway)) = survey.gateways().iter().rev().find(|(gateway, _)| applies_to(gateway, proxy))
         {
             let listeners = gateway.listeners.iter();
-            for listener in listeners.filter(|listener| !matches!(listener.protocol, Protocol::Http | Protocol::Https)) {
+            for listener in listeners.filter(|listener| !matches!(listener.protocol, GatewayProtocol::Http | GatewayProtocol::Https)) {
                 add(listener.name.clone(), Entrance::Gateway(&policy.resource));
             }
         }
@@ -108,18 +108,18 @@ impl<'a> Port<'a> {
     }
 
     /// Whether no caller of the port has a certificate.
-    pub(crate) fn lacks_identity(&self, survey: &Survey) -> bool {
+    pub(crate) fn lacks_identity(&self, survey: &MeshCheckCache) -> bool {
         let (resource, parsed) = (self.proxy.resource.clone(), OnceCell::new());
         matches!(self.entrance, Entrance::Gateway(_)) || !has_identity(survey.identities(), &Proxy { resource, parsed })
     }
 
-    pub(super) fn is_selected_by(&self, policy: &Policy) -> bool {
+    pub(super) fn is_selected_by(&self, policy: &ParsedPolicy) -> bool {
         let selected = selects(&policy.resource, policy.target.as_ref(), self.proxy).unwrap_or_default();
         selected.sections.contains(&self.section) || (selected.whole && policy.includes(&self.section))
     }
 
     /// Returns the port's name for messages. The proxies of one workload share it.
-    pub(crate) fn title(&self, survey: &Survey) -> String {
+    pub(crate) fn title(&self, survey: &MeshCheckCache) -> String {
         let (section, proxy) = (&self.section, &self.proxy.resource);
         let workload = survey.placed(proxy.reported_workload(), proxy);
         match self.entrance {
@@ -131,20 +131,20 @@ impl<'a> Port<'a> {
     }
 }
 
-pub(super) fn applies_to(policy: &Policy, proxy: &Parsed<Dataplane>) -> bool {
+pub(super) fn applies_to(policy: &ParsedPolicy, proxy: &ParsedResource<Dataplane>) -> bool {
     selects(&policy.resource, policy.target.as_ref(), proxy).is_ok_and(|selected| !selected.is_empty())
 }
 
 /// Returns the ports that a policy selects and that are not HTTP.
-pub(super) fn selected_not_http<'a>(policy: &Policy, survey: &'a Survey) -> Vec<Port<'a>> {
+pub(super) fn selected_not_http<'a>(policy: &ParsedPolicy, survey: &'a MeshCheckCache) -> Vec<Port<'a>> {
     let proxies = survey.candidates(policy).into_iter().filter_map(Proxy::parsed);
     let ports = proxies.flat_map(|proxy| Port::not_http(proxy, survey));
     ports.filter(|port| port.is_selected_by(policy)).collect()
 }
 
 /// Returns the finding for the ports at which a MeshJWT cannot check tokens.
-pub(super) fn without_token_check(policy: &Policy, survey: &Survey) -> Option<Finding> {
-    let mut confs = policy.rules.iter().filter_map(|rule| Conf::deserialize(&*rule.conf).ok());
+pub(super) fn without_token_check(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Option<CheckFinding> {
+    let mut confs = policy.rules.iter().filter_map(|rule| JwtConf::deserialize(&*rule.conf).ok());
     confs.find(checks_tokens)?;
     let mut ports = selected_not_http(policy, survey);
     ports.retain(Port::takes_tokens);
@@ -171,7 +171,7 @@ struct OutlineRule {
 #[derive(Deserialize)]
 pub(crate) struct Denials {
     #[serde(default)]
-    deny: Vec<Access>,
+    deny: Vec<PermissionMatch>,
 }
 
 impl Denials {
@@ -182,17 +182,17 @@ impl Denials {
 }
 
 /// Returns the finding for the ports at which a MeshTrafficPermission cannot deny a path or method to callers without a certificate.
-pub(super) fn without_denial(permission: &Resource, survey: &Survey) -> Option<Finding> {
+pub(super) fn without_denial(permission: &Resource, survey: &MeshCheckCache) -> Option<CheckFinding> {
     let Outline { rules } = permission.spec.read().ok()?;
     rules.iter().find(|rule| rule.default.apply_to_plain_text())?;
-    let policy = &Policy::parse(Arc::new(permission.clone())).ok()?;
+    let policy = &ParsedPolicy::parse(Arc::new(permission.clone())).ok()?;
     let is_permissive = plain_text::is_permissive(survey);
     let mut ports = selected_not_http(policy, survey);
     ports.retain(|port| port.lacks_identity(survey) || matches!(port.entrance, Entrance::Inbound(_)) && is_permissive(port));
     survey.unguarded("spec.rules, which denies a path or method to every caller,", &ports)
 }
 
-impl Survey {
+impl MeshCheckCache {
     /// Whether a port refuses every connection if it cannot run a guard. Kuma and earlier versions of Ursa ignore the Mesh's label.
     pub(crate) fn closes(&self, port: &Port<'_>) -> bool {
         self.closes_guards && port.proxy.resource.zone().is_none_or(|zone| !self.older_zones().contains(zone))
@@ -200,7 +200,7 @@ impl Survey {
 
     /// Returns the finding for ports that `guard` selects and that are not HTTP. If some of them stay open, it names only those. Returns `None`
     /// if there are no ports.
-    pub(crate) fn unguarded(&self, guard: &str, ports: &[Port<'_>]) -> Option<Finding> {
+    pub(crate) fn unguarded(&self, guard: &str, ports: &[Port<'_>]) -> Option<CheckFinding> {
         let is_closed = ports.iter().all(|port| self.closes(port));
         let named = ports.iter().filter(|port| self.closes(port) == is_closed);
         let titles: BTreeSet<String> = named.map(|port| port.title(self)).collect();
@@ -213,8 +213,8 @@ impl Survey {
         let advice = "If a port speaks HTTP, declare its protocol: `appProtocol` of the Service's port, or `protocol` in the Dataplane or the \
                       MeshExternalService. Otherwise narrow the policy with `targetRef.sectionName` or `targetRef.labels`";
         if is_closed {
-            return Some(Finding::new(
-                Verdict::Warning,
+            return Some(CheckFinding::new(
+                CheckStatus::Warning,
                 format!("{cause}, so {refuse} every connection"),
                 advice,
             ));
@@ -223,8 +223,8 @@ impl Survey {
             true => format!("upgrade their zone, which ignores the Mesh's label `{GUARDS}`"),
             false => format!("run `ursactl edit mesh {}` and add the label `{GUARDS}: closed`", self.mesh),
         };
-        Some(Finding::new(
-            Verdict::Failed,
+        Some(CheckFinding::new(
+            CheckStatus::Failed,
             format!("{cause}, so {pass} connections pass unchecked"),
             format!("{advice}. To make such ports refuse connections, {way}"),
         ))

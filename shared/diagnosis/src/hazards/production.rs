@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use ursa_model::{Kind, duration::GoDuration};
 use ursa_policy::select::is_shadow;
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use super::{
     identities::has_identity,
     plain_text::is_permissive,
     ports::Port,
-    survey::{Proxy, Survey},
+    survey::{MeshCheckCache, Proxy},
 };
-use crate::{Finding, Verdict, listed};
+use crate::{CheckFinding, CheckStatus, listed};
 
 /// Whether `value` has a field `name` for which `is_wanted` holds, at any depth.
 fn has_field(value: &Value, name: &str, is_wanted: fn(&Value) -> bool) -> bool {
@@ -46,8 +46,8 @@ fn is_limit(timeout: &Value) -> bool {
 }
 
 /// Checks that a mesh encrypts and authorizes all calls, and limits their time. A mesh without proxies has no findings.
-pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
-    let survey = Survey::new(catalog, mesh);
+pub(crate) fn for_production(catalog: &ResourceCatalog, mesh: &str) -> Vec<CheckFinding> {
+    let survey = MeshCheckCache::new(catalog, mesh);
     if survey.proxies().is_empty() {
         return Vec::new();
     }
@@ -73,7 +73,7 @@ pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
     let points = [
         (
             unnamed,
-            Verdict::Failed,
+            CheckStatus::Failed,
             [
                 "a MeshIdentity selects every proxy",
                 "proxies without an identity neither encrypt nor authorize calls",
@@ -82,7 +82,7 @@ pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
         ),
         (
             permissive,
-            Verdict::Failed,
+            CheckStatus::Failed,
             [
                 "no port is Permissive",
                 "Permissive ports accept callers from outside the mesh without a permission",
@@ -91,7 +91,7 @@ pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
         ),
         (
             wide,
-            Verdict::Warning,
+            CheckStatus::Warning,
             [
                 "no permission allows a whole trust domain",
                 "permissions allow a whole trust domain",
@@ -99,9 +99,9 @@ pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
             "`ursactl suggest permissions` writes narrower ones",
         ),
     ];
-    let finding = |(names, verdict, [good, bad], advice): (BTreeSet<String>, Verdict, [&str; 2], &str)| match names.is_empty() {
-        true => Finding::ok(format!("In mesh {mesh}, {good}")),
-        false => Finding::new(verdict, format!("In mesh {mesh}, {bad}: {}", listed(&names)), advice),
+    let finding = |(names, verdict, [good, bad], advice): (BTreeSet<String>, CheckStatus, [&str; 2], &str)| match names.is_empty() {
+        true => CheckFinding::ok(format!("In mesh {mesh}, {good}")),
+        false => CheckFinding::new(verdict, format!("In mesh {mesh}, {bad}: {}", listed(&names)), advice),
     };
     let mut found = Vec::from(points.map(finding));
     if [Kind::MeshTimeout, Kind::MeshHTTPRoute]
@@ -109,8 +109,8 @@ pub(crate) fn for_production(catalog: &Catalog, mesh: &str) -> Vec<Finding> {
         .all(|kind| with_field(kind, "requestTimeout", is_limit).is_empty())
     {
         let message = format!("In mesh {mesh}, no request has a timeout");
-        found.push(Finding::new(
-            Verdict::Warning,
+        found.push(CheckFinding::new(
+            CheckStatus::Warning,
             message,
             "`ursactl suggest timeouts` writes a MeshTimeout",
         ));

@@ -7,21 +7,21 @@ use ursa_model::{
     kind::{
         common::TargetKind,
         external_auth::ExternalAuth,
-        mesh_http_route::{MeshHTTPRoute, To},
-        mesh_jwt::Conf,
+        mesh_http_route::{HttpRouteTo, MeshHTTPRoute},
+        mesh_jwt::JwtConf,
     },
 };
-use ursa_policy::Policy;
+use ursa_policy::ParsedPolicy;
 
 use super::{
     MAX_FINDINGS,
     ports::{Entrance, Port},
-    survey::{Proxy, Survey},
+    survey::{MeshCheckCache, Proxy},
 };
-use crate::{Finding, Verdict};
+use crate::{CheckFinding, CheckStatus};
 
 /// Returns a finding for each rule of a MeshHTTPRoute that matches such a header.
-pub(super) fn with_written_headers(route: &Resource, survey: &Survey) -> Vec<Finding> {
+pub(super) fn with_written_headers(route: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     let Ok(spec) = route.spec.read::<MeshHTTPRoute>() else {
         return Vec::new();
     };
@@ -37,8 +37,8 @@ pub(super) fn with_written_headers(route: &Resource, survey: &Survey) -> Vec<Fin
             let mut headers = rule.matches.iter().flat_map(|matching| matching.headers.iter().flatten());
             let header = headers.find(|header| written.get_or_insert_with(|| written_at(to, survey)).contains(&header.name));
             found.extend(header.map(|header| {
-                Finding::new(
-                    Verdict::Warning,
+                CheckFinding::new(
+                    CheckStatus::Warning,
                     format!(
                         "spec.to[{i}].rules[{j}].matches: the header {} counts as absent, because a guard sets it after the route is chosen",
                         header.name
@@ -53,7 +53,7 @@ pub(super) fn with_written_headers(route: &Resource, survey: &Survey) -> Vec<Fin
 }
 
 /// Returns the headers, in lower case, that the rules of `to` and the guards of its listeners set.
-fn written_at(to: &To, survey: &Survey) -> Vec<String> {
+fn written_at(to: &HttpRouteTo, survey: &MeshCheckCache) -> Vec<String> {
     let (target, mut ports) = (&to.target_ref, Vec::new());
     let section = target.section_name.as_deref().filter(|name| !name.is_empty());
     for (policy, gateway) in survey.gateways() {
@@ -72,7 +72,7 @@ fn written_at(to: &To, survey: &Survey) -> Vec<String> {
             }));
         }
     }
-    let applies = |policy: &Policy| ports.iter().any(|port| port.is_selected_by(policy));
+    let applies = |policy: &ParsedPolicy| ports.iter().any(|port| port.is_selected_by(policy));
     let permissions = survey.authorizations().iter().filter(|(policy, _)| applies(policy));
     let checks = permissions.flat_map(|(_, all)| all).map(|one| &one.auth);
     let checks = checks.chain(to.rules.iter().flat_map(|rule| rule.default.external_auth()));
@@ -81,7 +81,7 @@ fn written_at(to: &To, survey: &Survey) -> Vec<String> {
         .map(str::to_ascii_lowercase)
         .collect();
     for policy in survey.policies(Kind::MeshJWT).iter().filter(|policy| applies(policy)) {
-        let confs = policy.rules.iter().filter_map(|rule| Conf::deserialize(&*rule.conf).ok());
+        let confs = policy.rules.iter().filter_map(|rule| JwtConf::deserialize(&*rule.conf).ok());
         let providers = confs.flat_map(|conf| conf.providers.unwrap_or_default());
         names.extend(
             providers

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 use ursa_model::{
-    Kind, Origin, Resource, ResourceKey, Spec,
+    Kind, Resource, ResourceKey, ResourceOrigin, ResourceSpec,
     kind::{
         common::TargetKind, dataplane::Dataplane, mesh::closes_guards, mesh_external_service::MeshExternalService,
         mesh_gateway::MeshGateway, mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService, zone_insight::ZoneInsight,
@@ -17,12 +17,12 @@ use ursa_model::{
     labels,
 };
 use ursa_policy::{
-    Destinations, Parsed, Policy,
-    order::Rank,
+    DestinationIndex, ParsedPolicy, ParsedResource,
+    order::PolicyRank,
     select::{has_labels, is_shadow},
     selects,
 };
-use ursa_state::{Catalog, Role};
+use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
 use super::{Authorization, ports::Port};
 
@@ -30,19 +30,19 @@ use super::{Authorization, ports::Port};
 type ServicesKey = (Kind, Option<String>, String);
 
 /// A cache of what the findings about one mesh read. Use one survey for many resources of the mesh.
-pub struct Survey {
-    pub(super) catalog: Catalog,
+pub struct MeshCheckCache {
+    pub(super) catalog: ResourceCatalog,
     pub(super) mesh: String,
     /// Whether a port refuses every connection if its guard cannot be built.
     pub(crate) closes_guards: bool,
     older_zones: OnceCell<BTreeSet<String>>,
     proxies: OnceCell<Proxies>,
-    gateways: OnceCell<Vec<(Policy, MeshGateway)>>,
-    external_services: OnceCell<Vec<Arc<Parsed<MeshExternalService>>>>,
-    identities: OnceCell<Vec<Arc<Parsed<MeshIdentity>>>>,
-    authorizations: OnceCell<Vec<(Policy, Vec<Authorization>)>>,
-    policies: RefCell<BTreeMap<Kind, Arc<[Policy]>>>,
-    services: RefCell<BTreeMap<ServicesKey, Arc<Destinations>>>,
+    gateways: OnceCell<Vec<(ParsedPolicy, MeshGateway)>>,
+    external_services: OnceCell<Vec<Arc<ParsedResource<MeshExternalService>>>>,
+    identities: OnceCell<Vec<Arc<ParsedResource<MeshIdentity>>>>,
+    authorizations: OnceCell<Vec<(ParsedPolicy, Vec<Authorization>)>>,
+    policies: RefCell<BTreeMap<Kind, Arc<[ParsedPolicy]>>>,
+    services: RefCell<BTreeMap<ServicesKey, Arc<DestinationIndex>>>,
 }
 
 struct Proxies {
@@ -54,30 +54,30 @@ struct Proxies {
 /// A Dataplane whose spec is parsed at its first use.
 pub(super) struct Proxy {
     pub(super) resource: Arc<Resource>,
-    pub(super) parsed: OnceCell<Option<Box<Parsed<Dataplane>>>>,
+    pub(super) parsed: OnceCell<Option<Box<ParsedResource<Dataplane>>>>,
 }
 
 impl Proxy {
-    pub(super) fn parsed(&self) -> Option<&Parsed<Dataplane>> {
+    pub(super) fn parsed(&self) -> Option<&ParsedResource<Dataplane>> {
         let parse = || {
             let (resource, spec) = (self.resource.clone(), self.resource.spec.read().ok()?);
-            Some(Box::new(Parsed { resource, spec }))
+            Some(Box::new(ParsedResource { resource, spec }))
         };
         self.parsed.get_or_init(parse).as_deref()
     }
 
     /// Returns the proxy with an empty spec, for code that reads only its labels.
-    pub(super) fn without_spec(&self) -> Parsed<Dataplane> {
-        Parsed {
+    pub(super) fn without_spec(&self) -> ParsedResource<Dataplane> {
+        ParsedResource {
             resource: self.resource.clone(),
             spec: Dataplane::default(),
         }
     }
 }
 
-impl Survey {
+impl MeshCheckCache {
     /// Creates an empty survey of a mesh.
-    pub fn new(catalog: &Catalog, mesh: &str) -> Self {
+    pub fn new(catalog: &ResourceCatalog, mesh: &str) -> Self {
         let itself = ResourceKey::mesh_itself(mesh).ok().and_then(|key| catalog.get(&key));
         Self {
             catalog: catalog.clone(),
@@ -107,9 +107,9 @@ impl Survey {
         })
     }
 
-    fn parsed<T: Spec>(&self, kind: Kind) -> Vec<Arc<Parsed<T>>> {
+    fn parsed<T: ResourceSpec>(&self, kind: Kind) -> Vec<Arc<ParsedResource<T>>> {
         let all = self.list(kind).into_iter();
-        all.filter_map(|stored| Parsed::parse(stored).ok()).map(Arc::new).collect()
+        all.filter_map(|stored| ParsedResource::parse(stored).ok()).map(Arc::new).collect()
     }
 
     /// Returns a resource's name for messages, such as `web.shop in east`.
@@ -123,7 +123,7 @@ impl Survey {
         if let Some(namespace) = namespace(resource) {
             title.extend([".", namespace]);
         }
-        if let Some(zone) = resource.zone().filter(|_| self.catalog.role == Role::Global) {
+        if let Some(zone) = resource.zone().filter(|_| self.catalog.role == ControlPlaneRole::Global) {
             title.extend([" in ", zone]);
         }
         title
@@ -150,7 +150,7 @@ impl Survey {
     }
 
     /// Returns the proxies that a policy may select, judged by their labels, zone and namespace. No spec is parsed.
-    pub(super) fn candidates(&self, policy: &Policy) -> Vec<&Proxy> {
+    pub(super) fn candidates(&self, policy: &ParsedPolicy) -> Vec<&Proxy> {
         let Proxies { all, by_workload } = self.index();
         let target = policy.target.as_ref().filter(|target| target.kind == TargetKind::Dataplane);
         let wanted = target.and_then(|target| target.labels.as_ref());
@@ -168,28 +168,28 @@ impl Survey {
     }
 
     /// Returns the stored policies of a kind, without shadow policies.
-    pub(super) fn policies(&self, kind: Kind) -> Arc<[Policy]> {
+    pub(super) fn policies(&self, kind: Kind) -> Arc<[ParsedPolicy]> {
         let read = || {
             let stored = self.list(kind).into_iter().filter(|stored| !is_shadow(stored));
-            stored.filter_map(|stored| Policy::parse(stored).ok()).collect()
+            stored.filter_map(|stored| ParsedPolicy::parse(stored).ok()).collect()
         };
         self.policies.borrow_mut().entry(kind).or_insert_with(read).clone()
     }
 
     /// Returns a test whether the merged policies of `policy`'s kind switch a feature off at a port. `is_on` reads the feature's field of one rule, and
     /// returns `None` if the rule does not set it. `policy` replaces its stored version.
-    pub(super) fn switched_off(&self, policy: &Policy, is_on: fn(&Value) -> Option<bool>) -> impl Fn(&Port<'_>) -> bool + use<> {
+    pub(super) fn switched_off(&self, policy: &ParsedPolicy, is_on: fn(&Value) -> Option<bool>) -> impl Fn(&Port<'_>) -> bool + use<> {
         let stored = self.policies(policy.kind());
         let all = stored
             .iter()
             .filter(|other| other.resource.key != policy.resource.key)
             .chain([policy]);
-        let setting = |policy: &Policy| policy.rules.iter().rev().find_map(|rule| is_on(&rule.conf));
-        let mut setting: Vec<(&Policy, bool)> = all.filter_map(|policy| Some((policy, setting(policy)?))).collect();
+        let setting = |policy: &ParsedPolicy| policy.rules.iter().rev().find_map(|rule| is_on(&rule.conf));
+        let mut setting: Vec<(&ParsedPolicy, bool)> = all.filter_map(|policy| Some((policy, setting(policy)?))).collect();
         setting.sort_by(|(a, _), (b, _)| rank(a).cmp(&rank(b)));
         // Policies below the lowest one that switches the feature off cannot change the result.
         let deciding = setting.into_iter().skip_while(|(_, is_on)| *is_on);
-        let deciding: Vec<(Policy, bool)> = deciding.map(|(policy, is_on)| (policy.clone(), is_on)).collect();
+        let deciding: Vec<(ParsedPolicy, bool)> = deciding.map(|(policy, is_on)| (policy.clone(), is_on)).collect();
         move |port: &Port<'_>| {
             let last = deciding.iter().rev().find(|(policy, _)| port.is_selected_by(policy));
             last.is_some_and(|(_, is_on)| !is_on)
@@ -197,26 +197,26 @@ impl Survey {
     }
 
     /// Returns the MeshGateways, in rising precedence.
-    pub(super) fn gateways(&self) -> &[(Policy, MeshGateway)] {
+    pub(super) fn gateways(&self) -> &[(ParsedPolicy, MeshGateway)] {
         self.gateways.get_or_init(|| {
             let policies = self.policies(Kind::MeshGateway);
-            let typed = |policy: &Policy| Some((policy.clone(), policy.resource.spec().ok()?));
-            let mut all: Vec<(Policy, MeshGateway)> = policies.iter().filter_map(typed).collect();
+            let typed = |policy: &ParsedPolicy| Some((policy.clone(), policy.resource.spec().ok()?));
+            let mut all: Vec<(ParsedPolicy, MeshGateway)> = policies.iter().filter_map(typed).collect();
             all.sort_by(|(a, _), (b, _)| rank(a).cmp(&rank(b)));
             all
         })
     }
 
-    pub(super) fn external_services(&self) -> &[Arc<Parsed<MeshExternalService>>] {
+    pub(super) fn external_services(&self) -> &[Arc<ParsedResource<MeshExternalService>>] {
         self.external_services.get_or_init(|| self.parsed(Kind::MeshExternalService))
     }
 
-    pub(super) fn identities(&self) -> &[Arc<Parsed<MeshIdentity>>] {
+    pub(super) fn identities(&self) -> &[Arc<ParsedResource<MeshIdentity>>] {
         self.identities.get_or_init(|| self.parsed(Kind::MeshIdentity))
     }
 
     /// Returns the stored MeshTrafficPermissions that have external authorization.
-    pub(super) fn authorizations(&self) -> &[(Policy, Vec<Authorization>)] {
+    pub(super) fn authorizations(&self) -> &[(ParsedPolicy, Vec<Authorization>)] {
         self.authorizations.get_or_init(|| {
             let stored = self
                 .list(Kind::MeshTrafficPermission)
@@ -224,14 +224,14 @@ impl Survey {
                 .filter(|stored| !is_shadow(stored));
             let read = |stored: Arc<Resource>| {
                 let all = Some(Authorization::all_of(&stored)).filter(|all| !all.is_empty())?;
-                Some((Policy::parse(stored).ok()?, all))
+                Some((ParsedPolicy::parse(stored).ok()?, all))
             };
             stored.filter_map(read).collect()
         })
     }
 
     /// Returns the services of a kind as the proxies of `zone` see them. With a display name, returns only the services of that name.
-    pub(super) fn services(&self, kind: Kind, name: Option<&str>, zone: &str) -> Arc<Destinations> {
+    pub(super) fn services(&self, kind: Kind, name: Option<&str>, zone: &str) -> Arc<DestinationIndex> {
         let read = || {
             let is_named = |resource: &Resource| name.is_none_or(|name| resource.display_name() == name);
             let is_wanted = |resource: &Resource| resource.kind() == kind && is_named(resource);
@@ -242,7 +242,7 @@ impl Survey {
             };
             let services = self.seen_in(zone, Kind::MeshService, |service| is_wanted(service) || is_member(service));
             let external = self.seen_in(zone, Kind::MeshExternalService, is_wanted);
-            Arc::new(Destinations::new(services, multi_zone).with_external(external))
+            Arc::new(DestinationIndex::new(services, multi_zone).with_external(external))
         };
         let key = (kind, name.map(str::to_owned), zone.to_owned());
         self.services.borrow_mut().entry(key).or_insert_with(read).clone()
@@ -250,9 +250,9 @@ impl Survey {
 
     /// Returns the resources of a kind as `zone` stores them. A zone gets the MeshServices of other zones with the origin `global`, and does not get
     /// their other services.
-    fn seen_in<T: Spec>(&self, zone: &str, kind: Kind, is_wanted: impl Fn(&Resource) -> bool) -> Vec<Arc<Parsed<T>>> {
+    fn seen_in<T: ResourceSpec>(&self, zone: &str, kind: Kind, is_wanted: impl Fn(&Resource) -> bool) -> Vec<Arc<ParsedResource<T>>> {
         let seen = |stored: Arc<Resource>| {
-            if self.catalog.role == Role::Zone || is_known_in(&stored, zone) {
+            if self.catalog.role == ControlPlaneRole::Zone || is_known_in(&stored, zone) {
                 return Some(stored);
             }
             let mut copy = (kind == Kind::MeshService).then(|| Resource::clone(&stored))?;
@@ -260,12 +260,12 @@ impl Survey {
             Some(Arc::new(copy))
         };
         let wanted = self.list(kind).into_iter().filter(|stored| is_wanted(stored)).filter_map(seen);
-        wanted.filter_map(|seen| Parsed::parse(seen).ok()).map(Arc::new).collect()
+        wanted.filter_map(|seen| ParsedResource::parse(seen).ok()).map(Arc::new).collect()
     }
 }
 
-pub(super) fn rank(policy: &Policy) -> Rank<'_> {
-    Rank::of_rule(&policy.resource, policy.target.as_ref(), 0)
+pub(super) fn rank(policy: &ParsedPolicy) -> PolicyRank<'_> {
+    PolicyRank::of_rule(&policy.resource, policy.target.as_ref(), 0)
 }
 
 /// Returns the Kubernetes namespace of a resource, if it has one.
@@ -275,5 +275,5 @@ pub(super) fn namespace(resource: &Resource) -> Option<&str> {
 
 /// Whether a resource was created at the global control plane or in `zone`. An empty `zone` stands for an unknown one, which has every resource.
 pub(super) fn is_known_in(resource: &Resource, zone: &str) -> bool {
-    zone.is_empty() || resource.origin() != Some(Origin::Zone) || resource.zone().is_none_or(|own| own == zone)
+    zone.is_empty() || resource.origin() != Some(ResourceOrigin::Zone) || resource.zone().is_none_or(|own| own == zone)
 }

@@ -7,13 +7,13 @@ mod identities;
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, labels::K8S_NAMESPACE, relay::RELAY};
-use ursa_state::{Op, Put};
+use ursa_state::{PutOp, WriteOp};
 
 use super::*;
 use crate::{
     check,
     why::{
-        Step,
+        CallStep,
         tests::{FRONTEND, Mesh, NOW, labels, permission},
     },
 };
@@ -30,14 +30,16 @@ fn mesh(labels: &[(&str, &str)]) -> Mesh {
     mesh
 }
 
-fn lines(found: impl IntoIterator<Item = Finding>) -> Vec<String> {
-    let line = |finding: Finding| format!("{:?}: {}. {}", finding.verdict, finding.message, finding.advice);
+fn lines(found: impl IntoIterator<Item = CheckFinding>) -> Vec<String> {
+    let line = |finding: CheckFinding| format!("{:?}: {}. {}", finding.verdict, finding.message, finding.advice);
     found.into_iter().map(line).collect()
 }
 
 /// The findings of one check of `ursactl check`.
 fn checked(mesh: &Mesh, name: &str) -> Vec<String> {
-    let all = check::of(&Evidence::new(mesh.catalog(), None, None, NOW)).checks.into_iter();
+    let all = check::of(&IncidentEvidence::new(mesh.catalog(), None, None, NOW))
+        .checks
+        .into_iter();
     lines(all.filter(|check| check.check == name).map(|check| check.finding))
 }
 
@@ -46,7 +48,7 @@ fn write(mesh: &mut Mesh, kind: Kind, name: &str, labels: Labels, spec: Value) -
     let key = ResourceKey::new(kind, if kind == Kind::Mesh { "" } else { "default" }, name).unwrap();
     let spec = kind.written(&spec).unwrap().spec;
     let resource = Resource::unstored(key, labels.clone(), spec.clone());
-    let found = of(&resource, &Survey::new(&mesh.catalog(), "default"));
+    let found = of(&resource, &MeshCheckCache::new(&mesh.catalog(), "default"));
     mesh.store(kind, name, labels, spec);
     lines(found)
 }
@@ -57,8 +59,8 @@ fn why(mesh: &Mesh, service: &str) -> Vec<String> {
         .why("frontend", service)
         .steps
         .into_iter()
-        .filter(|found| found.step == Step::Permission);
-    lines(steps.map(|found| Finding::new(found.verdict, found.message, found.advice)))
+        .filter(|found| found.step == CallStep::Permission);
+    lines(steps.map(|found| CheckFinding::new(found.verdict, found.message, found.advice)))
 }
 
 /// Asserts that there is one finding, and that it contains each of `parts`.
@@ -187,7 +189,7 @@ fn http_guard_on_a_tcp_port_is_reported_in_open_and_closed_meshes() {
         one(&checked(&mesh, "guards"), &[&closed[..], &["Warning: "]].concat());
         one(&why(&mesh, "backend"), &[&closed[..], &["Failed: "]].concat());
         // In west, the port is HTTP. The call passes its guard, unless that must ask `opa`, which has no proxy.
-        let at_opa = (kind == Kind::MeshTrafficPermission).then_some(Step::Authorization);
+        let at_opa = (kind == Kind::MeshTrafficPermission).then_some(CallStep::Authorization);
         assert_eq!(mesh.why("frontend", "backend-west").answer().ends_at, at_opa);
 
         none(&write(
@@ -356,7 +358,7 @@ fn each_zone_prefers_its_own_authorization_service() {
     );
     // East finds its own `opa`, which has no proxy. West cannot choose one.
     let ends = ["backend", "backend-west"].map(|service| mesh.why("frontend", service).answer().ends_at);
-    assert_eq!(ends, [Some(Step::Authorization), Some(Step::Permission)]);
+    assert_eq!(ends, [Some(CallStep::Authorization), Some(CallStep::Permission)]);
     add_opa(&mut mesh, "west", "");
     none(&checked(&mesh, "guards"));
     let mut conf = asks(&[]);
@@ -483,7 +485,7 @@ fn only_the_dataplanes_that_a_guard_selects_are_parsed() {
         json!({"rules": [{"default": {"mode": "Strict"}}]}),
     );
     let catalog = mesh.catalog();
-    let survey = Survey::new(&catalog, "default");
+    let survey = MeshCheckCache::new(&catalog, "default");
     for kind in [Kind::MeshJWT, Kind::MeshTLS, Kind::MeshTrafficPermission, Kind::MeshIdentity] {
         none(&lines(of(&catalog.list(kind)[0], &survey)));
     }

@@ -2,14 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use ursa_model::Timestamp;
-use ursa_traffic::{Callee, Reason, deploys, detector::Kind};
+use ursa_traffic::{CalledServicePort, Reason, deploys, detector::AlarmKind};
 
-use super::{Blame, Incident};
-use crate::{Evidence, listed, services::ServiceHealth};
+use super::{IncidentCauseKind, TrafficIncident};
+use crate::{IncidentEvidence, listed, services::ServiceHealth};
 
 /// The start of new instances of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Deploy {
+#[schemars(rename = "Deploy")]
+pub struct RecentDeploy {
     /// The start of the deploy, in RFC 3339.
     pub at: String,
     /// The first new instances.
@@ -19,14 +20,14 @@ pub struct Deploy {
 }
 
 /// Returns advice about the application that fits the way in which the calls end.
-pub(super) fn advice(incident: &Incident) -> String {
-    let service = Callee {
+pub(super) fn advice(incident: &TrafficIncident) -> String {
+    let service = CalledServicePort {
         zone: String::new(),
         ..incident.alarm.service.clone()
     };
     // The called sidecar answers so if the application does not.
     let is_unavailable = |reason| matches!(reason, Reason::Status(503) | Reason::GrpcStatus(14) | Reason::Closed);
-    if incident.alarm.what == Kind::Slow {
+    if incident.alarm.what == AlarmKind::Slow {
         format!("`ursactl top {service} --by path` shows the slow requests")
     } else if incident.is_mostly(|reason| matches!(reason, Reason::Abandoned | Reason::Stalled | Reason::Timeout)) {
         "Read its log, and see what it waits for, such as a lock or its disk".to_owned()
@@ -38,9 +39,9 @@ pub(super) fn advice(incident: &Incident) -> String {
 }
 
 /// Blames the deploy of the service with which the incident began. Returns whether there is one.
-pub(super) fn explain_by_deploy(incident: &mut Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> bool {
+pub(super) fn explain_by_deploy(incident: &mut TrafficIncident, service: Option<&ServiceHealth>, evidence: &IncidentEvidence) -> bool {
     let (alarm, called) = (&incident.alarm, &incident.alarm.service);
-    let is_own = |deploys::Deploy { mesh, workload, .. }: &deploys::Deploy| {
+    let is_own = |deploys::WorkloadDeploy { mesh, workload, .. }: &deploys::WorkloadDeploy| {
         let is_behind = service.is_some_and(|service| service.workloads.contains(&workload.workload));
         is_behind && (mesh, &workload.zone, &workload.namespace) == (&alarm.mesh, &called.zone, &called.namespace)
     };
@@ -64,11 +65,11 @@ pub(super) fn explain_by_deploy(incident: &mut Incident, service: Option<&Servic
     };
     let reason = format!("this began when {}{version} {event}", listed(&deploy.started));
     incident.explain(
-        Blame::Deploy,
+        IncidentCauseKind::Deploy,
         &reason,
         format!("If that was a deploy, roll it back. {}", advice(incident)),
     );
-    incident.deploy = Some(Deploy {
+    incident.deploy = Some(RecentDeploy {
         at: Timestamp(deploy.at.saturating_mul(1000)).rfc3339(),
         instances: deploy.started.clone(),
         version: deploy.version.clone(),
@@ -77,7 +78,7 @@ pub(super) fn explain_by_deploy(incident: &mut Incident, service: Option<&Servic
 }
 
 /// Names the callers and the hosts of an incident outside of the mesh. Returns whether it knows a host.
-pub(super) fn explain_by_host(incident: &mut Incident) -> bool {
+pub(super) fn explain_by_host(incident: &mut TrafficIncident) -> bool {
     let alarm = &incident.alarm;
     let hosts = match alarm.service.is_host() {
         true => alarm.service.name.clone(),
@@ -96,7 +97,7 @@ pub(super) fn explain_by_host(incident: &mut Incident) -> bool {
     let callers = listed(alarm.callers.iter().map(|caller| format!("{caller} in {}", caller.zone)));
     let reason = format!("the calls go from {callers} to {hosts}, outside of the mesh");
     incident.explain(
-        Blame::Outside,
+        IncidentCauseKind::Outside,
         &reason,
         format!("Check that server, and the network to it. {}", incident.why_command()),
     );

@@ -3,17 +3,17 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::{Kind, Origin, Resource, ResourceKey, Timestamp};
-use ursa_rollout::Active;
-use ursa_state::{RevisionChanges, View};
+use ursa_model::{Kind, Resource, ResourceKey, ResourceOrigin, Timestamp};
+use ursa_rollout::ActiveRollout;
+use ursa_state::{RevisionChanges, StoreView};
 use ursa_traffic::{
-    alarms::{Alarm, describe_silence},
-    cause::{Cause, Revision},
+    alarms::{TrafficAlarm, describe_silence},
+    cause::{ChangeId, SuspectedCause},
     detector,
 };
 
 use super::{
-    Blame,
+    IncidentCauseKind,
     effects::{Suspicion, lacks_instances},
 };
 use crate::hazards::UNLOCKED;
@@ -47,16 +47,16 @@ pub struct ChangedResource {
 
 /// The history of a control plane's resources.
 #[derive(Clone, Copy)]
-pub struct History<'a> {
-    pub view: &'a View,
+pub struct ResourceHistory<'a> {
+    pub view: &'a StoreView,
     /// The zone of this control plane. Empty at a global one.
     pub here: &'a str,
     pub now: Timestamp,
 }
 
 /// The result of examining the changes before an alarm.
-pub struct Judgement {
-    pub blame: Blame,
+pub struct ChangeDiagnosis {
+    pub blame: IncidentCauseKind,
     /// The change and its role, as the start of a sentence.
     pub reason: String,
     pub advice: String,
@@ -91,10 +91,10 @@ impl Edit {
     }
 }
 
-impl History<'_> {
+impl ResourceHistory<'_> {
     /// Keeps those of an alarm's causes for which there is evidence, and explains the best one. `applies` says whether a policy selects a
     /// proxy that handles the alarm's calls. Returns `None` if no change has to do with the alarm.
-    pub fn examine(&self, alarm: &mut Alarm, applies: impl Fn(&Resource) -> bool) -> Option<Judgement> {
+    pub fn examine(&self, alarm: &mut TrafficAlarm, applies: impl Fn(&Resource) -> bool) -> Option<ChangeDiagnosis> {
         let causes = alarm.cause.take().into_iter().chain(std::mem::take(&mut alarm.others));
         let causes = causes.filter(|cause| cause.revision.after < cause.revision.revision);
         let (mut proven, mut otherwise, lacks_instances) = (Vec::new(), None, lacks_instances(alarm, self.view));
@@ -121,7 +121,7 @@ impl History<'_> {
         let mut causes = proven.into_iter().map(|(cause, _)| cause);
         (alarm.cause, alarm.others) = (causes.next(), causes.take(OTHERS).collect());
         // Answers such as 404 are an alarm only if a change has caused them.
-        alarm.certain &= alarm.what != detector::Kind::Refused || judgement.is_some() || alarm.counts.has_denials();
+        alarm.certain &= alarm.what != detector::AlarmKind::Refused || judgement.is_some() || alarm.counts.has_denials();
         judgement.or(otherwise)
     }
 
@@ -130,7 +130,7 @@ impl History<'_> {
     }
 
     /// Translates a revision of this control plane into the numbering of `blamed`, if it has a number there.
-    fn number(&self, blamed: &Revision, changes: &RevisionChanges) -> Option<u64> {
+    fn number(&self, blamed: &ChangeId, changes: &RevisionChanges) -> Option<u64> {
         match blamed.zone.as_str() {
             zone if zone == self.here => Some(changes.revision),
             // An empty zone name means the global control plane. Changes that were synced from there also record their global revision.
@@ -140,7 +140,7 @@ impl History<'_> {
     }
 
     /// Returns the net changes in the revisions of a cause. The changes of a rollout count from the start of a wave.
-    fn edits(&self, Cause { revision: blamed, at, .. }: &Cause) -> Vec<Edit> {
+    fn edits(&self, SuspectedCause { revision: blamed, at, .. }: &SuspectedCause) -> Vec<Edit> {
         let mut edits: BTreeMap<ResourceKey, Edit> = BTreeMap::new();
         let mut add = |edit: Edit| {
             let (before, rollout) = match edits.remove(&edit.key) {
@@ -156,18 +156,18 @@ impl History<'_> {
         let is_written_there = |resource: &Resource| match (blamed.zone.as_str(), resource.kind()) {
             // Zones derive these kinds, and get those of other zones through the global control plane.
             ("", Kind::MeshService | Kind::MeshTrust) => true,
-            ("", _) => resource.origin() != Some(Origin::Zone),
+            ("", _) => resource.origin() != Some(ResourceOrigin::Zone),
             (zone, _) => resource.zone() == Some(zone),
         };
         for changes in self.since(0).filter(is_included) {
             let rollouts = changes.changes.iter().filter(|change| change.key.kind() == Kind::Rollout);
-            let ending = Vec::from_iter(rollouts.filter_map(|change| Active::of(change.before.as_ref()?)));
+            let ending = Vec::from_iter(rollouts.filter_map(|change| ActiveRollout::of(change.before.as_ref()?)));
             for change in &changes.changes {
                 if !change.after.iter().chain(&change.before).any(|resource| is_written_there(resource)) {
                     continue;
                 }
                 if change.key.kind() == Kind::Rollout {
-                    let [before, after] = [&change.before, &change.after].map(|resource| resource.as_ref().and_then(Active::of));
+                    let [before, after] = [&change.before, &change.after].map(|resource| resource.as_ref().and_then(ActiveRollout::of));
                     let begun = after.filter(|after| before.is_none_or(|before| before.status.wave != after.status.wave));
                     begun
                         .iter()
@@ -191,7 +191,7 @@ impl History<'_> {
     }
 
     /// Returns the changes that a wave of a rollout sends to the zones at `revision`.
-    fn of_wave(&self, rollout: &Active, revision: u64) -> Vec<Edit> {
+    fn of_wave(&self, rollout: &ActiveRollout, revision: u64) -> Vec<Edit> {
         let mesh = rollout.resource.mesh();
         let edits = rollout.spec.changes.iter().filter_map(|change| {
             let key = change.key(mesh)?;
@@ -207,8 +207,8 @@ impl History<'_> {
         edits.collect()
     }
 
-    fn running_rollout(&self, edit: &Edit) -> Option<Active> {
-        Active::of(self.view.get(edit.rollout.as_ref()?)?).filter(|rollout| rollout.changes(&edit.key))
+    fn running_rollout(&self, edit: &Edit) -> Option<ActiveRollout> {
+        ActiveRollout::of(self.view.get(edit.rollout.as_ref()?)?).filter(|rollout| rollout.changes(&edit.key))
     }
 
     /// Returns the version of a changed resource that the proxies get now.
@@ -226,7 +226,7 @@ impl History<'_> {
         later.filter(|later| later.changes.iter().any(|change| is_own(&change.key))).last()
     }
 
-    fn blame(&self, blamed: &Revision, edits: &[Edit]) -> Judgement {
+    fn blame(&self, blamed: &ChangeId, edits: &[Edit]) -> ChangeDiagnosis {
         let edits = &edits[..edits.len().min(NAMED)];
         let changed = |edit: &Edit| {
             let is_same = self.present(edit).as_ref().map(|now| now.spec.value()) == edit.after.as_ref().map(|then| then.spec.value());
@@ -267,8 +267,8 @@ impl History<'_> {
             };
             changes.insert(0, itself);
         }
-        Judgement {
-            blame: Blame::Change,
+        ChangeDiagnosis {
+            blame: IncidentCauseKind::Change,
             reason,
             advice,
             changes,
@@ -276,7 +276,7 @@ impl History<'_> {
     }
 
     /// Explains an alarm whose possible cause has been undone, unless the calls have gone on failing since then.
-    fn undone(&self, alarm: &mut Alarm, cause: &Cause, edits: &[Edit]) -> Option<Judgement> {
+    fn undone(&self, alarm: &mut TrafficAlarm, cause: &SuspectedCause, edits: &[Edit]) -> Option<ChangeDiagnosis> {
         let last = edits.iter().filter_map(|edit| self.last_change(edit)).map(|last| last.at.0).max()?;
         let subject = match edits.iter().find_map(|edit| edit.rollout.as_ref()) {
             Some(rollout) => format!("rollout {}", rollout.name()),
@@ -292,14 +292,14 @@ impl History<'_> {
             alarm.unknown = Some(describe_silence(at / 1000, alarm.what, &alarm.counts).replace("no call", "too few calls"));
         }
         let (blame, reason, advice) = match alarm.recovering.or(last_bad) {
-            Some(_) => (Blame::Change, format!("{subject} ({names}) has been undone"), ""),
+            Some(_) => (IncidentCauseKind::Change, format!("{subject} ({names}) has been undone"), ""),
             None if last + AFTERMATH > self.now.0 => {
                 let reason = format!("{subject} ({names}) has just been undone, and the calls have not recovered yet");
-                (Blame::Unknown, reason, "Look again in half a minute")
+                (IncidentCauseKind::Unknown, reason, "Look again in half a minute")
             }
             None => return None,
         };
-        Some(Judgement {
+        Some(ChangeDiagnosis {
             blame,
             reason,
             advice: advice.to_owned(),
@@ -308,10 +308,10 @@ impl History<'_> {
     }
 
     /// Explains an alarm whose possible cause is older than the recent history, so that it cannot be examined.
-    fn forgotten(&self, cause: &Cause) -> Option<Judgement> {
+    fn forgotten(&self, cause: &SuspectedCause) -> Option<ChangeDiagnosis> {
         let is_forgotten = self.view.floor() > 0 && self.since(0).next().is_none_or(|oldest| oldest.at.0 / 1000 > cause.at);
-        is_forgotten.then(|| Judgement {
-            blame: Blame::Unknown,
+        is_forgotten.then(|| ChangeDiagnosis {
+            blame: IncidentCauseKind::Unknown,
             reason: format!("{} came just before, but is too old to be examined", title(&cause.revision)),
             advice: describe(&cause.revision, "").1,
             changes: Vec::new(),
@@ -319,7 +319,7 @@ impl History<'_> {
     }
 }
 
-fn title(Revision { revision, zone, .. }: &Revision) -> String {
+fn title(ChangeId { revision, zone, .. }: &ChangeId) -> String {
     match zone.as_str() {
         "" => format!("revision {revision}"),
         zone => format!("revision {revision} of zone {zone}"),
@@ -327,8 +327,8 @@ fn title(Revision { revision, zone, .. }: &Revision) -> String {
 }
 
 /// Returns the reason and the advice for an alarm whose cause is the revisions in `blamed`. `names` lists the changed resources, or is empty.
-pub(super) fn describe(blamed: &Revision, names: &str) -> (String, String) {
-    let Revision { revision, after, zone } = blamed;
+pub(super) fn describe(blamed: &ChangeId, names: &str) -> (String, String) {
+    let ChangeId { revision, after, zone } = blamed;
     let there = match zone.as_str() {
         "" => String::new(),
         zone => format!("At the control plane of zone {zone}: "),

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::{Resource, kind::mesh_service::is_behind};
 use ursa_traffic::{
-    Callee, Edge,
-    alarms::Alarm,
+    CalledServicePort, TrafficEdge,
+    alarms::TrafficAlarm,
     findings::DegradedEdge,
-    intercepted::{FEATURE, Intercepted},
+    intercepted::{FEATURE, InterceptedRequests},
 };
 
-use crate::{Evidence, caller, health::insight_of, why::MeshState};
+use crate::{IncidentEvidence, caller, health::insight_of, why::MeshState};
 
 /// An intercepted request explains the denials that callers report up to this many seconds later.
 const REPORTED_WITHIN: u64 = 90;
@@ -18,16 +18,16 @@ const REPORTED_WITHIN: u64 = 90;
 const DENIALS_PER_REQUEST: u64 = 4;
 
 /// Whether the proxies on the way are known to have passed on most of the denied requests of each of an alarm's callers.
-pub(super) fn are_by_application(alarm: &Alarm, state: &MeshState<'_>, evidence: &Evidence) -> bool {
+pub(super) fn are_by_application(alarm: &TrafficAlarm, state: &MeshState<'_>, evidence: &IncidentEvidence) -> bool {
     let proxies = || state.proxies.iter().map(|proxy| &*proxy.resource);
-    let at_port = |port: &Callee| {
+    let at_port = |port: &CalledServicePort| {
         let services = state.port_of(port)?.destination.members();
         intercepted(
             proxies().filter(|proxy| services.iter().any(|one| is_behind(&one.resource, &one.spec.selector, proxy))),
             evidence,
         )
     };
-    let at_caller = |edge: &Edge| match state.ends_of(edge).filter(|(proxy, _)| state.matched(proxy).gateway.is_some()) {
+    let at_caller = |edge: &TrafficEdge| match state.ends_of(edge).filter(|(proxy, _)| state.matched(proxy).gateway.is_some()) {
         Some(_) => intercepted(proxies().filter(|proxy| caller(proxy) == edge.from), evidence),
         None => Some(Vec::new()),
     };
@@ -48,7 +48,10 @@ pub(super) fn are_by_application(alarm: &Alarm, state: &MeshState<'_>, evidence:
 }
 
 /// Returns the counts of these proxies' workloads. `None` if no proxy is connected, or if a connected one or its zone does not count.
-fn intercepted<'a, 'p>(proxies: impl Iterator<Item = &'p Resource>, evidence: &'a Evidence) -> Option<Vec<&'a Intercepted>> {
+fn intercepted<'a, 'p>(
+    proxies: impl Iterator<Item = &'p Resource>,
+    evidence: &'a IncidentEvidence,
+) -> Option<Vec<&'a InterceptedRequests>> {
     let (mut workloads, mut found) = (BTreeSet::new(), Vec::new());
     for proxy in proxies {
         match insight_of(&evidence.catalog, proxy).filter(|insight| insight.is_online()) {

@@ -7,10 +7,10 @@ use serde_json::Value;
 use ursa_model::{
     Kind, Kri, Resource,
     duration::GoDuration,
-    kind::mesh_service::{MeshService, ServiceState, WithoutSidecar},
+    kind::mesh_service::{MeshService, ServiceState, UnmeshedEndpoints},
 };
-use ursa_state::View;
-use ursa_traffic::{Reason, alarms::Alarm, detector};
+use ursa_state::StoreView;
+use ursa_traffic::{Reason, alarms::TrafficAlarm, detector};
 
 use crate::evidence::callee;
 
@@ -104,9 +104,9 @@ fn has(fields: &Fields, field: &str) -> bool {
 
 /// An alarm, and the circumstances of a change that came just before it.
 pub(super) struct Suspicion<'a> {
-    pub(super) alarm: &'a Alarm,
+    pub(super) alarm: &'a TrafficAlarm,
     /// The present resources.
-    pub(super) view: &'a View,
+    pub(super) view: &'a StoreView,
     /// When the change reached the proxies, in seconds since 1970.
     pub(super) at: u64,
     /// The result of [`lacks_instances`] for the alarm.
@@ -114,7 +114,7 @@ pub(super) struct Suspicion<'a> {
 }
 
 /// Whether an alarm's calls fail only because their service has no ready instance, with or without a sidecar.
-pub(super) fn lacks_instances(alarm: &Alarm, view: &View) -> bool {
+pub(super) fn lacks_instances(alarm: &TrafficAlarm, view: &StoreView) -> bool {
     let is_called = |service: &Resource| {
         service.display_name() == alarm.service.name && Kri::of(service).is_some_and(|kri| callee(kri) == alarm.service)
     };
@@ -122,15 +122,15 @@ pub(super) fn lacks_instances(alarm: &Alarm, view: &View) -> bool {
         service
             .spec::<MeshService>()
             .is_ok_and(|spec| spec.state == ServiceState::Unavailable)
-            && WithoutSidecar::of(service).is_empty()
+            && UnmeshedEndpoints::of(service).is_empty()
     };
     let mut services = view.list_in(Kind::MeshService, &alarm.mesh);
     !shows(alarm, |reason| reason != Reason::NoEndpoint) && services.any(|service| is_called(service) && is_empty(service))
 }
 
 /// Whether a tenth of an alarm's bad calls ended in this way. Also true if the proxies do not report how calls end.
-fn shows(alarm: &Alarm, is_wanted: impl Fn(Reason) -> bool) -> bool {
-    let is_own = |reason: Reason| reason.is_refusal() == (alarm.what == detector::Kind::Refused);
+fn shows(alarm: &TrafficAlarm, is_wanted: impl Fn(Reason) -> bool) -> bool {
+    let is_own = |reason: Reason| reason.is_refusal() == (alarm.what == detector::AlarmKind::Refused);
     alarm.counts.calls_with(|reason| is_own(reason) && is_wanted(reason)) * 10 >= alarm.counts.calls_with(is_own)
 }
 
@@ -145,13 +145,13 @@ impl Suspicion<'_> {
         if !is_own_mesh || self.lacks_instances && SPARE_INSTANCES.contains(&resource.kind()) {
             return false;
         }
-        if self.alarm.what == detector::Kind::Slow {
+        if self.alarm.what == detector::AlarmKind::Slow {
             let is_undoing = after.is_none() && resource.created.0 + BASELINE > self.at.saturating_mul(1000);
             return !is_undoing && slows(resource.kind(), &difference);
         }
         let is_called = before.is_some() && resource.display_name() == service.name;
         let has_tls_failures = self.alarm.counts.tls_failures > 0;
-        let is_partial = self.alarm.what == detector::Kind::Failed && self.alarm.share < MAX_MASKED_SHARE;
+        let is_partial = self.alarm.what == detector::AlarmKind::Failed && self.alarm.share < MAX_MASKED_SHARE;
         // The calls worked just before this resource was created, and its deletion has only restored that state.
         let is_brief = after.is_none() && resource.created.0 / 1000 + START_MARGIN >= self.alarm.since;
         let Difference { added, removed, now } = &difference;

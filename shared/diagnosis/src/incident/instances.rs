@@ -9,11 +9,11 @@ use ursa_model::{
 };
 use ursa_traffic::detector;
 
-use super::Incident;
-use crate::{Evidence, services::ServiceHealth};
+use super::TrafficIncident;
+use crate::{IncidentEvidence, services::ServiceHealth};
 
 /// The Dataplanes behind a MeshService.
-pub(super) fn behind(service: &ServiceHealth, evidence: &Evidence) -> Vec<Arc<Resource>> {
+pub(super) fn behind(service: &ServiceHealth, evidence: &IncidentEvidence) -> Vec<Arc<Resource>> {
     let key = ResourceKey::new(Kind::MeshService, &service.mesh, &service.name).ok();
     let Some(stored) = key
         .and_then(|key| evidence.catalog.get(&key))
@@ -41,9 +41,9 @@ fn is_host(proxy: &Resource, host: &str) -> bool {
 }
 
 /// Returns the display name of the instance that has nearly all failures, if the service has other instances too.
-pub(super) fn culprit(incident: &Incident, service: &ServiceHealth, evidence: &Evidence) -> Option<String> {
+pub(super) fn culprit(incident: &TrafficIncident, service: &ServiceHealth, evidence: &IncidentEvidence) -> Option<String> {
     let counts = &incident.alarm.counts;
-    let proxies = Some(service).filter(|_| incident.alarm.what == detector::Kind::Failed && !counts.instances.is_empty());
+    let proxies = Some(service).filter(|_| incident.alarm.what == detector::AlarmKind::Failed && !counts.instances.is_empty());
     let proxies = behind(proxies?, evidence);
     let failures = |proxy: &Resource| -> u64 {
         counts

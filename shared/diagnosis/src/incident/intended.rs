@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::ResourceKey;
 use ursa_rollout::refusals::{IntendedRefusal, RefusalJudge};
-use ursa_state::View;
+use ursa_state::StoreView;
 use ursa_traffic::{
-    Findings, Window,
-    alarms::{self, Alarm},
+    DegradationReport, TrafficWindow,
+    alarms::{self, TrafficAlarm},
     findings::DegradedEdge,
 };
 
-use super::{Blame, Incident, ROOT_LATER};
-use crate::{Evidence, listed, services::ServiceHealth};
+use super::{IncidentCauseKind, ROOT_LATER, TrafficIncident};
+use crate::{IncidentEvidence, listed, services::ServiceHealth};
 
 /// Returns the evidence without the intended refusals, and a notice for each reason and service.
-pub(super) fn separate(evidence: &Evidence, judge: &RefusalJudge) -> (Evidence, Vec<Incident>) {
+pub(super) fn separate(evidence: &IncidentEvidence, judge: &RefusalJudge) -> (IncidentEvidence, Vec<TrafficIncident>) {
     let (mut rest, mut notices) = (evidence.clone(), Vec::new());
     for (refusal, edges) in judge.take_intended(&mut rest.findings) {
         let alarms = alarms_of(edges).into_iter();
@@ -28,15 +28,15 @@ pub(super) fn separate(evidence: &Evidence, judge: &RefusalJudge) -> (Evidence, 
 }
 
 /// Returns one alarm for each service. A refused TCP connection counts as failed, so a service can have two kinds.
-fn alarms_of(edges: Vec<DegradedEdge>) -> Vec<Alarm> {
-    let window = Window {
-        findings: Some(Findings {
+fn alarms_of(edges: Vec<DegradedEdge>) -> Vec<TrafficAlarm> {
+    let window = TrafficWindow {
+        findings: Some(DegradationReport {
             edges,
-            ..Findings::default()
+            ..DegradationReport::default()
         }),
-        ..Window::default()
+        ..TrafficWindow::default()
     };
-    let mut by_service = BTreeMap::<_, Alarm>::new();
+    let mut by_service = BTreeMap::<_, TrafficAlarm>::new();
     for alarm in alarms::of(&[window]) {
         match by_service.get_mut(&(alarm.mesh.clone(), alarm.service.clone())) {
             Some(first) => first.join(alarm),
@@ -46,10 +46,10 @@ fn alarms_of(edges: Vec<DegradedEdge>) -> Vec<Alarm> {
     by_service.into_values().collect()
 }
 
-fn notice(mut alarm: Alarm, refusal: &IntendedRefusal, view: &View) -> Incident {
+fn notice(mut alarm: TrafficAlarm, refusal: &IntendedRefusal, view: &StoreView) -> TrafficIncident {
     alarm.certain = false;
     let callers = listed(BTreeSet::from_iter(alarm.edges.iter().map(|edge| edge.from.to_string())));
-    let mut incident = Incident::new(alarm);
+    let mut incident = TrafficIncident::new(alarm);
     let (verb, reason, advice) = match refusal {
         IntendedRefusal::Denial {
             policy,
@@ -78,28 +78,32 @@ fn notice(mut alarm: Alarm, refusal: &IntendedRefusal, view: &View) -> Incident 
         ),
     };
     incident.summary = format!("Calls from {callers} to {} {verb}", incident.alarm.service);
-    (incident.blame, incident.reason, incident.advice) = (Blame::Denial, reason, advice);
+    (incident.blame, incident.reason, incident.advice) = (IncidentCauseKind::Denial, reason, advice);
     incident
 }
 
 /// Returns the user who wrote a policy in `revision`. `None` if that revision is too old, or came from another control plane.
-fn author<'a>(view: &'a View, policy: &ResourceKey, revision: u64) -> Option<&'a str> {
+fn author<'a>(view: &'a StoreView, policy: &ResourceKey, revision: u64) -> Option<&'a str> {
     let written = view.changes_since(revision.checked_sub(1)?).ok()?.next()?;
     let is_own = written.global.is_none() && written.changes.iter().any(|change| change.key == *policy);
     Some(written.actor.as_str()).filter(|actor| is_own && !actor.is_empty())
 }
 
 /// Names the refusals of a service's own calls in its incident, if both began together. Its callers do suffer, so it stays an alarm.
-pub(super) fn mention(incident: &mut Incident, service: Option<&ServiceHealth>, notices: &[Incident]) {
+pub(super) fn mention(incident: &mut TrafficIncident, service: Option<&ServiceHealth>, notices: &[TrafficIncident]) {
     let (own, workloads) = (&incident.alarm, service.map(|service| &service.workloads));
-    let is_related = |Incident { alarm, .. }: &&Incident| {
+    let is_related = |TrafficIncident { alarm, .. }: &&TrafficIncident| {
         let is_caller = alarm.edges.iter().any(|edge| {
             let is_here = edge.from.zone == own.service.zone && edge.from.namespace == own.service.namespace;
             is_here && workloads.is_some_and(|workloads| workloads.contains(&edge.from.workload))
         });
         is_caller && alarm.mesh == own.mesh && alarm.since.abs_diff(own.since) <= ROOT_LATER
     };
-    if let Some(notice) = notices.iter().find(is_related).filter(|_| incident.blame == Blame::Application) {
+    if let Some(notice) = notices
+        .iter()
+        .find(is_related)
+        .filter(|_| incident.blame == IncidentCauseKind::Application)
+    {
         incident.reason = format!("{}. {} at the same time: {}", incident.reason, notice.summary, notice.reason);
     }
 }

@@ -7,13 +7,13 @@ use std::{
 };
 
 use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
-use ursa_policy::Parsed;
-use ursa_traffic::{Edge, alarms::Alarm, detector};
+use ursa_policy::ParsedResource;
+use ursa_traffic::{TrafficEdge, alarms::TrafficAlarm, detector};
 
 use super::{denials, effects::is_unavailable};
 use crate::{
-    Evidence,
-    hazards::Survey,
+    IncidentEvidence,
+    hazards::MeshCheckCache,
     inspect,
     services::ServiceHealth,
     why::{
@@ -35,19 +35,19 @@ const MAX_CHECKED: usize = 32;
 
 /// The proxies and policies of one mesh. Each part is read at its first use.
 pub(super) struct Paths<'a> {
-    evidence: &'a Evidence,
+    evidence: &'a IncidentEvidence,
     mesh: &'a str,
     state: OnceCell<MeshState<'a>>,
     /// The proxies by workload. Ingresses and egresses are under the empty name.
-    by_workload: OnceCell<BTreeMap<String, Vec<Arc<Parsed<Dataplane>>>>>,
-    survey: OnceCell<Survey>,
+    by_workload: OnceCell<BTreeMap<String, Vec<Arc<ParsedResource<Dataplane>>>>>,
+    survey: OnceCell<MeshCheckCache>,
     /// The permissions and rollouts that name an authorization service.
     asking: OnceCell<Vec<Arc<Resource>>>,
 }
 
 impl<'a> Paths<'a> {
     /// Prepares the meshes that have degraded edges.
-    pub(super) fn of_meshes(evidence: &'a Evidence) -> BTreeMap<&'a str, Self> {
+    pub(super) fn of_meshes(evidence: &'a IncidentEvidence) -> BTreeMap<&'a str, Self> {
         let edges = evidence
             .findings
             .iter()
@@ -66,18 +66,19 @@ impl<'a> Paths<'a> {
     }
 
     fn state(&self) -> &MeshState<'a> {
-        let Evidence { catalog, here, now, .. } = self.evidence;
+        let IncidentEvidence { catalog, here, now, .. } = self.evidence;
         self.state.get_or_init(|| MeshState::new(catalog, self.mesh, here.as_deref(), *now))
     }
 
     /// Whether an alarm has only calls within a zone to ports that no service lists. Such calls go to the addresses of single Pods.
-    pub(super) fn has_only_unlisted_ports(&self, alarm: &Alarm) -> bool {
-        let is_unlisted = |Edge { from, to, .. }: &Edge| from.zone == to.zone && !to.port.is_empty() && self.state().port_of(to).is_none();
+    pub(super) fn has_only_unlisted_ports(&self, alarm: &TrafficAlarm) -> bool {
+        let is_unlisted =
+            |TrafficEdge { from, to, .. }: &TrafficEdge| from.zone == to.zone && !to.port.is_empty() && self.state().port_of(to).is_none();
         alarm.edges.iter().all(is_unlisted)
     }
 
     /// Whether a resource can affect the calls of `edges`. A policy can only if it selects a caller, an instance, an ingress or an egress.
-    pub(super) fn applies(&self, resource: &Resource, edges: &[Edge], service: Option<&ServiceHealth>) -> bool {
+    pub(super) fn applies(&self, resource: &Resource, edges: &[TrafficEdge], service: Option<&ServiceHealth>) -> bool {
         let called = service.map(|service| &service.workloads).filter(|workloads| !workloads.is_empty());
         let is_inbound = resource.spec.value().get("to").is_none();
         if resource.kind().descriptor().policy.is_none() || (is_inbound && called.is_none()) {
@@ -101,8 +102,8 @@ impl<'a> Paths<'a> {
         proxies.any(|proxy| !inspect::selected(resource, proxy).is_empty())
     }
 
-    fn survey(&self) -> &Survey {
-        self.survey.get_or_init(|| Survey::new(&self.evidence.catalog, self.mesh))
+    fn survey(&self) -> &MeshCheckCache {
+        self.survey.get_or_init(|| MeshCheckCache::new(&self.evidence.catalog, self.mesh))
     }
 
     fn asking(&self) -> &[Arc<Resource>] {
@@ -116,7 +117,7 @@ impl<'a> Paths<'a> {
     }
 
     /// Whether the mesh may have denied an alarm's calls. Otherwise the application has. A caller's proxy cannot tell the two apart.
-    pub(super) fn may_deny(&self, alarm: &Alarm, service: Option<&ServiceHealth>) -> bool {
+    pub(super) fn may_deny(&self, alarm: &TrafficAlarm, service: Option<&ServiceHealth>) -> bool {
         if alarm.service.is_passthrough() {
             return false;
         }
@@ -138,13 +139,13 @@ impl<'a> Paths<'a> {
     }
 
     /// Whether the called proxies are known to let none of an alarm's callers in.
-    pub(super) fn denies_all(&self, alarm: &Alarm) -> bool {
-        let is_denied = |edge: &Edge| is_let_in(self.state(), self.survey(), edge) == Some(false);
+    pub(super) fn denies_all(&self, alarm: &TrafficAlarm) -> bool {
+        let is_denied = |edge: &TrafficEdge| is_let_in(self.state(), self.survey(), edge) == Some(false);
         (1..=MAX_CHECKED).contains(&alarm.edges.len()) && alarm.edges.iter().all(is_denied)
     }
 
     /// Names the MeshCircuitBreakers of the alarm's first caller, with their limits. Empty if none applies.
-    pub(super) fn limits(&self, alarm: &Alarm) -> String {
+    pub(super) fn limits(&self, alarm: &TrafficAlarm) -> String {
         let ends = alarm.edges.first().and_then(|edge| self.state().ends_of(edge));
         ends.map_or_else(String::new, |(caller, port)| {
             calls::limits(&self.state().matched(caller), &port.kri())
@@ -152,8 +153,8 @@ impl<'a> Paths<'a> {
     }
 
     /// Returns what is known of the service's authorization services, if their failure would give the alarm's calls.
-    pub(super) fn authorizers(&self, alarm: &Alarm) -> Option<Asked> {
-        if alarm.what != detector::Kind::Failed || alarm.counts.calls_with(is_unavailable) * 2 < alarm.counts.failed().max(1) {
+    pub(super) fn authorizers(&self, alarm: &TrafficAlarm) -> Option<Asked> {
+        if alarm.what != detector::AlarmKind::Failed || alarm.counts.calls_with(is_unavailable) * 2 < alarm.counts.failed().max(1) {
             return None;
         }
         let survey = (!self.asking().is_empty()).then(|| self.survey())?;

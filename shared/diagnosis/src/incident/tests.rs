@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use ursa_model::{Kind as Type, Labels, ResourceKey};
-use ursa_rollout::{Active, Step, start};
-use ursa_state::Op;
+use ursa_rollout::{ActiveRollout, RolloutStep, start};
+use ursa_state::WriteOp;
 use ursa_traffic::{
-    Counts, Findings, Window,
-    cause::{Others, Revision},
-    detector::{Health, Level, Trouble},
+    CallCounts, DegradationReport, TrafficWindow,
+    cause::{ChangeId, ChangedEdgeCounts},
+    detector::{EdgeHealth, EdgeTrouble, TroubleLevel},
     findings::{ChangeImpact, DegradedEdge, FailingEdge},
 };
 
@@ -27,13 +27,13 @@ fn revision(mesh: &Mesh) -> u64 {
 }
 
 /// The evidence a minute after the calls began to end with `reason`. Each revision after `unchanged` touched them two seconds before.
-fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
+fn outage(mesh: &Mesh, unchanged: u64, kind: AlarmKind, reason: Reason) -> IncidentEvidence {
     let (since, edge) = (SECONDS + 2, mesh.why("frontend", "backend").ends.unwrap().edge);
-    let mut counts = Counts {
+    let mut counts = CallCounts {
         requests: 600,
-        ..Counts::default()
+        ..CallCounts::default()
     };
-    if kind != Kind::Slow {
+    if kind != AlarmKind::Slow {
         *if reason.is_refusal() {
             &mut counts.status_4xx
         } else {
@@ -41,9 +41,9 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
         } = 600;
         counts.add_reason(reason, 600);
     }
-    let trouble = Trouble {
+    let trouble = EdgeTrouble {
         kind,
-        level: Level::Alarm,
+        level: TroubleLevel::Alarm,
         since,
         usual: 0.0,
         measured: None,
@@ -52,44 +52,48 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
         recovering: None,
     };
     let change = |revision: u64| ChangeImpact {
-        revision: Revision {
+        revision: ChangeId {
             revision,
             after: revision - 1,
             zone: String::new(),
         },
         edges: vec![(0, SECONDS)],
-        others: Others::default(),
+        others: ChangedEdgeCounts::default(),
         services: Vec::new(),
     };
-    let findings = Findings {
+    let findings = DegradationReport {
         edges: vec![DegradedEdge {
             last_bad: None,
             quiet_since: None,
             edge,
             troubles: vec![trouble],
-            health: Health::of_outage(since, since, since + 60),
+            health: EdgeHealth::of_outage(since, since, since + 60),
             usual_p95: None,
             counts,
             seconds: None,
             caller: Default::default(),
         }],
         changes: (unchanged + 1..=revision(mesh)).map(change).collect(),
-        ..Findings::default()
+        ..DegradationReport::default()
     };
-    let mut evidence = Evidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 62_000));
-    evidence.findings = vec![Window {
+    let mut evidence = IncidentEvidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 62_000));
+    evidence.findings = vec![TrafficWindow {
         findings: Some(findings),
-        ..Window::default()
+        ..TrafficWindow::default()
     }];
     evidence
 }
 
-fn findings(evidence: &mut Evidence) -> &mut Findings {
+fn findings(evidence: &mut IncidentEvidence) -> &mut DegradationReport {
     evidence.findings[0].findings.as_mut().unwrap()
 }
 
-fn incident(mesh: &Mesh, unchanged: u64, reason: Reason) -> Incident {
-    let kind = if reason.is_refusal() { Kind::Refused } else { Kind::Failed };
+fn incident(mesh: &Mesh, unchanged: u64, reason: Reason) -> TrafficIncident {
+    let kind = if reason.is_refusal() {
+        AlarmKind::Refused
+    } else {
+        AlarmKind::Failed
+    };
     of(&outage(mesh, unchanged, kind, reason)).alarms.remove(0)
 }
 
@@ -126,8 +130,8 @@ fn deletion_of_a_route_is_blamed_only_if_the_route_is_older_than_the_failures() 
     mesh.store(Type::MeshHTTPRoute, "x", Labels::new(), steering().unwrap());
     let unchanged = revision(&mesh);
     mesh.delete(Type::MeshHTTPRoute, "x");
-    for (later, blame) in [(0, Blame::Application), (50, Blame::Change)] {
-        let mut evidence = outage(&mesh, unchanged, Kind::Failed, ERROR);
+    for (later, blame) in [(0, IncidentCauseKind::Application), (50, IncidentCauseKind::Change)] {
+        let mut evidence = outage(&mesh, unchanged, AlarmKind::Failed, ERROR);
         findings(&mut evidence).edges[0].troubles[0].since += later;
         assert_eq!(of(&evidence).alarms[0].blame, blame, "the failures began {later} s later");
     }
@@ -192,7 +196,7 @@ fn change_is_blamed_only_if_it_can_cause_the_failures() {
         }
         let found = incident(&mesh, unchanged, reason);
         let verdicts = [
-            found.blame == Blame::Change,
+            found.blame == IncidentCauseKind::Change,
             found.alarm.cause.is_some(),
             found.advice.contains("rollback"),
         ];
@@ -213,7 +217,7 @@ fn policy_is_not_blamed_for_a_service_without_instances() {
         let (mut labels, mut spec) = (service.labels.clone(), service.spec.to_value());
         labels.insert("kuma.io/managed-by".to_owned(), "k8s-controller".to_owned());
         spec["state"] = json!(state);
-        mesh.apply(Op::Put(ursa_state::Put {
+        mesh.apply(WriteOp::Put(ursa_state::PutOp {
             key,
             labels,
             spec,
@@ -225,7 +229,7 @@ fn policy_is_not_blamed_for_a_service_without_instances() {
         let unchanged = revision(&mesh);
         mesh.delete(Type::MeshTLS, "x");
         let found = incident(&mesh, unchanged, Reason::NoEndpoint);
-        assert_eq!(found.blame == Blame::Change, is_blamed, "{state}: {}", found.reason);
+        assert_eq!(found.blame == IncidentCauseKind::Change, is_blamed, "{state}: {}", found.reason);
     }
 }
 
@@ -248,33 +252,37 @@ fn harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effect() 
     );
     assert_eq!(found.alarm.others, []);
     mesh.delete(Type::MeshTimeout, "short");
-    let mut evidence = outage(&mesh, unchanged, Kind::Failed, Reason::Timeout);
-    let explained = |evidence: &Evidence| {
+    let mut evidence = outage(&mesh, unchanged, AlarmKind::Failed, Reason::Timeout);
+    let explained = |evidence: &IncidentEvidence| {
         let found = of(evidence).alarms.remove(0);
         assert!(found.alarm.cause.is_none() && !found.advice.contains("rollback"), "{found:?}");
         (found.blame, found.reason.contains("undone"))
     };
-    assert_eq!(explained(&evidence), (Blame::Application, false), "the calls have gone on failing");
+    assert_eq!(
+        explained(&evidence),
+        (IncidentCauseKind::Application, false),
+        "the calls have gone on failing"
+    );
     findings(&mut evidence).edges[0].last_bad = Some(SECONDS + 4);
-    assert_eq!(explained(&evidence), (Blame::Change, true), "the calls have stopped");
+    assert_eq!(explained(&evidence), (IncidentCauseKind::Change, true), "the calls have stopped");
     assert!(!of(&evidence).alarms[0].is_acute());
     evidence.now = Timestamp(NOW.0 + 5_000);
-    assert_eq!(explained(&evidence), (Blame::Unknown, true));
+    assert_eq!(explained(&evidence), (IncidentCauseKind::Unknown, true));
     findings(&mut evidence).edges[0].troubles[0].recovering = Some(4);
-    assert_eq!(explained(&evidence), (Blame::Change, true));
+    assert_eq!(explained(&evidence), (IncidentCauseKind::Change, true));
 }
 
 #[test]
 fn slow_calls_are_blamed_on_a_delay_and_not_on_the_removal_of_a_bad_policy() {
     let mut mesh = Mesh::new();
-    let blame = |mesh: &Mesh| of(&outage(mesh, revision(mesh) - 1, Kind::Slow, ERROR)).alarms[0].blame;
+    let blame = |mesh: &Mesh| of(&outage(mesh, revision(mesh) - 1, AlarmKind::Slow, ERROR)).alarms[0].blame;
     let delay = inbound(json!({"http": [{"delay": {"value": "1s", "percentage": 100}}]}));
     mesh.store(Type::MeshFaultInjection, "x", Labels::new(), delay.unwrap());
-    assert_eq!(blame(&mesh), Blame::Change);
+    assert_eq!(blame(&mesh), IncidentCauseKind::Change);
     for kind in [Type::MeshTimeout, Type::MeshHTTPRoute] {
         mesh.store(kind, "bad", Labels::new(), timeout("requestTimeout", "1ms").unwrap());
         mesh.delete(kind, "bad");
-        assert_eq!(blame(&mesh), Blame::Application);
+        assert_eq!(blame(&mesh), IncidentCauseKind::Application);
     }
 }
 
@@ -298,9 +306,9 @@ fn zone_change_is_diagnosed_from_its_synced_copy() {
     let mut mesh = Mesh::new();
     mesh.store(Type::MeshTrafficPermission, "shut", labels("east", &[]), deny_all());
     let reason = |zone: &str, after: u64| {
-        let mut evidence = outage(&mesh, revision(&mesh) - 1, Kind::Refused, DENIED);
+        let mut evidence = outage(&mesh, revision(&mesh) - 1, AlarmKind::Refused, DENIED);
         let (revision, zone) = (32, zone.to_owned());
-        findings(&mut evidence).changes[0].revision = Revision { revision, after, zone };
+        findings(&mut evidence).changes[0].revision = ChangeId { revision, after, zone };
         of(&evidence).alarms.remove(0).reason
     };
     assert!(reason("east", 31).contains("revision 32 of zone east (MeshTrafficPermission shut)"));
@@ -311,11 +319,11 @@ fn zone_change_is_diagnosed_from_its_synced_copy() {
 
 #[test]
 fn rollout_is_blamed_by_name_while_running_and_after_commit() {
-    for end in [Step::Commit(String::new()), Step::Abort(String::new())] {
+    for end in [RolloutStep::Commit(String::new()), RolloutStep::Abort(String::new())] {
         let mut mesh = Mesh::new();
         mesh.store(Type::Mesh, "default", Labels::new(), json!({}));
         mesh.store(Type::Zone, "east", Labels::new(), json!({}));
-        let request = start::Request {
+        let request = start::NewRollout {
             mesh: "default".to_owned(),
             name: "tighten".to_owned(),
             waves: "east".to_owned(),
@@ -327,7 +335,7 @@ fn rollout_is_blamed_by_name_while_running_and_after_commit() {
             revision(&mesh),
             ResourceKey::new(Type::MeshTrafficPermission, "default", "frontend"),
         );
-        let (_, ops) = start::start(&request, &[Op::delete(key.unwrap())], &mesh.catalog(), NOW).unwrap();
+        let (_, ops) = start::start(&request, &[WriteOp::delete(key.unwrap())], &mesh.catalog(), NOW).unwrap();
         ops.into_iter().for_each(|op| mesh.apply(op));
         let named = "Most likely because of rollout tighten (MeshTrafficPermission frontend)";
         let found = incident(&mesh, unchanged, DENIED);
@@ -335,13 +343,13 @@ fn rollout_is_blamed_by_name_while_running_and_after_commit() {
             found.reason.starts_with(named) && found.advice.contains("rollout abort tighten"),
             "{found:?}"
         );
-        let rollout = Active::all(&mesh.catalog().durable).next().unwrap();
+        let rollout = ActiveRollout::all(&mesh.catalog().durable).next().unwrap();
         rollout.ops(&end, &mesh.catalog(), NOW).into_iter().for_each(|op| mesh.apply(op));
         let found = incident(&mesh, unchanged, DENIED);
         let is_named = found.reason.starts_with(named) && found.advice.contains("ursactl rollback");
         assert_eq!(
-            (is_named, found.blame == Blame::Change),
-            (end != Step::Abort(String::new()), is_named),
+            (is_named, found.blame == IncidentCauseKind::Change),
+            (end != RolloutStep::Abort(String::new()), is_named),
             "{found:?}"
         );
     }
@@ -354,18 +362,21 @@ fn full_circuit_breaker_is_named_with_its_limit() {
     mesh.store(Type::MeshCircuitBreaker, "tight", Labels::new(), limits.unwrap());
     let named = "MeshCircuitBreaker tight sets maxRequests 2, maxConnections 1024";
     let found = incident(&mesh, revision(&mesh), Reason::Overflow);
-    assert!(found.blame == Blame::Limit && found.reason.contains(named), "{found:?}");
+    assert!(found.blame == IncidentCauseKind::Limit && found.reason.contains(named), "{found:?}");
     let found = incident(&mesh, revision(&mesh) - 1, Reason::Overflow);
-    assert!(found.blame == Blame::Change && found.advice.contains(named), "{found:?}");
+    assert!(
+        found.blame == IncidentCauseKind::Change && found.advice.contains(named),
+        "{found:?}"
+    );
 }
 
 #[test]
 fn failing_dependency_is_blamed_before_it_has_an_alarm() {
     let mesh = Mesh::new();
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, ERROR);
     let mut edge = findings(&mut evidence).edges[0].edge.clone();
     (edge.from.workload, edge.to.name) = ("backend".to_owned(), "pay".to_owned());
-    for (bad, blame) in [(3, Blame::Application), (150, Blame::Dependency)] {
+    for (bad, blame) in [(3, IncidentCauseKind::Application), (150, IncidentCauseKind::Dependency)] {
         findings(&mut evidence).failing = vec![FailingEdge { edge: edge.clone(), bad }];
         let found = of(&evidence).alarms.remove(0);
         assert_eq!(
@@ -379,8 +390,11 @@ fn failing_dependency_is_blamed_before_it_has_an_alarm() {
 #[test]
 fn dependency_is_the_root_although_its_caller_reports_late() {
     let mesh = Mesh::new();
-    for (later, blame) in [(MAX_INTERVAL_SECONDS + 2, Blame::Dependency), (55, Blame::Application)] {
-        let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    for (later, blame) in [
+        (MAX_INTERVAL_SECONDS + 2, IncidentCauseKind::Dependency),
+        (55, IncidentCauseKind::Application),
+    ] {
+        let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, ERROR);
         let mut deeper = findings(&mut evidence).edges[0].clone();
         (deeper.edge.from.workload, deeper.edge.to.name) = ("backend".to_owned(), "pay".to_owned());
         deeper.troubles[0].since += later;
@@ -395,8 +409,8 @@ fn dependency_is_the_root_although_its_caller_reports_late() {
 fn dead_authorization_service_is_the_cause_and_not_the_application_that_it_protects() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Status(503));
-    assert_eq!(of(&evidence).alarms[0].blame, Blame::Application, "opa answers");
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, Reason::Status(503));
+    assert_eq!(of(&evidence).alarms[0].blame, IncidentCauseKind::Application, "opa answers");
     let probes = authorization_probes(&evidence);
     assert_eq!(probes[0].proxy.name(), "backend-east");
     evidence.unanswering = probes[0].authorizers.clone();
@@ -404,12 +418,12 @@ fn dead_authorization_service_is_the_cause_and_not_the_application_that_it_prote
     mesh.offline("opa-1");
     for found in [without_application, incident(&mesh, revision(&mesh), Reason::GrpcStatus(14))] {
         assert!(
-            found.blame == Blame::Dependency && found.reason.contains("authorization service"),
+            found.blame == IncidentCauseKind::Dependency && found.reason.contains("authorization service"),
             "{found:?}"
         );
         assert_eq!(found.root.unwrap().name, "opa");
     }
-    assert!(authorization_probes(&outage(&mesh, revision(&mesh), Kind::Failed, ERROR)).is_empty());
+    assert!(authorization_probes(&outage(&mesh, revision(&mesh), AlarmKind::Failed, ERROR)).is_empty());
 }
 
 #[test]
@@ -438,7 +452,7 @@ fn denied_calls_alarm_only_if_the_mesh_may_have_denied_them() {
 
 #[test]
 fn rarely_hit_rate_limit_is_not_blamed_for_application_refusals() {
-    use ursa_traffic::intercepted::{FEATURE, Intercepted};
+    use ursa_traffic::intercepted::{FEATURE, InterceptedRequests};
     let mut mesh = Mesh::new();
     let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
     mesh.store(Type::MeshRateLimit, "x", Labels::new(), limit.unwrap());
@@ -446,11 +460,11 @@ fn rarely_hit_rate_limit_is_not_blamed_for_application_refusals() {
         let mut insight = crate::why::tests::insight();
         insight["metadata"] = json!({"features": [feature]});
         mesh.observe(Type::DataplaneInsight, "backend-east", Labels::new(), insight);
-        let mut evidence = outage(mesh, revision(mesh), Kind::Refused, Reason::Status(429));
+        let mut evidence = outage(mesh, revision(mesh), AlarmKind::Refused, Reason::Status(429));
         let workload = crate::caller(&mesh.why("frontend", "backend").ends.unwrap().called.unwrap().proxy);
         evidence.findings[0].zone = "east".to_owned();
         findings(&mut evidence).intercepted = counted.map(|(requests, ago)| {
-            vec![Intercepted {
+            vec![InterceptedRequests {
                 mesh: "default".to_owned(),
                 workload,
                 ago,
@@ -472,10 +486,11 @@ fn rarely_hit_rate_limit_is_not_blamed_for_application_refusals() {
 #[test]
 fn alarm_lost_by_its_zone_resolves_only_after_successful_calls() {
     let mesh = Mesh::new();
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, ERROR);
     evidence.findings[0].zone = "east".to_owned();
     let baseline = of(&evidence).alarms[0].baselines().remove(0);
-    let verdict = |evidence: &Evidence| crate::Verdict::from(&crate::recovery::Recovery::of(evidence).assess(&baseline));
+    let verdict =
+        |evidence: &IncidentEvidence| crate::CheckStatus::from(&crate::recovery::AlarmRecoveryEvidence::of(evidence).assess(&baseline));
     findings(&mut evidence).edges[0].quiet_since = Some(14 * 3600 + 120);
     assert_eq!(
         of(&evidence).alarms[0].assessment(),
@@ -483,20 +498,20 @@ fn alarm_lost_by_its_zone_resolves_only_after_successful_calls() {
     );
     let edge = findings(&mut evidence).edges.remove(0).edge;
     for (caller, requests, status_5xx, expected) in [
-        ("frontend", 0, 0, crate::Verdict::Unknown),
-        ("other", 100, 0, crate::Verdict::Unknown),
-        ("frontend", 100, 10, crate::Verdict::Failed),
-        ("frontend", 100, 1, crate::Verdict::Ok),
+        ("frontend", 0, 0, crate::CheckStatus::Unknown),
+        ("other", 100, 0, crate::CheckStatus::Unknown),
+        ("frontend", 100, 10, crate::CheckStatus::Failed),
+        ("frontend", 100, 1, crate::CheckStatus::Ok),
     ] {
-        let mut flow = ursa_traffic::ledger::Flow {
+        let mut flow = ursa_traffic::ledger::EdgeTraffic {
             edge: edge.clone(),
             ..Default::default()
         };
         (flow.edge.from.workload, flow.counts.requests, flow.counts.status_5xx) = (caller.to_owned(), requests, status_5xx);
-        evidence.calls = vec![Window {
+        evidence.calls = vec![TrafficWindow {
             zone: "east".to_owned(),
             flows: vec![flow],
-            ..Window::default()
+            ..TrafficWindow::default()
         }];
         assert_eq!(verdict(&evidence), expected, "{caller}: {status_5xx} of {requests}");
     }
@@ -505,36 +520,36 @@ fn alarm_lost_by_its_zone_resolves_only_after_successful_calls() {
 #[test]
 fn alarm_lost_by_its_zone_is_not_resolved_by_unrelated_evidence() {
     let mesh = Mesh::new();
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, ERROR);
     evidence.findings[0].zone = "east".to_owned();
     findings(&mut evidence).edges[0].counts.status_5xx = 120;
     let mut baseline = of(&evidence).alarms[0].baselines().remove(0);
     findings(&mut evidence).edges[0].edge.to.port = "grpc".to_owned();
     baseline.widen(&of(&evidence).alarms[0].baselines()[0]);
     let edge = findings(&mut evidence).edges.remove(0).edge;
-    findings(&mut evidence).ended.push(ursa_traffic::findings::Ended {
+    findings(&mut evidence).ended.push(ursa_traffic::findings::EndedAlarm {
         mesh: edge.mesh.clone(),
         service: edge.to.without_port(),
-        kind: Kind::Failed,
+        kind: AlarmKind::Failed,
         at: SECONDS + 600,
-        proof: Some(Proof::Calls(9)),
+        proof: Some(HealthProof::Calls(9)),
     });
     let mut is_over = |remembers_since: u64, ports: [&str; 2], requests: u64| {
         let flows = ports.map(|port| {
-            let mut flow = ursa_traffic::ledger::Flow {
+            let mut flow = ursa_traffic::ledger::EdgeTraffic {
                 edge: edge.clone(),
                 ..Default::default()
             };
             (flow.edge.to.port, flow.counts.requests) = (port.to_owned(), requests);
             flow
         });
-        evidence.calls = vec![Window {
+        evidence.calls = vec![TrafficWindow {
             zone: "east".to_owned(),
             flows: flows.into(),
-            ..Window::default()
+            ..TrafficWindow::default()
         }];
         findings(&mut evidence).remembers_since = remembers_since;
-        crate::recovery::Recovery::of(&evidence).assess(&baseline).is_good()
+        crate::recovery::AlarmRecoveryEvidence::of(&evidence).assess(&baseline).is_good()
     };
     assert!(is_over(SECONDS, ["http", "grpc"], 0), "the zone remembers it");
     assert_eq!(
@@ -553,7 +568,7 @@ fn some_undelivered_scrapes_are_a_notice_and_all_other_failures_an_alarm() {
         (false, 0.5, ERROR, true),
         (true, 0.5, Reason::Unreachable, true),
     ] {
-        let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, reason);
+        let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, reason);
         let degraded = &mut findings(&mut evidence).edges[0];
         degraded.edge.from.zone = degraded.edge.to.zone.clone();
         (degraded.troubles[0].share, degraded.counts.requests) = (share, if share < 1.0 { 1200 } else { 600 });
@@ -567,7 +582,10 @@ fn some_undelivered_scrapes_are_a_notice_and_all_other_failures_an_alarm() {
 #[test]
 fn closed_connections_are_blamed_on_the_application_only_if_the_caller_is_allowed() {
     let mut mesh = Mesh::new();
-    assert_eq!(incident(&mesh, revision(&mesh), Reason::Closed).blame, Blame::Application);
+    assert_eq!(
+        incident(&mesh, revision(&mesh), Reason::Closed).blame,
+        IncidentCauseKind::Application
+    );
     mesh.delete(Type::MeshTrafficPermission, "frontend");
     let reason = incident(&mesh, revision(&mesh), Reason::Closed).reason;
     assert!(reason.starts_with("The mesh denies the calls from frontend"), "{reason}");

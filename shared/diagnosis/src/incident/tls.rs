@@ -3,9 +3,9 @@
 use ursa_model::Kind;
 use ursa_traffic::detector;
 
-use super::{Blame, Incident, instances};
+use super::{IncidentCauseKind, TrafficIncident, instances};
 use crate::{
-    Evidence,
+    IncidentEvidence,
     evidence::caller,
     health::{expired_at, insight_of},
     services::ServiceHealth,
@@ -13,11 +13,15 @@ use crate::{
 
 /// Returns the kind of cause, the reason and the advice, if failed TLS handshakes explain the incident. This explanation takes precedence
 /// over a configuration change as the cause.
-pub(super) fn explain(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<(Blame, String, String)> {
+pub(super) fn explain(
+    incident: &TrafficIncident,
+    service: Option<&ServiceHealth>,
+    evidence: &IncidentEvidence,
+) -> Option<(IncidentCauseKind, String, String)> {
     let alarm = &incident.alarm;
     // Treat TLS as a possible cause if the number of TLS failures is at least one fifth of the number of failed calls. The threshold is low
     // because one failed handshake fails all requests that wait for its connection.
-    if alarm.what != detector::Kind::Failed || alarm.counts.tls_failures * 5 < alarm.counts.failed().max(1) {
+    if alarm.what != detector::AlarmKind::Failed || alarm.counts.tls_failures * 5 < alarm.counts.failed().max(1) {
         return None;
     }
     let mut proxies = evidence.catalog.list_in(Kind::Dataplane, &alarm.mesh);
@@ -34,7 +38,7 @@ pub(super) fn explain(incident: &Incident, service: Option<&ServiceHealth>, evid
             "Only the control plane of zone {} renews it: see that it runs, and that the proxy is connected",
             proxy.zone()?
         );
-        Some((Blame::Certificate, reason, advice))
+        Some((IncidentCauseKind::Certificate, reason, advice))
     });
     let is_involved = |zone: &str| alarm.service.zone == zone || alarm.callers.iter().any(|caller| caller.zone == zone);
     let clock = evidence
@@ -47,14 +51,14 @@ pub(super) fn explain(incident: &Incident, service: Option<&ServiceHealth>, evid
                 event.subject.name, event.message
             );
             (
-                Blame::Clock,
+                IncidentCauseKind::Clock,
                 reason,
                 "Synchronise the clocks with NTP: `timedatectl set-ntp true`".to_owned(),
             )
         });
     let unexplained = || {
         let advice = "Compare the clocks of both machines; `ursactl ca status` shows whether each zone trusts the other's CA";
-        (Blame::Certificate, "TLS handshakes fail".to_owned(), advice.to_owned())
+        (IncidentCauseKind::Certificate, "TLS handshakes fail".to_owned(), advice.to_owned())
     };
     expired.or(clock).or_else(|| alarm.cause.is_none().then(unexplained))
 }

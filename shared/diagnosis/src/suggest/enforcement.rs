@@ -11,17 +11,17 @@ use ursa_model::{
     kind::{
         dataplane::{Dataplane, ListenerType},
         mesh_external_service::EGRESS_ZONE,
-        mesh_service::{MeshService, Port, TargetPort},
+        mesh_service::{MeshService, MeshServicePort, TargetPort},
     },
     labels,
     sni::sni,
 };
-use ursa_policy::{Backend, Destination, Parsed, select::has_labels};
-use ursa_traffic::{Callee, ledger::Flow};
+use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, select::has_labels};
+use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{FOR_OUTSIDE, UNLOCKED, callee, policy};
 use crate::{
-    connected::Connections,
+    connected::ServiceProxyIndex,
     why::{
         MeshState, member_port,
         targets::{self, Split},
@@ -34,7 +34,7 @@ pub(super) struct EnforcementPoint {
     /// The labels that select the proxies of this enforcement point.
     labels: Labels,
     /// The proxies of this enforcement point, each with the name of the inbound or listener that receives the calls.
-    pub(super) proxies: Vec<(Arc<Parsed<Dataplane>>, String)>,
+    pub(super) proxies: Vec<(Arc<ParsedResource<Dataplane>>, String)>,
     /// Whether this enforcement point is an egress. An egress serves many destinations, so its permissions must also match the SNI.
     pub(super) is_egress: bool,
     /// The name of the inbound, if it is known without a proxy.
@@ -49,15 +49,15 @@ pub(super) struct EnforcementPoint {
 /// The enforcement points of a mesh that have received calls.
 pub(super) struct Entrances<'a> {
     pub(super) state: &'a MeshState<'a>,
-    behind: Connections<'a>,
+    behind: ServiceProxyIndex<'a>,
     /// The proxies by their stored name.
-    proxies: BTreeMap<&'a str, &'a Arc<Parsed<Dataplane>>>,
-    egresses: Vec<&'a Arc<Parsed<Dataplane>>>,
+    proxies: BTreeMap<&'a str, &'a Arc<ParsedResource<Dataplane>>>,
+    egresses: Vec<&'a Arc<ParsedResource<Dataplane>>>,
     /// The headless Services by their namespace.
-    headless: BTreeMap<&'a str, Vec<&'a Destination>>,
+    headless: BTreeMap<&'a str, Vec<&'a ServiceDestination>>,
     /// The ports that share the calls of a route with a port, as the releases of one service do.
-    releases: BTreeMap<Callee, Vec<Backend<'a>>>,
-    pub(super) found: BTreeMap<Callee, EnforcementPoint>,
+    releases: BTreeMap<CalledServicePort, Vec<DestinationPort<'a>>>,
+    pub(super) found: BTreeMap<CalledServicePort, EnforcementPoint>,
 }
 
 impl<'a> Entrances<'a> {
@@ -78,7 +78,7 @@ impl<'a> Entrances<'a> {
         }
         Self {
             state,
-            behind: Connections::of(services.iter().map(AsRef::as_ref), state.catalog, None),
+            behind: ServiceProxyIndex::of(services.iter().map(AsRef::as_ref), state.catalog, None),
             proxies: state.proxies.iter().map(|proxy| (proxy.resource.name(), proxy)).collect(),
             egresses: state.proxies.iter().filter(|proxy| proxy.spec.zone_listeners().1).collect(),
             headless,
@@ -88,28 +88,28 @@ impl<'a> Entrances<'a> {
     }
 
     /// Returns the port of the whole headless Service if `to` is a port of one of its Pods. The callers of one Pod may call later Pods too.
-    pub(super) fn whole_headless(&self, to: &Callee) -> Option<Backend<'a>> {
+    pub(super) fn whole_headless(&self, to: &CalledServicePort) -> Option<DestinationPort<'a>> {
         let mut all = self.headless.get(to.namespace.as_str())?.iter().copied();
         let destination = all.find(|whole| targets::is_pod_of(self.state, to, whole.resource()))?;
         let service = destination.service()?;
         // A Pod also has each port under the number of its target.
-        let is_target = |port: &&Port| {
+        let is_target = |port: &&MeshServicePort| {
             let pods = self.inbound(service, port).proxies;
             let mut inbounds = pods.iter().flat_map(|(pod, _)| &pod.spec.networking.inbound);
             inbounds.any(|inbound| inbound.serves(&port.target()) && inbound.port.to_string() == to.port)
         };
         let ports = || destination.ports().iter();
         let port = ports().find(|port| port.section() == to.port).or_else(|| ports().find(is_target))?;
-        Some(Backend { destination, port })
+        Some(DestinationPort { destination, port })
     }
 
     /// Records a flow's calls at each enforcement point that the calls may have passed. A multi-zone service has one enforcement point per
     /// zone.
-    pub(super) fn add(&mut self, backend: &Backend<'_>, flow: &Flow) {
+    pub(super) fn add(&mut self, backend: &DestinationPort<'_>, flow: &EdgeTraffic) {
         let mut ports = Vec::new();
         if let Some(service) = backend.destination.outside() {
             let zone = service.resource.label(EGRESS_ZONE).unwrap_or(&flow.edge.from.zone);
-            let port = Callee {
+            let port = CalledServicePort {
                 zone: zone.to_owned(),
                 ..flow.edge.to.clone()
             };
@@ -137,7 +137,7 @@ impl<'a> Entrances<'a> {
     }
 
     /// Records a flow's callers at the other releases of a port, which its route may give their calls at any time.
-    fn add_to_releases(&mut self, port: &Callee, flow: &Flow, sni: &str) {
+    fn add_to_releases(&mut self, port: &CalledServicePort, flow: &EdgeTraffic, sni: &str) {
         for release in self.releases.get(port).cloned().unwrap_or_default() {
             let (Some(service), name) = (release.destination.service(), callee(release.kri())) else {
                 continue;
@@ -157,7 +157,7 @@ impl<'a> Entrances<'a> {
     }
 
     /// Records the calls of a sidecar to a port that Pods declare, and that no Service lists. Returns `None` for other calls.
-    pub(super) fn add_unlisted(&mut self, flow: &Flow) -> Option<()> {
+    pub(super) fn add_unlisted(&mut self, flow: &EdgeTraffic) -> Option<()> {
         let to = &flow.edge.to;
         if to.kind != Kind::MeshService.name() || flow.identities.is_empty() {
             return None;
@@ -170,13 +170,13 @@ impl<'a> Entrances<'a> {
     }
 
     /// Finds the Pods with such a port. The statistics name them after their Service, or else after their workload.
-    fn unlisted(&self, to: &Callee) -> Option<EnforcementPoint> {
+    fn unlisted(&self, to: &CalledServicePort) -> Option<EnforcementPoint> {
         let state = self.state;
         let is_near = |one: &Resource| state.zone(one) == to.zone && one.label(labels::K8S_NAMESPACE) == Some(to.namespace.as_str());
         // A Service may have switched to the port since the calls.
-        let has_port = |pod: &Parsed<Dataplane>| pod.spec.networking.inbound.iter().any(|one| one.section() == to.port);
+        let has_port = |pod: &ParsedResource<Dataplane>| pod.spec.networking.inbound.iter().any(|one| one.section() == to.port);
         let pods = || state.proxies.iter().filter(|pod| is_near(&pod.resource) && has_port(pod));
-        let mut services = state.picture.destinations.iter().filter_map(Destination::service);
+        let mut services = state.picture.destinations.iter().filter_map(ServiceDestination::service);
         let service = services.find(|one| is_near(&one.resource) && one.resource.display_name() == to.name);
         let mut labels = match service.and_then(|one| targets::labels_of(one, self.behind.behind(&one.resource, &one.spec))) {
             Some(labels) => labels,
@@ -205,7 +205,7 @@ impl<'a> Entrances<'a> {
     }
 
     /// Returns the enforcement point of one port of a service, without callers.
-    pub(super) fn inbound(&self, service: &Parsed<MeshService>, port: &Port) -> EnforcementPoint {
+    pub(super) fn inbound(&self, service: &ParsedResource<MeshService>, port: &MeshServicePort) -> EnforcementPoint {
         let Some(mut labels) = targets::labels_of(service, self.behind.behind(&service.resource, &service.spec)) else {
             return EnforcementPoint::default();
         };
@@ -236,7 +236,7 @@ impl<'a> Entrances<'a> {
     }
 
     fn egress(&self, zone: &str) -> EnforcementPoint {
-        let with_listener = |proxy: &&Arc<Parsed<Dataplane>>| {
+        let with_listener = |proxy: &&Arc<ParsedResource<Dataplane>>| {
             let listener = proxy
                 .spec
                 .networking
@@ -256,14 +256,14 @@ impl<'a> Entrances<'a> {
 }
 
 impl EnforcementPoint {
-    fn record(&mut self, flow: &Flow, sni: &str) {
+    fn record(&mut self, flow: &EdgeTraffic, sni: &str) {
         if flow.identities.is_empty() {
             self.outside = Some(self.outside.unwrap_or(0).saturating_add(flow.counts.calls()));
         }
         self.record_callers(flow, sni, flow.counts.calls());
     }
 
-    fn record_callers(&mut self, flow: &Flow, sni: &str, new_calls: u64) {
+    fn record_callers(&mut self, flow: &EdgeTraffic, sni: &str, new_calls: u64) {
         for id in &flow.identities {
             let (calls, workloads) = self.callers.entry((id.clone(), sni.to_owned())).or_default();
             *calls = calls.saturating_add(new_calls);
@@ -282,12 +282,12 @@ impl EnforcementPoint {
     }
 
     /// Whether a policy for this enforcement point applies to an inbound of a proxy.
-    pub(super) fn selects(&self, proxy: &Parsed<Dataplane>, section: &str) -> bool {
+    pub(super) fn selects(&self, proxy: &ParsedResource<Dataplane>, section: &str) -> bool {
         has_labels(&proxy.resource, &self.labels) && self.proxies.iter().any(|(_, own)| own == section)
     }
 
     /// Builds the MeshTLS that lets callers without a sidecar into this port.
-    pub(super) fn permissive(&self, state: &MeshState<'_>, port: &Callee) -> Option<Value> {
+    pub(super) fn permissive(&self, state: &MeshState<'_>, port: &CalledServicePort) -> Option<Value> {
         let spec = json!({"targetRef": self.target()?, "rules": [{"default": {"mode": "Permissive"}}]});
         let mut resource = policy(state, Kind::MeshTLS, port, spec);
         resource["labels"][UNLOCKED] = json!(FOR_OUTSIDE);

@@ -5,32 +5,32 @@ use std::{collections::BTreeMap, net::IpAddr};
 use serde_json::json;
 use ursa_model::{
     Kind,
-    kind::mesh_passthrough::{Conf, Match, MatchType, Protocol},
+    kind::mesh_passthrough::{PassthroughConf, PassthroughMatch, PassthroughMatchType, PassthroughProtocol},
     labels,
 };
 use ursa_traffic::{
-    Callee, Caller,
-    ledger::Flow,
-    outside::{self, Host, MAX_ADDRESSES, MAX_HOSTS},
+    CalledServicePort, CallingWorkload,
+    ledger::EdgeTraffic,
+    outside::{self, MAX_ADDRESSES, MAX_HOSTS, OutsideHost},
 };
 
-use super::{Suggestion, Suggestions, policy};
+use super::{PolicySuggestion, PolicySuggestions, policy};
 use crate::{
     evidence,
     why::{MeshState, has_address},
 };
 
 /// Suggests one allow-list for each workload. Lists the hosts that it leaves out in `skipped`, with the reason.
-pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+pub fn external(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let proxies = BTreeMap::from_iter(state.proxies.iter().map(|proxy| (evidence::caller(&proxy.resource), proxy)));
-    let allowed_for = |workload: &Caller| {
+    let allowed_for = |workload: &CallingWorkload| {
         let matched = state.picture.matched(proxies.get(workload)?);
-        matched.proxy.get(&Kind::MeshPassthrough)?.conf::<Conf>()?.append_match
+        matched.proxy.get(&Kind::MeshPassthrough)?.conf::<PassthroughConf>()?.append_match
     };
-    let mut found = Suggestions::default();
-    for Flow { edge, counts, .. } in flows.iter().filter(|flow| flow.edge.to.is_passthrough()) {
+    let mut found = PolicySuggestions::default();
+    for EdgeTraffic { edge, counts, .. } in flows.iter().filter(|flow| flow.edge.to.is_passthrough()) {
         let title = format!("{} in {}", edge.from, edge.from.zone);
-        if counts.hosts.is_empty() || counts.hosts.iter().any(Host::is_others) {
+        if counts.hosts.is_empty() || counts.hosts.iter().any(OutsideHost::is_others) {
             found.skipped.push(match counts.hosts.is_empty() {
                 true => format!("{title}: its proxies report no hosts; restart them with this release"),
                 false => format!("{title}: it has called more than {MAX_HOSTS} hosts, so a list would break some calls"),
@@ -41,7 +41,7 @@ pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
             Vec::new(),
             vec![format!("{title} may then call only these hosts outside of the mesh:")],
         );
-        let has_http = counts.hosts.iter().any(|host| host.protocol == outside::Protocol::Http);
+        let has_http = counts.hosts.iter().any(|host| host.protocol == outside::OutsideProtocol::Http);
         let allowed = has_http.then(|| allowed_for(&edge.from)).flatten().unwrap_or_default();
         for host in &counts.hosts {
             match matches_of(host, &allowed) {
@@ -61,7 +61,7 @@ pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
         matches.sort_by(|a, b| (!a.protocol.is_http(), a).cmp(&(!b.protocol.is_http(), b)));
         matches.dedup();
         if !matches.is_empty() {
-            found.items.push(Suggestion {
+            found.items.push(PolicySuggestion {
                 resource: of_workload(state, &edge.from, &matches),
                 notes,
             });
@@ -71,25 +71,25 @@ pub fn external(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
 }
 
 /// Returns the matches that allow a host, with a remark for the user, or the reason to allow none. `allowed` has the workload's present matches.
-fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static str), &'static str> {
+fn matches_of(host: &OutsideHost, allowed: &[PassthroughMatch]) -> Result<(Vec<PassthroughMatch>, &'static str), &'static str> {
     if host.blocked > 0 && host.blocked == host.connections {
         return Err("the sidecar has blocked all these connections");
     }
     let port = Some(host.port.into());
     let by_name = |protocol| {
-        vec![Match {
-            kind: MatchType::Domain,
+        vec![PassthroughMatch {
+            kind: PassthroughMatchType::Domain,
             value: host.host.clone(),
             port,
             protocol,
         }]
     };
     let by_address = || {
-        Vec::from_iter(host.addresses.iter().map(|ip| Match {
-            kind: MatchType::IP,
+        Vec::from_iter(host.addresses.iter().map(|ip| PassthroughMatch {
+            kind: PassthroughMatchType::IP,
             value: ip.to_string(),
             port,
-            protocol: Protocol::Tcp,
+            protocol: PassthroughProtocol::Tcp,
         }))
     };
     let is_address = host.host.parse::<IpAddr>().is_ok();
@@ -97,16 +97,16 @@ fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static st
     let may_be_completed = host.host.contains(".svc.") || [".local", ".internal"].iter().any(|end| host.host.ends_with(end));
     Ok(match (host.protocol, host.port) {
         // Envoy takes each such connection, and then judges the host of each request. So only the present matches say what has passed.
-        (outside::Protocol::Http, _) => {
-            let has_name = |one: &Match| {
+        (outside::OutsideProtocol::Http, _) => {
+            let has_name = |one: &PassthroughMatch| {
                 one.value
                     .strip_prefix('*')
                     .map_or(one.value.eq_ignore_ascii_case(&host.host), |end| host.host.ends_with(end))
             };
-            let fits = |one: &&Match| {
+            let fits = |one: &&PassthroughMatch| {
                 let is_used = match one.kind {
-                    MatchType::Domain => is_address || has_name(one),
-                    MatchType::IP | MatchType::CIDR => {
+                    PassthroughMatchType::Domain => is_address || has_name(one),
+                    PassthroughMatchType::IP | PassthroughMatchType::CIDR => {
                         host.addresses.len() >= MAX_ADDRESSES || host.addresses.iter().any(|ip| has_address(one, *ip))
                     }
                 };
@@ -120,9 +120,9 @@ fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static st
         }
         _ if host.pod().is_some() => (by_address(), "; A POD'S ADDRESS CHANGES: declare the port in the Pod instead"),
         _ if is_address => (by_address(), "; the sidecar saw no name for this address"),
-        (outside::Protocol::Tls, _) => (by_name(Protocol::Tls), ""),
-        (_, 443 | 8443) if !may_be_completed => (by_name(Protocol::Tls), "; TLS is a guess from the port"),
-        (_, 80) if !may_be_completed => (by_name(Protocol::Http), "; HTTP is a guess from the port"),
+        (outside::OutsideProtocol::Tls, _) => (by_name(PassthroughProtocol::Tls), ""),
+        (_, 443 | 8443) if !may_be_completed => (by_name(PassthroughProtocol::Tls), "; TLS is a guess from the port"),
+        (_, 80) if !may_be_completed => (by_name(PassthroughProtocol::Http), "; HTTP is a guess from the port"),
         _ if host.addresses.len() >= MAX_ADDRESSES => (by_address(), "; IT HAS MORE ADDRESSES THAN THESE: allow its network instead"),
         _ => (
             by_address(),
@@ -131,7 +131,11 @@ fn matches_of(host: &Host, allowed: &[Match]) -> Result<(Vec<Match>, &'static st
     })
 }
 
-fn of_workload(state: &MeshState<'_>, Caller { zone, namespace, workload }: &Caller, matches: &[Match]) -> serde_json::Value {
+fn of_workload(
+    state: &MeshState<'_>,
+    CallingWorkload { zone, namespace, workload }: &CallingWorkload,
+    matches: &[PassthroughMatch],
+) -> serde_json::Value {
     // Look at the whole zone, because a CronJob may have no Pod now. A zone before 0.6 reports its Pods by their ServiceAccounts.
     let mut of_zone = state.proxies.iter().filter(|proxy| state.zone(&proxy.resource) == zone);
     let is_named = !namespace.is_empty() && of_zone.any(|proxy| proxy.resource.label(labels::WORKLOAD_NAME).is_some());
@@ -143,11 +147,11 @@ fn of_workload(state: &MeshState<'_>, Caller { zone, namespace, workload }: &Cal
     let labels = BTreeMap::from_iter(labels.into_iter().filter(|(_, value)| !value.is_empty()));
     let spec =
         json!({"targetRef": {"kind": "Dataplane", "labels": labels}, "default": {"passthroughMode": "Matched", "appendMatch": matches}});
-    let about = Callee {
+    let about = CalledServicePort {
         zone: zone.clone(),
         namespace: namespace.clone(),
         name: workload.clone(),
-        ..Callee::passthrough()
+        ..CalledServicePort::passthrough()
     };
     policy(state, Kind::MeshPassthrough, &about, spec)
 }
@@ -158,14 +162,14 @@ mod tests {
 
     #[test]
     fn host_is_allowed_by_name_only_where_envoy_will_see_that_name() {
-        let allowed = [Match {
-            kind: MatchType::Domain,
+        let allowed = [PassthroughMatch {
+            kind: PassthroughMatchType::Domain,
             value: "*.example.com".to_owned(),
             port: Some(80),
-            protocol: Protocol::Http,
+            protocol: PassthroughProtocol::Http,
         }];
         let suggested = |host: &str, port, protocol, blocked| {
-            let host = Host {
+            let host = OutsideHost {
                 host: host.to_owned(),
                 port,
                 protocol,
@@ -179,7 +183,7 @@ mod tests {
                 |(all, _)| format!("{} {}", all[0].value, all[0].protocol.as_str()),
             )
         };
-        let (unknown, http) = (outside::Protocol::Unknown, outside::Protocol::Http);
+        let (unknown, http) = (outside::OutsideProtocol::Unknown, outside::OutsideProtocol::Http);
         assert_eq!(suggested("api.example.com", 443, unknown, 1), "api.example.com tls");
         assert_eq!(suggested("api.example.com", 443, unknown, 2), "");
         assert_eq!(suggested("db.example.com", 5432, unknown, 0), "192.0.2.1 tcp");

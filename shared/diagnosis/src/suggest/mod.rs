@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, hash::hashed};
-use ursa_policy::Backend;
-use ursa_traffic::{Callee, Edge, picture::Missing};
+use ursa_policy::DestinationPort;
+use ursa_traffic::{CalledServicePort, TrafficEdge, picture::MissingZone};
 
 use crate::{evidence::callee, why::MeshState};
 
@@ -33,24 +33,25 @@ const MAX_NAME: usize = 63;
 const ANY_NAMESPACE: &str = "*";
 
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Suggestions {
-    pub items: Vec<Suggestion>,
+#[schemars(rename = "Suggestions")]
+pub struct PolicySuggestions {
+    pub items: Vec<PolicySuggestion>,
     /// Calls for which nothing is suggested, each with the reason.
     pub skipped: Vec<String>,
     /// The called namespace of each entry of `skipped`, or `*` if it is not known. Set only for permission suggestions.
     #[serde(default, rename = "skippedNamespaces", skip_serializing_if = "Vec::is_empty")]
     pub skipped_namespaces: Vec<String>,
     /// The allow entries in existing permissions that matched no observed call. Set only for permission suggestions.
-    pub unused: Vec<Unused>,
+    pub unused: Vec<UnusedRule>,
     /// A `Permissive` MeshTLS for each port that has callers without a sidecar. Set only for permission suggestions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outside: Option<Vec<Suggestion>>,
+    pub outside: Option<Vec<PolicySuggestion>>,
     /// The ports and workloads of the namespaces that `ursactl add` has opened. Set only for permission suggestions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces: Option<Vec<NamespaceSurvey>>,
 }
 
-impl Suggestions {
+impl PolicySuggestions {
     /// Returns the entries of `skipped` whose calls may go to a namespace.
     pub fn skipped_in(&self, namespace: &str) -> Vec<String> {
         let is_about = |(index, reason): &(usize, &String)| match self.skipped_namespaces.get(*index) {
@@ -68,12 +69,13 @@ pub struct SuggestionsBody {
     /// The time span that the traffic statistics cover, in seconds. If the zones cover different spans, this is the shortest one.
     pub seconds: u64,
     #[serde(flatten)]
-    pub suggestions: Suggestions,
-    pub missing: Vec<Missing>,
+    pub suggestions: PolicySuggestions,
+    pub missing: Vec<MissingZone>,
 }
 
 #[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Suggestion {
+#[schemars(rename = "Suggestion")]
+pub struct PolicySuggestion {
     pub resource: Value,
     /// The measurements that the suggestion is based on.
     pub notes: Vec<String>,
@@ -81,16 +83,15 @@ pub struct Suggestion {
 
 /// An unused entry of a permission's `allow` or `allowWithShadowDeny` list.
 #[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "UnusedRule")]
-pub struct Unused {
+pub struct UnusedRule {
     pub policy: String,
     pub field: String,
     /// The caller that this unused entry allows.
     pub caller: String,
 }
 
-/// Returns the service port that the calls of an `Edge` go to, or `None` if that port no longer exists.
-fn called<'a>(state: &'a MeshState<'_>, Edge { mesh, to, .. }: &Edge) -> Option<Backend<'a>> {
+/// Returns the service port that the calls of an `TrafficEdge` go to, or `None` if that port no longer exists.
+fn called<'a>(state: &'a MeshState<'_>, TrafficEdge { mesh, to, .. }: &TrafficEdge) -> Option<DestinationPort<'a>> {
     state.picture.destinations.port(&Kri {
         short: to.kind.parse::<Kind>().ok()?.descriptor().short.into(),
         mesh: mesh.clone(),
@@ -102,8 +103,8 @@ fn called<'a>(state: &'a MeshState<'_>, Edge { mesh, to, .. }: &Edge) -> Option<
 }
 
 /// Builds a suggested policy for a port. Its name is stable and unique per port, so a later suggestion replaces an earlier one.
-fn policy(state: &MeshState<'_>, kind: Kind, about: &Callee, spec: Value) -> Value {
-    let Callee {
+fn policy(state: &MeshState<'_>, kind: Kind, about: &CalledServicePort, spec: Value) -> Value {
+    let CalledServicePort {
         kind: of,
         zone,
         namespace,

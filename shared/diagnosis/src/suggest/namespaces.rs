@@ -8,14 +8,14 @@ use ursa_model::{
     Kind, Resource,
     kind::{
         dataplane::Dataplane,
-        mesh_service::Port,
-        mesh_tls::{self, MeshTls, Mode},
-        mesh_traffic_permission::RuleConf,
+        mesh_service::MeshServicePort,
+        mesh_tls::{self, MeshTls, MtlsMode},
+        mesh_traffic_permission::PermissionConf,
     },
     labels::{K8S_NAMESPACE, ZONE},
 };
-use ursa_policy::{Destination, Parsed};
-use ursa_traffic::{Callee, ledger::Flow};
+use ursa_policy::{ParsedResource, ServiceDestination};
+use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{
     UNLOCKED, called, callee,
@@ -40,14 +40,14 @@ pub struct NamespaceSurvey {
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SurveyedPort {
-    pub port: Callee,
+    pub port: CalledServicePort,
     pub number: u32,
     /// The workload behind the port. It is empty without a proxy.
     pub workload: String,
     /// The ports of Services whose policies apply here too. They have the same target, or this port is of their next release.
-    pub follows: Vec<Callee>,
+    pub follows: Vec<CalledServicePort>,
     /// The ports of all Services in front of the workload. If they are all open, so are its ports without a Service.
-    pub service_ports: Vec<Callee>,
+    pub service_ports: Vec<CalledServicePort>,
     /// Whether a suggested permission, or one that stays after `ursactl lock`, allows a caller.
     pub is_allowed: bool,
     /// Whether a user's own MeshTLS lets callers without a sidecar in.
@@ -60,7 +60,7 @@ pub struct SurveyedPort {
 }
 
 /// Surveys each namespace that a MeshTLS with the label [`UNLOCKED`] names. `suggested` has the ports that get a permission.
-pub(super) fn survey(entrances: &Entrances<'_>, flows: &[Flow], suggested: &[&EnforcementPoint]) -> Vec<NamespaceSurvey> {
+pub(super) fn survey(entrances: &Entrances<'_>, flows: &[EdgeTraffic], suggested: &[&EnforcementPoint]) -> Vec<NamespaceSurvey> {
     let state = entrances.state;
     let stored = [Kind::MeshTLS, Kind::MeshTrafficPermission].map(|kind| state.catalog.list_in(kind, state.mesh));
     let marked = Vec::from_iter(stored.iter().flatten().filter(|policy| policy.label(UNLOCKED).is_some()));
@@ -83,10 +83,10 @@ pub(super) fn survey(entrances: &Entrances<'_>, flows: &[Flow], suggested: &[&En
     }
     let scope = |resource: &Resource| (state.zone(resource).to_owned(), namespace(resource).to_owned());
     let mut points = BTreeMap::<_, Vec<_>>::new();
-    for service in state.picture.destinations.iter().filter_map(Destination::service) {
+    for service in state.picture.destinations.iter().filter_map(ServiceDestination::service) {
         let scope = scope(&service.resource);
         if found.contains_key(&scope) && !targets::is_one_pod(service) {
-            let point = |port: &Port| {
+            let point = |port: &MeshServicePort| {
                 (
                     callee(service.kri().with_section(port.section())),
                     port.port,
@@ -119,7 +119,7 @@ pub(super) fn survey(entrances: &Entrances<'_>, flows: &[Flow], suggested: &[&En
         let all = points.get(&scope(&proxy.resource)).map_or(&[][..], Vec::as_slice);
         for inbound in proxy.spec.networking.inbound.iter().filter(|inbound| inbound.is_ignored()) {
             own.ports.push(SurveyedPort {
-                port: Callee {
+                port: CalledServicePort {
                     kind: Kind::Dataplane.name().to_owned(),
                     zone: own.zone.clone(),
                     namespace: own.namespace.clone(),
@@ -156,7 +156,12 @@ struct Survey<'a> {
 
 impl Survey<'_> {
     /// Returns the fields that describe one inbound of a proxy. `services` has the ports of its namespace's Services, with their numbers.
-    fn inbound(&self, proxy: &Parsed<Dataplane>, section: &str, services: &[(Callee, u32, EnforcementPoint)]) -> SurveyedPort {
+    fn inbound(
+        &self,
+        proxy: &ParsedResource<Dataplane>,
+        section: &str,
+        services: &[(CalledServicePort, u32, EnforcementPoint)],
+    ) -> SurveyedPort {
         let served = proxy.spec.networking.inbound.iter().filter(|inbound| !inbound.is_ignored());
         let served = Vec::from_iter(served.map(|inbound| inbound.section()));
         let selecting = |sections: &[String]| {
@@ -171,15 +176,15 @@ impl Survey<'_> {
             let rules = rules.into_iter().flat_map(|rules| rules.iter());
             rules.filter(move |rule| !self.temporary.contains(&(kind, rule.origin.policy.name.as_str())))
         };
-        let mut permissions = lasting(Kind::MeshTrafficPermission).filter_map(|rule| rule.conf::<RuleConf>());
-        let modes = lasting(Kind::MeshTLS).filter_map(|rule| rule.conf::<mesh_tls::Conf>()?.mode);
+        let mut permissions = lasting(Kind::MeshTrafficPermission).filter_map(|rule| rule.conf::<PermissionConf>());
+        let modes = lasting(Kind::MeshTLS).filter_map(|rule| rule.conf::<mesh_tls::TlsConf>()?.mode);
         SurveyedPort {
             workload: proxy.resource.reported_workload().to_owned(),
             follows: selecting(&[section.to_owned()]),
             service_ports: selecting(&served),
             is_allowed: self.suggested.iter().any(|point| point.selects(proxy, section))
                 || permissions.any(|conf| !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty()),
-            is_open: modes.last() == Some(Mode::Permissive),
+            is_open: modes.last() == Some(MtlsMode::Permissive),
             is_strict: !is_permissive(&matched, section),
             ..SurveyedPort::default()
         }

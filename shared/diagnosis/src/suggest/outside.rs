@@ -10,13 +10,13 @@ use crate::{
     hidden_zones, listed,
     why::{
         MeshState,
-        pair::{Pair, PairPermissions, ServiceName},
+        pair::{CallerServicePair, PairPermissions, ServiceName},
         targets,
     },
 };
 
 /// Returns the policies for `ursactl allow` or `deny`. The caller `outside` means all without a sidecar, unless a workload has that name.
-pub fn for_pair(pair: &Pair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+pub fn for_pair(pair: &CallerServicePair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
     let mut workloads = state.proxies.iter().map(|proxy| proxy.resource.reported_workload());
     match pair.caller == OUTSIDE && !pair.not_running && !workloads.any(|workload| workload == OUTSIDE) {
         true => open_ports(pair, state),
@@ -25,7 +25,7 @@ pub fn for_pair(pair: &Pair, state: &MeshState<'_>) -> Result<PairPermissions, S
 }
 
 /// Returns one policy for each port in each zone. They lack the label [`UNLOCKED`], so `ursactl lock` keeps them.
-fn open_ports(pair: &Pair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+fn open_ports(pair: &CallerServicePair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
     if pair.service.is_empty() {
         return Err("callers without a sidecar have no identity to deny: `ursactl lock` closes the ports that are open to them".to_owned());
     }

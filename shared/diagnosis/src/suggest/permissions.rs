@@ -9,14 +9,14 @@ use ursa_model::{
     Kind, Resource,
     kind::{
         caller::{MAX_MATCHES, SpiffeIdMatchType},
-        mesh_traffic_permission::{Access, MeshTrafficPermission},
+        mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
     },
 };
-use ursa_policy::{Matched, select::is_shadow};
-use ursa_traffic::{Callee, ledger::Flow};
+use ursa_policy::{ProxyPolicies, select::is_shadow};
+use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{
-    Suggestion, Suggestions, Unused, called,
+    PolicySuggestion, PolicySuggestions, UnusedRule, called,
     enforcement::{EnforcementPoint, Entrances},
     namespaces, policy,
 };
@@ -28,14 +28,14 @@ use crate::{
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
 
-pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+pub fn permissions(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let mut entrances = Entrances::new(state);
     let mut skipped = BTreeMap::new();
     for flow in flows {
         let (from, to) = (&flow.edge.from, &flow.edge.to);
         match entrances.whole_headless(to).or_else(|| called(state, &flow.edge)) {
             None if to.is_passthrough() => continue,
-            None if *to == Callee::others() => skipped.insert(
+            None if *to == CalledServicePort::others() => skipped.insert(
                 format!("zone {} has too many edges: some calls are not known by name", from.zone),
                 super::ANY_NAMESPACE.to_owned(),
             ),
@@ -53,7 +53,7 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
             }
         };
     }
-    let mut found = Suggestions {
+    let mut found = PolicySuggestions {
         unused: unused(state, &entrances.found),
         outside: Some(
             entrances
@@ -62,7 +62,7 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
                 .filter_map(|(port, entrance)| entrance.keep_open(state, port))
                 .collect(),
         ),
-        ..Suggestions::default()
+        ..PolicySuggestions::default()
     };
     let mut suggested = Vec::new();
     for (port, entrance) in &entrances.found {
@@ -78,7 +78,7 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
 }
 
 /// Says who has called a port. The number is unknown for calls from before a zone's restart, and zero for a connection that stays open.
-fn note(port: &Callee, calls: u64, callers: &str) -> String {
+fn note(port: &CalledServicePort, calls: u64, callers: &str) -> String {
     match calls {
         0 => format!("{port}: calls from {callers}"),
         1 => format!("{port}: 1 call from {callers}"),
@@ -88,14 +88,14 @@ fn note(port: &Callee, calls: u64, callers: &str) -> String {
 
 impl EnforcementPoint {
     /// Suggests the MeshTLS that this port needs, if it has callers without a sidecar.
-    fn keep_open(&self, state: &MeshState<'_>, port: &Callee) -> Option<Suggestion> {
-        Some(Suggestion {
+    fn keep_open(&self, state: &MeshState<'_>, port: &CalledServicePort) -> Option<PolicySuggestion> {
+        Some(PolicySuggestion {
             notes: vec![note(port, self.outside?, "callers without a sidecar")],
             resource: self.permissive(state, port)?,
         })
     }
 
-    fn suggest(&self, state: &MeshState<'_>, port: &Callee, skipped: &mut BTreeMap<String, String>) -> Option<Suggestion> {
+    fn suggest(&self, state: &MeshState<'_>, port: &CalledServicePort, skipped: &mut BTreeMap<String, String>) -> Option<PolicySuggestion> {
         let Some(target) = self.target().filter(|_| !self.proxies.is_empty()) else {
             let reason = match state.knows_proxies_of(&port.zone) {
                 true => format!("{port} has no proxy now: start one, and ask again"),
@@ -105,7 +105,7 @@ impl EnforcementPoint {
             return None;
         };
         let some = || self.proxies.iter().take(MAX_PROXIES);
-        let matched: Vec<Matched> = some().map(|(proxy, _)| state.picture.matched(proxy)).collect();
+        let matched: Vec<ProxyPolicies> = some().map(|(proxy, _)| state.picture.matched(proxy)).collect();
         let (mut allowed, mut notes) = (BTreeMap::new(), Vec::new());
         for ((id, sni), (calls, workloads)) in &self.callers {
             let workloads = workloads.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -131,7 +131,7 @@ impl EnforcementPoint {
             .chunks(MAX_MATCHES)
             .map(|allow| json!({"default": {"allow": allow}}))
             .collect();
-        (!rules.is_empty()).then(|| Suggestion {
+        (!rules.is_empty()).then(|| PolicySuggestion {
             resource: policy(
                 state,
                 Kind::MeshTrafficPermission,
@@ -144,14 +144,14 @@ impl EnforcementPoint {
 }
 
 /// Finds the allow entries in existing permissions that matched no observed call.
-fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, EnforcementPoint>) -> Vec<Unused> {
+fn unused(state: &MeshState<'_>, entrances: &BTreeMap<CalledServicePort, EnforcementPoint>) -> Vec<UnusedRule> {
     let mut by_id: BTreeMap<&str, Vec<(&str, &EnforcementPoint)>> = BTreeMap::new();
     for entrance in entrances.values() {
         for (id, sni) in entrance.callers.keys() {
             by_id.entry(id).or_default().push((sni, entrance));
         }
     }
-    let is_used = |policy: &Resource, rule: &Access| {
+    let is_used = |policy: &Resource, rule: &PermissionMatch| {
         let (first, is_exact) = rule
             .spiffe_id
             .as_ref()
@@ -183,7 +183,7 @@ fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, EnforcementPoint>)
                         caller.spiffe_id.as_ref().map(|id| id.value.as_str()),
                         caller.sni.as_ref().map(|sni| sni.value.as_str()),
                     ];
-                    Unused {
+                    UnusedRule {
                         policy: policy.name().to_owned(),
                         field: format!("spec.rules[{i}].default.{list}[{j}]"),
                         caller: names.into_iter().flatten().collect::<Vec<_>>().join(" to "),

@@ -9,14 +9,14 @@ use ursa_model::{
     kind::{dataplane::Dataplane, mesh_http_route::BackendRef},
     labels,
 };
-use ursa_policy::{Parsed, resolve_backend};
-use ursa_traffic::{Caller, ledger::Flow};
+use ursa_policy::{ParsedResource, resolve_backend};
+use ursa_traffic::{CallingWorkload, ledger::EdgeTraffic};
 
-use super::{Suggestion, Suggestions, called};
+use super::{PolicySuggestion, PolicySuggestions, called};
 use crate::{evidence, why::MeshState};
 
-pub fn reachable_backends(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
-    let mut calls: BTreeMap<&Caller, BTreeSet<Kri>> = BTreeMap::new();
+pub fn reachable_backends(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
+    let mut calls: BTreeMap<&CallingWorkload, BTreeSet<Kri>> = BTreeMap::new();
     for flow in flows {
         let service = called(state, &flow.edge).map(|port| port.destination.kri());
         calls.entry(&flow.edge.from).or_default().extend(service);
@@ -25,8 +25,8 @@ pub fn reachable_backends(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions 
         .proxies
         .iter()
         .filter(|proxy| proxy.spec.networking.transparent_proxying.is_some());
-    let workloads: BTreeMap<Caller, _> = redirected.map(|proxy| (evidence::caller(&proxy.resource), proxy)).collect();
-    let mut found = Suggestions::default();
+    let workloads: BTreeMap<CallingWorkload, _> = redirected.map(|proxy| (evidence::caller(&proxy.resource), proxy)).collect();
+    let mut found = PolicySuggestions::default();
     for (caller, proxy) in workloads {
         let title = format!("{caller} in {}", caller.zone);
         let Some(mut services) = calls.remove(&caller).filter(|services| !services.is_empty()) else {
@@ -47,14 +47,14 @@ pub fn reachable_backends(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions 
             ),
         };
         let notes = vec![format!("{title}: add this to {place}")];
-        found.items.push(Suggestion { resource, notes });
+        found.items.push(PolicySuggestion { resource, notes });
     }
     found
 }
 
 /// Returns the services that have a route to one of `services`. The traffic statistics show only the route's backend, but the proxy must
 /// also be able to reach the service that the application originally called.
-fn routed_to(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, services: &BTreeSet<Kri>) -> Vec<Kri> {
+fn routed_to(state: &MeshState<'_>, proxy: &ParsedResource<Dataplane>, services: &BTreeSet<Kri>) -> Vec<Kri> {
     let (matched, destinations) = (state.picture.matched(proxy), &state.picture.destinations);
     let tables = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| matched.outbound.get(&kind));
     let mut found = Vec::new();

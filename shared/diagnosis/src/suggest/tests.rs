@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels};
-use ursa_traffic::{Callee, ledger::Flow, outside};
+use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic, outside};
 
-use super::{Suggestions, external, permissions, timeouts};
+use super::{PolicySuggestions, external, permissions, timeouts};
 use crate::why::{
     MeshState,
     tests::{FRONTEND, Mesh, NOW, labels, permission},
@@ -12,19 +12,19 @@ use crate::why::{
 
 const JOB: &str = "spiffe://default.east.mesh.local/workload/job";
 
-fn backend(zone: &str) -> Callee {
-    Callee {
+fn backend(zone: &str) -> CalledServicePort {
+    CalledServicePort {
         kind: "MeshService".to_owned(),
         zone: zone.to_owned(),
         name: "backend".to_owned(),
         port: "http".to_owned(),
-        ..Callee::default()
+        ..CalledServicePort::default()
     }
 }
 
 /// Builds the statistics of calls from zone east. The last part of the SPIFFE ID `id` names the calling workload.
-fn flow(id: &str, to: Callee, requests: u64) -> Flow {
-    let mut flow = Flow::default();
+fn flow(id: &str, to: CalledServicePort, requests: u64) -> EdgeTraffic {
+    let mut flow = EdgeTraffic::default();
     (flow.edge.mesh, flow.edge.from.zone, flow.edge.to) = ("default".to_owned(), "east".to_owned(), to);
     id.rsplit('/').next().unwrap().clone_into(&mut flow.edge.from.workload);
     flow.identities.extend(id.starts_with("spiffe:").then(|| id.to_owned()));
@@ -33,7 +33,7 @@ fn flow(id: &str, to: Callee, requests: u64) -> Flow {
 }
 
 /// Computes suggestions, and asserts that each is a valid resource.
-fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions, flows: &[Flow]) -> Suggestions {
+fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[EdgeTraffic]) -> PolicySuggestions, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let catalog = mesh.catalog();
     let found = suggest(&MeshState::new(&catalog, "default", None, NOW), flows);
     for item in &found.items {
@@ -46,12 +46,12 @@ fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions, f
     found
 }
 
-fn specs(found: &Suggestions) -> Vec<&Value> {
+fn specs(found: &PolicySuggestions) -> Vec<&Value> {
     found.items.iter().map(|item| &item.resource["spec"]).collect()
 }
 
 /// Replaces all permissions by the suggested ones.
-fn apply(mesh: &mut Mesh, found: &Suggestions) {
+fn apply(mesh: &mut Mesh, found: &PolicySuggestions) {
     for old in mesh.catalog().list(Kind::MeshTrafficPermission) {
         mesh.delete(Kind::MeshTrafficPermission, old.name());
     }
@@ -124,11 +124,11 @@ fn suggestions_cover_multi_zone_services_per_zone_and_external_ones_at_the_egres
     let listener = json!({"type": "ZoneEgress", "address": "192.0.2.8", "port": 10002, "name": "egress", "state": "Ready"});
     let own = labels("east", &[("kuma.io/listener-zoneegress", "enabled")]);
     mesh.proxy("egress-east", own, json!({"address": "192.0.2.8", "listeners": [listener]}));
-    let callee = |kind: Kind, name: &str, port: &str| Callee {
+    let callee = |kind: Kind, name: &str, port: &str| CalledServicePort {
         kind: kind.name().to_owned(),
         name: name.to_owned(),
         port: port.to_owned(),
-        ..Callee::default()
+        ..CalledServicePort::default()
     };
     let mut flows = [
         callee(Kind::MeshMultiZoneService, "both", "web"),
@@ -185,7 +185,7 @@ fn suggested_policy_names_are_bounded_and_unique_per_port() {
     let catalog = Mesh::new().catalog();
     let state = MeshState::new(&catalog, "default", None, NOW);
     let name = |name: &str, port: &str| {
-        let about = Callee {
+        let about = CalledServicePort {
             name: name.to_owned(),
             port: port.to_owned(),
             ..backend("west")
@@ -212,16 +212,16 @@ fn suggested_passthrough_has_only_the_workloads_own_hosts() {
         let spec = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/zone": zone}}, "default": {"appendMatch": matches}});
         mesh.store(Kind::MeshPassthrough, zone, Labels::new(), spec);
     }
-    let mut calls = flow(FRONTEND, Callee::passthrough(), 0);
+    let mut calls = flow(FRONTEND, CalledServicePort::passthrough(), 0);
     calls
         .counts
         .hosts
-        .extend(["a.example.com", "b.example.com"].map(|host| outside::Host {
+        .extend(["a.example.com", "b.example.com"].map(|host| outside::OutsideHost {
             host: host.to_owned(),
             port: 80,
-            protocol: outside::Protocol::Http,
+            protocol: outside::OutsideProtocol::Http,
             connections: 1,
-            ..outside::Host::default()
+            ..outside::OutsideHost::default()
         }));
     let found = suggested(&mesh, external, &[calls]);
     assert_eq!(
@@ -258,7 +258,7 @@ fn caller_of_a_port_without_a_service_is_allowed_at_that_port() {
         spec,
     );
     for (name, key, value) in [("orders", "app", "a"), ("worker", "kuma.io/workload", "worker")] {
-        let to = |port: &str| Callee {
+        let to = |port: &str| CalledServicePort {
             namespace: "shop".to_owned(),
             name: name.to_owned(),
             port: port.to_owned(),
@@ -277,7 +277,7 @@ fn caller_of_a_port_without_a_service_is_allowed_at_that_port() {
         );
         assert_eq!(found.skipped, [format!("{name}.shop:gone in east does not exist any more")]);
         assert_eq!(found.skipped_namespaces, ["shop"]);
-        let of_older_release = super::Suggestions {
+        let of_older_release = super::PolicySuggestions {
             skipped: found.skipped.clone(),
             ..Default::default()
         };

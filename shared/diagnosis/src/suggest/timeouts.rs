@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use ursa_model::{Kind, labels};
-use ursa_traffic::{Callee, Counts, ledger::Flow};
+use ursa_traffic::{CallCounts, CalledServicePort, ledger::EdgeTraffic};
 
-use super::{Suggestion, Suggestions, called, policy};
+use super::{PolicySuggestion, PolicySuggestions, called, policy};
 use crate::why::MeshState;
 
 /// Minimum number of responses needed to measure the 99.9th percentile.
@@ -17,18 +17,18 @@ const MARGIN: f64 = 3.0;
 /// The timeouts that may be suggested, in seconds. A timeout below one second would cut off requests whenever a machine is briefly busy.
 const TIMEOUTS: [u32; 12] = [1, 2, 3, 5, 10, 15, 30, 60, 120, 300, 600, 1800];
 
-pub fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
-    let mut ports: BTreeMap<&Callee, Counts> = BTreeMap::new();
+pub fn timeouts(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
+    let mut ports: BTreeMap<&CalledServicePort, CallCounts> = BTreeMap::new();
     for flow in flows
         .iter()
         .filter(|flow| flow.counts.requests > 0 && called(state, &flow.edge).is_some())
     {
         ports.entry(&flow.edge.to).or_default().add(&flow.counts);
     }
-    let mut found = Suggestions::default();
+    let mut found = PolicySuggestions::default();
     for (port, counts) in ports {
         match timeout(&counts) {
-            Ok((seconds, note)) => found.items.push(Suggestion {
+            Ok((seconds, note)) => found.items.push(PolicySuggestion {
                 resource: policy(state, Kind::MeshTimeout, port, spec(port, seconds)),
                 notes: vec![format!("{port}: {note}")],
             }),
@@ -39,7 +39,7 @@ pub fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
 }
 
 /// Returns the timeout in seconds and the figures that it is based on, or the reason why none is suggested.
-fn timeout(counts: &Counts) -> Result<(u32, String), String> {
+fn timeout(counts: &CallCounts) -> Result<(u32, String), String> {
     let answers = counts.latency.calls();
     let slow = counts.latency.quantile(QUANTILE).filter(|_| answers >= ENOUGH);
     let slow = slow.ok_or_else(|| format!("{answers} requests were timed, and {ENOUGH} are needed"))?;
@@ -60,7 +60,7 @@ fn timeout(counts: &Counts) -> Result<(u32, String), String> {
     ))
 }
 
-fn spec(port: &Callee, seconds: u32) -> serde_json::Value {
+fn spec(port: &CalledServicePort, seconds: u32) -> serde_json::Value {
     let all = [
         (labels::DISPLAY_NAME, &port.name),
         (labels::K8S_NAMESPACE, &port.namespace),

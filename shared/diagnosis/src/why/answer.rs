@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Finding, Step};
-use crate::Verdict;
+use super::{CallFinding, CallStep};
+use crate::CheckStatus;
 
 /// The overall verdict on a call, derived from all findings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum Outcome {
+#[schemars(rename = "Outcome")]
+pub enum CallPrognosis {
     /// Nothing that was checked speaks against the call.
     Works,
     /// Some calls work and others fail: by their path, their zone, their rate or by chance.
@@ -24,25 +25,25 @@ pub enum Outcome {
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "Explanation")]
-pub struct Answer {
+pub struct ExplanationBody {
     /// No step has failed. `outcome` says more.
     pub works: bool,
     #[serde(default)]
-    pub outcome: Outcome,
+    pub outcome: CallPrognosis,
     /// The outcome and its reason, as one line. Empty in the answer of an earlier version.
     #[serde(default)]
     pub headline: String,
     /// The first step that has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub ends_at: Option<Step>,
+    pub ends_at: Option<CallStep>,
     /// The findings, in the order of the call's steps.
-    pub steps: Vec<Finding>,
+    pub steps: Vec<CallFinding>,
 }
 
-impl Answer {
+impl ExplanationBody {
     /// Sums up the findings.
-    pub fn of(steps: Vec<Finding>) -> Self {
-        let ends_at = steps.iter().find(|step| step.verdict == Verdict::Failed).map(|step| step.step);
+    pub fn of(steps: Vec<CallFinding>) -> Self {
+        let ends_at = steps.iter().find(|step| step.verdict == CheckStatus::Failed).map(|step| step.step);
         let (outcome, headline) = sum_up(&steps);
         Self {
             works: ends_at.is_none(),
@@ -54,38 +55,38 @@ impl Answer {
     }
 }
 
-fn sum_up(steps: &[Finding]) -> (Outcome, String) {
-    let with = |verdict: Verdict| steps.iter().filter(move |step| step.verdict == verdict);
+fn sum_up(steps: &[CallFinding]) -> (CallPrognosis, String) {
+    let with = |verdict: CheckStatus| steps.iter().filter(move |step| step.verdict == verdict);
     // The first failed step says what to fix, and an alarm says what caused the failure.
-    let causes = with(Verdict::Failed).enumerate();
-    let causes = causes.filter(|(index, step)| *index == 0 || step.step == Step::Alarm);
+    let causes = with(CheckStatus::Failed).enumerate();
+    let causes = causes.filter(|(index, step)| *index == 0 || step.step == CallStep::Alarm);
     let causes: Vec<&str> = causes.map(|(_, step)| step.message.as_str()).collect();
     if !causes.is_empty() {
-        return (Outcome::Fails, format!("The call does not work: {}", causes.join(". ")));
+        return (CallPrognosis::Fails, format!("The call does not work: {}", causes.join(". ")));
     }
     let deciding = |verdict| with(verdict).filter(|step| step.decides);
-    let not_known = |step: &Finding| {
+    let not_known = |step: &CallFinding| {
         (
-            Outcome::Unknown,
+            CallPrognosis::Unknown,
             format!("It is not known whether the call works: {}", step.message),
         )
     };
     // A proxy that runs another configuration puts every warning about the policies in doubt.
-    if let Some(step) = deciding(Verdict::Unknown).find(|step| step.step == Step::Configuration) {
+    if let Some(step) = deciding(CheckStatus::Unknown).find(|step| step.step == CallStep::Configuration) {
         return not_known(step);
     }
-    if let Some(step) = deciding(Verdict::Warning).next() {
-        return (Outcome::MayFail, format!("The call may fail: {}", step.message));
+    if let Some(step) = deciding(CheckStatus::Warning).next() {
+        return (CallPrognosis::MayFail, format!("The call may fail: {}", step.message));
     }
-    if let Some(step) = deciding(Verdict::Unknown).next() {
+    if let Some(step) = deciding(CheckStatus::Unknown).next() {
         return not_known(step);
     }
-    let calls = with(Verdict::Ok).find(|step| step.step == Step::Calls);
-    let headline = match (with(Verdict::Unknown).next(), with(Verdict::Warning).next(), calls) {
+    let calls = with(CheckStatus::Ok).find(|step| step.step == CallStep::Calls);
+    let headline = match (with(CheckStatus::Unknown).next(), with(CheckStatus::Warning).next(), calls) {
         (Some(step), ..) => format!("The call should work, as far as this control plane knows. {}", step.message),
         (_, Some(_), _) => "The call should work; if it does not, see the warnings.".to_owned(),
         (.., Some(calls)) => format!("The call should work. {}", calls.message),
         _ => "The call should work.".to_owned(),
     };
-    (Outcome::Works, headline)
+    (CallPrognosis::Works, headline)
 }

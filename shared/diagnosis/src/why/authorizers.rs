@@ -6,11 +6,11 @@ use ursa_model::{
     Kind, Kri,
     kind::{dataplane::Dataplane, external_auth::AuthProtocol},
 };
-use ursa_policy::Parsed;
-use ursa_traffic::Edge;
+use ursa_policy::ParsedResource;
+use ursa_traffic::TrafficEdge;
 
 use super::{
-    CalledEnd, Finding, Step, ZoneReports,
+    CallFinding, CallStep, ReceivingProxy, ZoneReports,
     called::{ServingProxy, Target},
     follow::{Call, trace},
     guards,
@@ -19,8 +19,8 @@ use super::{
     request::Request,
 };
 use crate::{
-    Evidence, Verdict,
-    hazards::{self, Authorization, Survey},
+    CheckStatus, IncidentEvidence,
+    hazards::{self, Authorization, MeshCheckCache},
 };
 
 /// Maximum number of authorization services that are followed for one port.
@@ -39,7 +39,7 @@ pub(super) struct Authorizer {
 
 impl Authorizer {
     /// Finds the service that the proxies of a zone ask.
-    fn new(check: &Authorization, survey: &Survey, zone: &str) -> Option<Self> {
+    fn new(check: &Authorization, survey: &MeshCheckCache, zone: &str) -> Option<Self> {
         Some(Self {
             port: check.resolve(survey, zone)?,
             fails_open: check.auth.fail_open,
@@ -51,18 +51,18 @@ impl Authorizer {
 
 /// Why a proxy gets no answer from an authorization service.
 pub(super) struct Obstacle {
-    pub(super) finding: Finding,
+    pub(super) finding: CallFinding,
     /// Whether the service refuses the proxy, and `failOpen` therefore lets every request pass.
     pub(super) voids_check: bool,
 }
 
 /// Returns a finding for each `externalAuth` with `failOpen` whose service refuses a proxy that asks it, for `ursactl check`. It follows one
 /// connected proxy of each workload.
-pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
+pub(crate) fn void_checks(evidence: &IncidentEvidence) -> Vec<crate::CheckFinding> {
     let (meshes, reports, mut found) = (evidence.catalog.list(Kind::Mesh), ZoneReports::default(), Vec::new());
     let names = meshes.iter().map(|mesh| mesh.name());
     for mesh in names.filter(|name| evidence.mesh.as_deref().is_none_or(|wanted| wanted == *name)) {
-        let survey = Survey::new(&evidence.catalog, mesh);
+        let survey = MeshCheckCache::new(&evidence.catalog, mesh);
         let state = LazyCell::new(|| MeshState::new(&evidence.catalog, mesh, evidence.here.as_deref(), evidence.now));
         for (check, proxies) in hazards::failing_open(&survey) {
             let mut workloads = BTreeSet::new();
@@ -70,8 +70,8 @@ pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
             let mut distinct = online.filter(|proxy| workloads.insert(crate::evidence::caller(proxy)));
             found.extend(distinct.find_map(|proxy| {
                 let authorizer = Authorizer::new(&check, &survey, state.zone(&proxy))?;
-                let subject = crate::Subject::named(Kind::Workload.name(), proxy.reported_workload()).in_mesh(mesh);
-                let caller = Arc::new(Parsed::parse(proxy).ok()?);
+                let subject = crate::FindingSubject::named(Kind::Workload.name(), proxy.reported_workload()).in_mesh(mesh);
+                let caller = Arc::new(ParsedResource::parse(proxy).ok()?);
                 let call = Call {
                     state: &state,
                     survey: &survey,
@@ -80,7 +80,7 @@ pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
                     is_check: true,
                 };
                 let refusal = follow(&call, &caller, &authorizer).filter(|obstacle| obstacle.voids_check)?.finding;
-                Some(crate::Finding::new(Verdict::Failed, refusal.message, refusal.advice).about(subject))
+                Some(crate::CheckFinding::new(CheckStatus::Failed, refusal.message, refusal.advice).about(subject))
             }));
         }
     }
@@ -89,24 +89,24 @@ pub(crate) fn void_checks(evidence: &Evidence) -> Vec<crate::Finding> {
 
 /// A called proxy that asks authorization services.
 pub(crate) struct Asked {
-    pub(crate) called: CalledEnd,
+    pub(crate) called: ReceivingProxy,
     /// Why one of these services cannot answer, if the configuration and the proxies' states show that.
-    pub(crate) failure: Option<Finding>,
+    pub(crate) failure: Option<CallFinding>,
 }
 
 /// Follows the calls of an edge to the authorization services of the called port. Returns `None` if that port asks none.
-pub(crate) fn of_edge(state: &MeshState<'_>, survey: &Survey, edge: &Edge) -> Option<Asked> {
+pub(crate) fn of_edge(state: &MeshState<'_>, survey: &MeshCheckCache, edge: &TrafficEdge) -> Option<Asked> {
     let (caller, backend) = state.ends_of(edge)?;
     let trail = trace(state, survey, caller, &backend);
     // The permission step reports a service that does not exist.
-    let is_guard = |finding: &Finding| finding.is_retried && matches!(finding.step, Step::Permission | Step::Authorization);
+    let is_guard = |finding: &CallFinding| finding.is_retried && matches!(finding.step, CallStep::Permission | CallStep::Authorization);
     let failure = trail.findings.into_iter().find(|finding| finding.has_failed() && is_guard(finding));
     let called = trail.called.filter(|called| failure.is_some() || !called.authorizers.is_empty())?;
     Some(Asked { called, failure })
 }
 
 /// Returns the authorization services of the port that receives a call. The permission step reports those that do not exist.
-pub(super) fn of(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &ServingProxy) -> Vec<Authorizer> {
+pub(super) fn of(state: &MeshState<'_>, survey: &MeshCheckCache, target: &Target<'_>, served: &ServingProxy) -> Vec<Authorizer> {
     if !guards::is_http_at(target, served) {
         return Vec::new();
     }
@@ -118,7 +118,7 @@ pub(super) fn of(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, se
 }
 
 /// Returns a finding if the proxy `asking` cannot get an answer from an authorization service, or if that is not known.
-pub(super) fn follow(call: &Call<'_>, asking: &Arc<Parsed<Dataplane>>, authorizer: &Authorizer) -> Option<Obstacle> {
+pub(super) fn follow(call: &Call<'_>, asking: &Arc<ParsedResource<Dataplane>>, authorizer: &Authorizer) -> Option<Obstacle> {
     let backend = call.state.picture.destinations.port(&authorizer.port)?;
     let check = Call {
         caller: asking,
@@ -131,9 +131,9 @@ pub(super) fn follow(call: &Call<'_>, asking: &Arc<Parsed<Dataplane>>, authorize
     let Some(failed) = findings.iter().find(|finding| finding.has_failed()) else {
         let doubt = findings
             .into_iter()
-            .find(|finding| finding.decides && finding.step != Step::Permission)?;
-        let finding = Finding {
-            step: Step::Authorization,
+            .find(|finding| finding.decides && finding.step != CallStep::Permission)?;
+        let finding = CallFinding {
+            step: CallStep::Authorization,
             message: format!("{subject} may not answer: {}", doubt.message),
             ..doubt
         };
@@ -142,7 +142,7 @@ pub(super) fn follow(call: &Call<'_>, asking: &Arc<Parsed<Dataplane>>, authorize
             voids_check: false,
         });
     };
-    let is_denied = failed.step == Step::Permission;
+    let is_denied = failed.step == CallStep::Permission;
     // Only an HTTP port refuses with a 403. A TCP port closes the connection.
     let voids_check = is_denied && authorizer.fails_open && !(authorizer.is_http && backend.port.is_http_like());
     let finding = match (is_denied, authorizer.fails_open) {
@@ -151,22 +151,22 @@ pub(super) fn follow(call: &Call<'_>, asking: &Arc<Parsed<Dataplane>>, authorize
                 "{subject} refuses the proxy that asks it, so with `failOpen` every request passes unchecked: {}",
                 failed.message
             );
-            Finding::warning(Step::Authorization, message, "")
+            CallFinding::warning(CallStep::Authorization, message, "")
         }
         (true, _) => {
             let message = format!("{subject} refuses the proxy that asks it: {}", failed.message);
-            Finding::failed(Step::Authorization, message, "")
+            CallFinding::failed(CallStep::Authorization, message, "")
         }
         (false, true) => {
             let message = format!("{subject} cannot answer, so requests pass unchecked: {}", failed.message);
-            Finding::warning(Step::Authorization, message, "")
+            CallFinding::warning(CallStep::Authorization, message, "")
         }
         (false, false) => {
             let message = format!("{subject} cannot answer, so every request gets 503: {}", failed.message);
-            Finding::failed(Step::Authorization, message, "")
+            CallFinding::failed(CallStep::Authorization, message, "")
         }
     };
-    let finding = Finding {
+    let finding = CallFinding {
         advice: failed.advice.clone(),
         example: failed.example.clone(),
         decides: is_denied && !voids_check,

@@ -4,20 +4,25 @@
 use std::sync::Arc;
 
 use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use super::{
-    Finding, Step, ZoneReports,
+    CallFinding, CallStep, ZoneReports,
     called::{ServingProxy, Target},
     mesh::{Connection, MeshState, listed},
 };
-use crate::{Verdict, hidden_zones};
+use crate::{CheckStatus, hidden_zones};
 
 /// The steps that the configuration of the called proxies decides.
-const OF_CALLED: [Step; 3] = [Step::Permission, Step::Authorization, Step::Limits];
+const OF_CALLED: [CallStep; 3] = [CallStep::Permission, CallStep::Authorization, CallStep::Limits];
 
 /// Adds the findings about the caller's configuration. It decides where the call goes, so every later step depends on it.
-pub(super) fn of_caller(state: &MeshState<'_>, reports: &ZoneReports, caller: &Arc<Parsed<Dataplane>>, findings: &mut Vec<Finding>) {
+pub(super) fn of_caller(
+    state: &MeshState<'_>,
+    reports: &ZoneReports,
+    caller: &Arc<ParsedResource<Dataplane>>,
+    findings: &mut Vec<CallFinding>,
+) {
     if let Some(finding) = lagging(state, reports, [caller]) {
         doubt(findings, |_| true);
         findings.insert(0, finding);
@@ -31,7 +36,7 @@ pub(super) fn of_target(
     reports: &ZoneReports,
     target: &Target<'_>,
     served: &[ServingProxy],
-    findings: &mut Vec<Finding>,
+    findings: &mut Vec<CallFinding>,
 ) {
     if target.is_other_zone {
         let hidden = hidden_zones::of_mesh(state.catalog, state.mesh);
@@ -41,7 +46,7 @@ pub(super) fn of_target(
         let ingresses = ingresses.filter(|proxy| proxy.spec.zone_listeners().0 && is_on_path(state.zone(&proxy.resource)));
         if let Some(finding) = lagging(state, reports, ingresses) {
             // An ingress with old endpoints can send the call to other proxies than those that were checked.
-            doubt(findings, |step| OF_CALLED.contains(&step) || step == Step::Port);
+            doubt(findings, |step| OF_CALLED.contains(&step) || step == CallStep::Port);
             findings.push(finding);
         }
     }
@@ -56,8 +61,8 @@ pub(super) fn of_target(
 fn lagging<'p>(
     state: &MeshState<'_>,
     reports: &ZoneReports,
-    proxies: impl IntoIterator<Item = &'p Arc<Parsed<Dataplane>>>,
-) -> Option<Finding> {
+    proxies: impl IntoIterator<Item = &'p Arc<ParsedResource<Dataplane>>>,
+) -> Option<CallFinding> {
     let connected = proxies.into_iter().map(|proxy| &proxy.resource);
     let connected = connected.filter(|proxy| state.connection(proxy) == Connection::Online);
     let lag = |proxy: &Resource| match state.insight(proxy)?.behind {
@@ -80,7 +85,7 @@ fn lagging<'p>(
         "`ursactl inspect proxy {} --type config-dump` shows what its Envoy runs",
         first.name()
     );
-    Some(Finding::unknown(Step::Configuration, message, advice))
+    Some(CallFinding::unknown(CallStep::Configuration, message, advice))
 }
 
 /// Returns the name that a proxy has in its zone. In Kubernetes, it ends with the namespace.
@@ -92,7 +97,7 @@ fn name_in_zone(proxy: &Resource) -> String {
 }
 
 /// Returns a finding if a MeshProxyPatch edits a proxy's configuration.
-fn patched(state: &MeshState<'_>, proxy: &Parsed<Dataplane>) -> Option<Finding> {
+fn patched(state: &MeshState<'_>, proxy: &ParsedResource<Dataplane>) -> Option<CallFinding> {
     let matched = state.matched(proxy);
     let names = listed(
         matched
@@ -104,16 +109,16 @@ fn patched(state: &MeshState<'_>, proxy: &Parsed<Dataplane>) -> Option<Finding> 
     );
     let name = proxy.resource.display_name();
     let message = format!("MeshProxyPatch {names} edits the configuration of {name}, and its effect was not checked");
-    Some(Finding::unchecked(Step::Configuration, message, ""))
+    Some(CallFinding::unchecked(CallStep::Configuration, message, ""))
 }
 
 /// Turns the failures of the steps that `is_affected` accepts into unknown results.
-fn doubt(findings: &mut [Finding], is_affected: impl Fn(Step) -> bool) {
+fn doubt(findings: &mut [CallFinding], is_affected: impl Fn(CallStep) -> bool) {
     for finding in findings
         .iter_mut()
         .filter(|finding| finding.has_failed() && is_affected(finding.step))
     {
-        finding.verdict = Verdict::Unknown;
+        finding.verdict = CheckStatus::Unknown;
         finding.message = format!("With the newest configuration, the call would fail: {}", finding.message);
     }
 }

@@ -2,8 +2,8 @@
 
 use ursa_model::Kri;
 
-use super::{CalledEnd, Finding, Step};
-use crate::Verdict;
+use super::{CallFinding, CallStep, ReceivingProxy};
+use crate::CheckStatus;
 
 /// Maximum number of branches that are followed at one fork.
 pub(super) const MAX_BRANCHES: usize = 16;
@@ -11,15 +11,15 @@ pub(super) const MAX_BRANCHES: usize = 16;
 /// The findings along a call's way, and where it leads.
 #[derive(Default)]
 pub(super) struct Trail {
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<CallFinding>,
     pub(super) backends: Vec<Kri>,
     /// One of the proxies that receive the call.
-    pub(super) called: Option<CalledEnd>,
+    pub(super) called: Option<ReceivingProxy>,
 }
 
 impl Trail {
     /// Creates the trail of a call that ends with this finding.
-    pub(super) fn ending(finding: Finding) -> Self {
+    pub(super) fn ending(finding: CallFinding) -> Self {
         Self {
             findings: vec![finding],
             ..Self::default()
@@ -27,11 +27,11 @@ impl Trail {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.findings.iter().any(Finding::has_failed)
+        self.findings.iter().any(CallFinding::has_failed)
     }
 
     /// Puts the findings of earlier steps in front.
-    pub(super) fn after(mut self, earlier: impl IntoIterator<Item = Finding>) -> Self {
+    pub(super) fn after(mut self, earlier: impl IntoIterator<Item = CallFinding>) -> Self {
         self.findings.splice(0..0, earlier);
         self
     }
@@ -39,7 +39,7 @@ impl Trail {
 
 /// Joins the branches of a fork. Each comes with a name for its calls, such as `Calls to zone west`. A failure stays one only if every
 /// branch fails; otherwise it becomes a warning about the calls of its branch. `step` is the step that forks.
-pub(super) fn join(step: Step, branches: impl IntoIterator<Item = (String, Trail)>) -> Trail {
+pub(super) fn join(step: CallStep, branches: impl IntoIterator<Item = (String, Trail)>) -> Trail {
     let mut branches: Vec<(String, Trail)> = branches.into_iter().take(MAX_BRANCHES + 1).collect();
     let is_complete = branches.len() <= MAX_BRANCHES;
     let all_fail = is_complete && branches.iter().all(|(_, trail)| trail.has_failed());
@@ -48,7 +48,7 @@ pub(super) fn join(step: Step, branches: impl IntoIterator<Item = (String, Trail
     for (calls, trail) in branches {
         for mut finding in trail.findings {
             if finding.has_failed() && !all_fail {
-                (finding.verdict, finding.decides) = (Verdict::Warning, true);
+                (finding.verdict, finding.decides) = (CheckStatus::Warning, true);
                 finding.message = format!("{calls} fail: {}", finding.message);
             }
             if !joined.findings.contains(&finding) {
@@ -62,7 +62,7 @@ pub(super) fn join(step: Step, branches: impl IntoIterator<Item = (String, Trail
     if !is_complete {
         let message = format!("The call can take more than {MAX_BRANCHES} ways, and only the first ones were checked");
         let advice = "To check one route, name the service by a URL with a path";
-        joined.findings.push(Finding::unknown(step, message, advice));
+        joined.findings.push(CallFinding::unknown(step, message, advice));
     }
     joined
 }

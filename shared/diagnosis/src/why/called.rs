@@ -5,18 +5,18 @@ use std::sync::Arc;
 use ursa_model::kind::mesh_service::is_behind;
 use ursa_model::{
     kind::{
-        dataplane::{Dataplane, Inbound, ListenerState, ListenerType},
+        dataplane::{Dataplane, DataplaneInbound, ListenerState, ListenerType},
         mesh_external_service::EGRESS_ZONE,
-        mesh_service::{MeshService, Port, ServiceState, TargetPort, WithoutSidecar},
+        mesh_service::{MeshService, MeshServicePort, ServiceState, TargetPort, UnmeshedEndpoints},
     },
     labels::Labels,
     proxy_faults::PortFault,
     service_labels::{ENDPOINT_OF, withholds},
 };
-use ursa_policy::{Backend, Parsed};
+use ursa_policy::{DestinationPort, ParsedResource};
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     caller::left,
     mesh::{Connection, MeshState, listed},
     name,
@@ -25,7 +25,7 @@ use crate::proxy_faults;
 
 /// The destination of a call, after it has left the caller's proxy.
 pub(super) struct Target<'a> {
-    pub(super) backend: Backend<'a>,
+    pub(super) backend: DestinationPort<'a>,
     /// The service's name in messages.
     pub(super) title: String,
     /// The zone whose proxies receive the call.
@@ -36,9 +36,9 @@ pub(super) struct Target<'a> {
     /// The SNI that the caller's proxy sends.
     pub(super) sni: String,
     /// The service whose proxies receive the call, with its port. `None` for a server outside the mesh, or if no service matches.
-    pub(super) member: Option<(&'a Parsed<MeshService>, &'a Port)>,
+    pub(super) member: Option<(&'a ParsedResource<MeshService>, &'a MeshServicePort)>,
     /// The target's proxies that this control plane knows.
-    pub(super) proxies: Vec<Arc<Parsed<Dataplane>>>,
+    pub(super) proxies: Vec<Arc<ParsedResource<Dataplane>>>,
 }
 
 impl Target<'_> {
@@ -56,7 +56,7 @@ impl Target<'_> {
 
 /// A proxy that receives the call.
 pub(super) struct ServingProxy {
-    pub(super) proxy: Arc<Parsed<Dataplane>>,
+    pub(super) proxy: Arc<ParsedResource<Dataplane>>,
     /// The name by which policies refer to the inbound or listener that receives the call.
     pub(super) section: String,
     /// The name of the receiving inbound or listener in Envoy's statistics.
@@ -64,7 +64,7 @@ pub(super) struct ServingProxy {
 }
 
 /// Returns the places to which the caller's proxy can send a call: an egress, or each MeshService behind the destination.
-pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &Parsed<Dataplane>, backend: &Backend<'a>) -> Vec<Target<'a>> {
+pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, backend: &DestinationPort<'a>) -> Vec<Target<'a>> {
     let own = state.zone(&caller.resource);
     let destination = backend.destination;
     // Failover to other zones applies only to callers in the service's own zone. A call to a service in another zone goes only to that
@@ -75,7 +75,7 @@ pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &Parsed<Dataplane>, bac
     } else {
         backend.sent_sni()
     };
-    let target = |zone: &str, member: Option<(&'a Parsed<MeshService>, &'a Port)>, proxies| Target {
+    let target = |zone: &str, member: Option<(&'a ParsedResource<MeshService>, &'a MeshServicePort)>, proxies| Target {
         backend: backend.clone(),
         title: match member {
             Some((service, _)) => format!("MeshService {} of zone {zone}", ursa_rollout::service_name(&service.resource)),
@@ -90,12 +90,12 @@ pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &Parsed<Dataplane>, bac
     };
     if let Some(service) = destination.outside() {
         let zone = service.resource.label(EGRESS_ZONE).unwrap_or(own);
-        let is_egress = |proxy: &&Arc<Parsed<Dataplane>>| proxy.spec.zone_listeners().1 && state.zone(&proxy.resource) == zone;
+        let is_egress = |proxy: &&Arc<ParsedResource<Dataplane>>| proxy.spec.zone_listeners().1 && state.zone(&proxy.resource) == zone;
         return vec![target(zone, None, state.proxies.iter().filter(is_egress).cloned().collect())];
     }
     let members = of_other_zone.map_or(destination.members(), std::slice::from_ref).iter();
     let members = members.filter_map(|service| {
-        let is_behind = |proxy: &&Arc<Parsed<Dataplane>>| is_behind(&service.resource, &service.spec.selector, &proxy.resource);
+        let is_behind = |proxy: &&Arc<ParsedResource<Dataplane>>| is_behind(&service.resource, &service.spec.selector, &proxy.resource);
         let member = (service.as_ref(), member_port(service, backend.port)?);
         let proxies = state.proxies.iter().filter(is_behind).cloned().collect();
         Some(target(state.zone(&service.resource), Some(member), proxies))
@@ -108,8 +108,8 @@ pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &Parsed<Dataplane>, bac
 }
 
 /// Returns the proxies that accept the call, and the problems of the others.
-pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<ServingProxy>, Vec<Finding>) {
-    // Report no findings for a call that leaves the mesh, because `Step::Gateway` has already checked the egresses.
+pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<ServingProxy>, Vec<CallFinding>) {
+    // Report no findings for a call that leaves the mesh, because `CallStep::Gateway` has already checked the egresses.
     if target.is_outside() {
         return (egresses(state, target), Vec::new());
     }
@@ -117,7 +117,7 @@ pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Servin
     let Some((service, port)) = target.member else {
         let message = format!("{title} selects no MeshService that has port {}", target.backend.port.port);
         let advice = "Compare its `selector` and `ports` with `ursactl get meshservices`";
-        return (Vec::new(), vec![Finding::failed(Step::Proxies, message, advice)]);
+        return (Vec::new(), vec![CallFinding::failed(CallStep::Proxies, message, advice)]);
     };
     if !state.knows_proxies_of(&target.zone) {
         return (Vec::new(), vec![elsewhere(target, service)]);
@@ -133,12 +133,17 @@ pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Servin
 }
 
 /// Returns the finding about the ready endpoints of a Kubernetes Service that have no sidecar. `are_all` says that no proxy takes the call.
-fn without_sidecar(target: &Target<'_>, service: &Parsed<MeshService>, port: &Port, are_all: bool) -> Option<Finding> {
-    let (title, endpoints) = (&target.title, WithoutSidecar::of(&service.resource));
+fn without_sidecar(
+    target: &Target<'_>,
+    service: &ParsedResource<MeshService>,
+    port: &MeshServicePort,
+    are_all: bool,
+) -> Option<CallFinding> {
+    let (title, endpoints) = (&target.title, UnmeshedEndpoints::of(&service.resource));
     let called = endpoints.at(port.port).count();
     if called > 0 {
         let message = format!("Endpoints without a sidecar: {called} of {title} get calls in plain text, and no permission applies there");
-        return Some(Finding::warning(Step::Proxies, message, ""));
+        return Some(CallFinding::warning(CallStep::Proxies, message, ""));
     }
     let refused = Some(endpoints.refused).filter(|refused| *refused > 0)?;
     let message = format!("Endpoints without a sidecar: {refused} of {title} get no calls, because mutual TLS is strict");
@@ -146,12 +151,12 @@ fn without_sidecar(target: &Target<'_>, service: &Parsed<MeshService>, port: &Po
     if target.proxies.is_empty() {
         advice += ". To take the Service out of the mesh, give it the annotation `kuma.io/ignore: \"true\"`";
     }
-    let finding = if are_all { Finding::failed } else { Finding::warning };
-    Some(finding(Step::Proxies, message, advice))
+    let finding = if are_all { CallFinding::failed } else { CallFinding::warning };
+    Some(finding(CallStep::Proxies, message, advice))
 }
 
 /// Returns the proxies of a MeshService that accept the call, and the problems of the others.
-fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<ServingProxy>, Vec<Finding>) {
+fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &MeshServicePort) -> (Vec<ServingProxy>, Vec<CallFinding>) {
     let title = &target.title;
     if target.proxies.is_empty() {
         let wanted = target
@@ -166,35 +171,39 @@ fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<Ser
             wanted => format!("Start one whose Dataplane has {wanted}; `ursactl events --warnings` says if one was refused"),
         };
         // A lost proxy may still serve its callers. Their newest calls decide.
-        let is_behind_it = |proxy: &Parsed<Dataplane>| {
+        let is_behind_it = |proxy: &ParsedResource<Dataplane>| {
             let mut services = target.member.iter().map(|(service, _)| service);
             services.any(|service| is_behind(&service.resource, &service.spec.selector, &proxy.resource))
         };
         let lost = state.lost.iter().find(|(proxy, _)| is_behind_it(proxy));
         let since = lost.map(|(proxy, time)| format!(": {} is lost since {}", proxy.resource.display_name(), time.rfc3339()));
-        let finding = Finding {
+        let finding = CallFinding {
             is_only_disconnected: lost.is_some(),
-            ..Finding::failed(Step::Proxies, format!("{title} has no proxy{}", since.unwrap_or_default()), advice)
+            ..CallFinding::failed(
+                CallStep::Proxies,
+                format!("{title} has no proxy{}", since.unwrap_or_default()),
+                advice,
+            )
         };
         return (Vec::new(), vec![finding]);
     }
     let connections = target.proxies.iter().map(|proxy| (proxy, state.connection(&proxy.resource)));
     let (offline, present): (Vec<_>, Vec<_>) = connections.partition(|(_, connection)| matches!(connection, Connection::Offline(_)));
     let mut findings = vec![connected(state, target, &offline, &present)];
-    let present: Vec<&Arc<Parsed<Dataplane>>> = present.into_iter().map(|(proxy, _)| proxy).collect();
+    let present: Vec<&Arc<ParsedResource<Dataplane>>> = present.into_iter().map(|(proxy, _)| proxy).collect();
     if present.is_empty() {
         return (Vec::new(), findings);
     }
     let (served, finding) = ready(target, port, &present);
     findings.push(finding);
     let refused = proxy_faults::handshakes(present.iter().map(|proxy| proxy.resource.as_ref()));
-    findings.extend(refused.map(|found| Finding::warning(Step::Refusals, found.message, found.advice)));
+    findings.extend(refused.map(|found| CallFinding::warning(CallStep::Refusals, found.message, found.advice)));
     (served, findings)
 }
 
-type Connected<'p> = (&'p Arc<Parsed<Dataplane>>, Connection);
+type Connected<'p> = (&'p Arc<ParsedResource<Dataplane>>, Connection);
 
-fn connected(state: &MeshState<'_>, target: &Target<'_>, offline: &[Connected<'_>], present: &[Connected<'_>]) -> Finding {
+fn connected(state: &MeshState<'_>, target: &Target<'_>, offline: &[Connected<'_>], present: &[Connected<'_>]) -> CallFinding {
     let (title, zone) = (&target.title, &target.zone);
     let names = listed(offline.iter().map(|(proxy, _)| proxy.resource.display_name()));
     let all = offline.len() + present.len();
@@ -205,25 +214,25 @@ fn connected(state: &MeshState<'_>, target: &Target<'_>, offline: &[Connected<'_
         let message = format!("Zone {zone} is not connected, so the state of the proxies of {title} is unknown here");
         let advice =
             format!("Ask the control plane of zone {zone}, or find out why the zone is unreachable: `ursactl describe zone {zone}`");
-        return Finding::unknown(Step::Proxies, message, advice);
+        return CallFinding::unknown(CallStep::Proxies, message, advice);
     }
     match (offline, present) {
-        ([], _) if present.iter().any(|(_, connection)| *connection == Connection::AtKuma) => Finding::unknown(
-            Step::Proxies,
+        ([], _) if present.iter().any(|(_, connection)| *connection == Connection::AtKuma) => CallFinding::unknown(
+            CallStep::Proxies,
             format!("Proxies of {title} still belong to Kuma, so Kuma's permissions decide about the calls to them"),
             "`ursactl move status` lists them",
         ),
-        ([], [(one, _)]) => Finding::ok(
-            Step::Proxies,
+        ([], [(one, _)]) => CallFinding::ok(
+            CallStep::Proxies,
             format!("{} of zone {zone} is connected", one.resource.display_name()),
         ),
-        ([], _) => Finding::ok(Step::Proxies, format!("All {all} proxies of {title} are connected")),
+        ([], _) => CallFinding::ok(CallStep::Proxies, format!("All {all} proxies of {title} are connected")),
         ([(_, Connection::Offline(since)), ..], []) => {
             let message = format!("No proxy of {title} is connected: {names}{}", left(since.clone()));
-            Finding::disconnected(Step::Proxies, message, &advice, state, &target.proxies)
+            CallFinding::disconnected(CallStep::Proxies, message, &advice, state, &target.proxies)
         }
-        _ => Finding::warning(
-            Step::Proxies,
+        _ => CallFinding::warning(
+            CallStep::Proxies,
             format!("{} of the {all} proxies of {title} are not connected: {names}", offline.len()),
             advice,
         ),
@@ -231,25 +240,25 @@ fn connected(state: &MeshState<'_>, target: &Target<'_>, offline: &[Connected<'_
 }
 
 /// Builds the finding for a service in another zone. A zone control plane does not know that service's proxies, only its reported state.
-fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
+fn elsewhere(target: &Target<'_>, service: &ParsedResource<MeshService>) -> CallFinding {
     let (title, zone) = (&target.title, &target.zone);
     let advice = format!("Ask the global control plane, or that of zone {zone}, for the rest of the way");
     match service.spec.state {
-        ServiceState::Available => Finding::unknown(
-            Step::Proxies,
+        ServiceState::Available => CallFinding::unknown(
+            CallStep::Proxies,
             format!("{title} is available; its proxies are not known here"),
             advice,
         ),
         ServiceState::Unavailable => {
             let message = format!("{title} is not available: zone {zone} says that none of its proxies is ready");
-            Finding::failed(Step::Proxies, message, advice)
+            CallFinding::failed(CallStep::Proxies, message, advice)
         }
     }
 }
 
 /// Returns the port of `service` that corresponds to the `called` port. The MeshServices behind one destination may use different port
 /// names. So if no port is identical, the first port with the same number is used.
-pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -> Option<&'a Port> {
+pub(crate) fn member_port<'a>(service: &'a ParsedResource<MeshService>, called: &MeshServicePort) -> Option<&'a MeshServicePort> {
     let ports = &service.spec.ports;
     ports
         .iter()
@@ -258,13 +267,13 @@ pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -
 }
 
 /// Returns the proxies that have a ready inbound for the port, and the finding for this step.
-fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) -> (Vec<ServingProxy>, Finding) {
+fn ready(target: &Target<'_>, port: &MeshServicePort, proxies: &[&Arc<ParsedResource<Dataplane>>]) -> (Vec<ServingProxy>, CallFinding) {
     let wanted = port.target();
     let shown = match &wanted {
         TargetPort::Number(number) => number.to_string(),
         TargetPort::Name(name) => name.clone(),
     };
-    let inbound = |proxy: &Parsed<Dataplane>| -> Option<Inbound> {
+    let inbound = |proxy: &ParsedResource<Dataplane>| -> Option<DataplaneInbound> {
         let mut inbounds = proxy.spec.networking.inbound.iter().filter(|inbound| inbound.serves(&wanted));
         let first = inbounds.next()?;
         Some(
@@ -302,24 +311,24 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
     );
     let (cause, advice) = first_fault.unwrap_or(unready);
     let finding = match (served.as_slice(), closed.as_slice(), without.as_slice()) {
-        ([], [], _) => Finding::failed(
-            Step::Port,
+        ([], [], _) => CallFinding::failed(
+            CallStep::Port,
             format!("No proxy of {title} has an inbound {shown}"),
             "Add it to their Dataplanes, or correct `targetPort` of the service",
         ),
-        ([], _, _) => Finding::failed(
-            Step::Port,
+        ([], _, _) => CallFinding::failed(
+            CallStep::Port,
             format!("Port {shown} is not ready at {}: {cause}", listed(closed.into_iter())),
             advice,
         ),
-        (_, [], []) => Finding::ok(Step::Port, format!("Port {shown} is ready")),
-        (_, _, []) if first_fault.is_some() => Finding::warning(
-            Step::Port,
+        (_, [], []) => CallFinding::ok(CallStep::Port, format!("Port {shown} is ready")),
+        (_, _, []) if first_fault.is_some() => CallFinding::warning(
+            CallStep::Port,
             format!("Port {shown} is not ready at {}: {cause}", listed(closed.into_iter())),
             format!("Calls go to the others. {advice}"),
         ),
-        _ => Finding::warning(
-            Step::Port,
+        _ => CallFinding::warning(
+            CallStep::Port,
             format!("Port {shown} is not ready at {}", listed(closed.into_iter().chain(without))),
             "Calls go to the others; see why these applications do not take calls",
         ),
@@ -332,7 +341,7 @@ fn egresses(state: &MeshState<'_>, target: &Target<'_>) -> Vec<ServingProxy> {
         .proxies
         .iter()
         .filter(|proxy| state.connection(&proxy.resource) == Connection::Online);
-    let listener = |proxy: &Arc<Parsed<Dataplane>>| {
+    let listener = |proxy: &Arc<ParsedResource<Dataplane>>| {
         let mut listeners = proxy.spec.networking.listeners.iter();
         let ready = listeners.find(|l| l.kind == ListenerType::ZoneEgress && l.state == ListenerState::Ready)?;
         Some(ServingProxy {

@@ -4,35 +4,36 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::kind::mesh_service::is_behind;
 use ursa_model::{kind::dataplane::Dataplane, labels, read::nearest};
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use super::{
-    Finding, Step, cut_off,
+    CallFinding, CallStep, cut_off,
     mesh::{Connection, MeshState, listed},
 };
 
-type Proxies = Vec<Arc<Parsed<Dataplane>>>;
+type Proxies = Vec<Arc<ParsedResource<Dataplane>>>;
 
 /// Finds the calling proxy by the name of a Dataplane, a workload or a service, optionally after `ZONE/`. Prefers a connected proxy.
-pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Dataplane>>>, Finding) {
+pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<ParsedResource<Dataplane>>>, CallFinding) {
     let (named_zone, name) = caller.split_once('/').map_or((None, caller), |(zone, name)| (Some(zone), name));
-    let called = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
+    let called = |proxy: &&Arc<ParsedResource<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
     // Also accept `NAME.NAMESPACE`, which is how traffic statistics show a Kubernetes workload.
-    let means = |workload: &str, proxy: &Parsed<Dataplane>| {
+    let means = |workload: &str, proxy: &ParsedResource<Dataplane>| {
         let namespace = proxy.resource.label(labels::K8S_NAMESPACE);
         workload == name || namespace.is_some_and(|namespace| name.rsplit_once('.') == Some((workload, namespace)))
     };
-    let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| means(proxy.resource.reported_workload(), proxy);
-    let of_account = |proxy: &&Arc<Parsed<Dataplane>>| means(proxy.resource.workload(), proxy);
-    let by = |wanted: &dyn Fn(&&Arc<Parsed<Dataplane>>) -> bool| -> Proxies { state.proxies.iter().filter(wanted).cloned().collect() };
+    let of_workload = |proxy: &&Arc<ParsedResource<Dataplane>>| means(proxy.resource.reported_workload(), proxy);
+    let of_account = |proxy: &&Arc<ParsedResource<Dataplane>>| means(proxy.resource.workload(), proxy);
+    let by =
+        |wanted: &dyn Fn(&&Arc<ParsedResource<Dataplane>>) -> bool| -> Proxies { state.proxies.iter().filter(wanted).cloned().collect() };
     let lost = state.lost.iter().map(|(proxy, _)| proxy);
     let lost = lost
         .filter(|proxy| called(proxy) || of_workload(proxy) || of_account(proxy))
         .cloned()
         .collect();
     let found = [by(&called), by(&of_workload), by(&of_account), of_service(state, name), lost];
-    let is_in = |zone: &str, proxy: &Arc<Parsed<Dataplane>>| state.zone(&proxy.resource) == zone;
-    let is_wanted = |proxy: &Arc<Parsed<Dataplane>>| named_zone.is_none_or(|zone| is_in(zone, proxy));
+    let is_in = |zone: &str, proxy: &Arc<ParsedResource<Dataplane>>| state.zone(&proxy.resource) == zone;
+    let is_wanted = |proxy: &Arc<ParsedResource<Dataplane>>| named_zone.is_none_or(|zone| is_in(zone, proxy));
     let anywhere = BTreeSet::from_iter(found.iter().flatten().map(|proxy| state.zone(&proxy.resource).to_owned()));
     let mut found = found.into_iter().find(|found| found.iter().any(is_wanted)).unwrap_or_default();
     found.retain(is_wanted);
@@ -40,7 +41,7 @@ pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Da
     let Some(proxy) = found.first().cloned() else {
         let elsewhere = named_zone.filter(|_| !anywhere.is_empty()).map(|zone| {
             let advice = format!("It runs in {}", listed(&anywhere));
-            Finding::failed(Step::Caller, format!("{name} has no proxy in zone {zone:?}"), advice)
+            CallFinding::failed(CallStep::Caller, format!("{name} has no proxy in zone {zone:?}"), advice)
         });
         return (None, elsewhere.unwrap_or_else(|| missing(state, name)));
     };
@@ -61,19 +62,19 @@ pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Da
         let message = format!("{message} is lost since {}", time.rfc3339());
         let advice = "`ursactl events --warnings` says what happened, such as a refused token";
         let finding = cut_off::may_still_call(state, &proxy, &message, advice);
-        let expired = || Finding::failed(Step::Caller, format!("{message}, and has no valid certificate"), advice);
+        let expired = || CallFinding::failed(CallStep::Caller, format!("{message}, and has no valid certificate"), advice);
         return (Some(proxy), finding.unwrap_or_else(expired));
     }
     let mut finding = match state.connection(&proxy.resource) {
-        Connection::Online if found.len() > 1 => Finding::ok(Step::Caller, message),
-        Connection::Online => Finding::ok(Step::Caller, message + " is connected"),
-        Connection::Unknown => Finding::unknown(
-            Step::Caller,
+        Connection::Online if found.len() > 1 => CallFinding::ok(CallStep::Caller, message),
+        Connection::Online => CallFinding::ok(CallStep::Caller, message + " is connected"),
+        Connection::Unknown => CallFinding::unknown(
+            CallStep::Caller,
             format!("{message}; zone {zone} is not connected, so the state of its proxies is unknown here"),
             format!("Ask the control plane of zone {zone}, or find out why the zone is unreachable: `ursactl describe zone {zone}`"),
         ),
-        Connection::AtKuma => Finding::unknown(
-            Step::Caller,
+        Connection::AtKuma => CallFinding::unknown(
+            CallStep::Caller,
             format!("{message} still belongs to Kuma, so Kuma's policies route its calls"),
             "Inspect it with kumactl",
         ),
@@ -84,7 +85,7 @@ pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<Parsed<Da
                 "`ursactl describe proxy {title}` says what happened, such as a refused token. Start its sidecar only if it has stopped"
             );
             let finding = cut_off::may_still_call(state, &proxy, &message, &advice).filter(|_| has_connected);
-            finding.unwrap_or_else(|| Finding::failed(Step::Caller, message, advice))
+            finding.unwrap_or_else(|| CallFinding::failed(CallStep::Caller, message, advice))
         }
     };
     if !others.is_empty() {
@@ -102,14 +103,14 @@ pub(super) fn left(since: Option<String>) -> String {
 fn of_service(state: &MeshState<'_>, name: &str) -> Proxies {
     let services = state.picture.destinations.iter().filter(|d| d.resource().display_name() == name);
     let members: Vec<_> = services.flat_map(|service| service.members()).collect();
-    let is_member = |proxy: &&Arc<Parsed<Dataplane>>| {
+    let is_member = |proxy: &&Arc<ParsedResource<Dataplane>>| {
         let mut members = members.iter();
         members.any(|service| is_behind(&service.resource, &service.spec.selector, &proxy.resource))
     };
     state.proxies.iter().filter(is_member).cloned().collect()
 }
 
-fn missing(state: &MeshState<'_>, name: &str) -> Finding {
+fn missing(state: &MeshState<'_>, name: &str) -> CallFinding {
     let resources = || state.proxies.iter().map(|proxy| &proxy.resource);
     let workloads = resources().map(|proxy| proxy.reported_workload());
     let mut known: Vec<&str> = workloads.chain(resources().map(|proxy| proxy.display_name())).collect();
@@ -120,8 +121,8 @@ fn missing(state: &MeshState<'_>, name: &str) -> Finding {
         None if known.is_empty() => "No proxy of this mesh is known here; `ursactl events --warnings` says if one was refused".to_owned(),
         None => format!("There are {}; `ursactl proxies` lists all", listed(known.into_iter())),
     };
-    Finding::failed(
-        Step::Caller,
+    CallFinding::failed(
+        CallStep::Caller,
         format!("There is no proxy, workload or service {name:?} in mesh {}", state.mesh),
         advice,
     )

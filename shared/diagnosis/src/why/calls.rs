@@ -1,16 +1,16 @@
 //! Describes what a call meets on its way: the rollouts that affect it, and its caller's timeouts and connection limits.
 
 use ursa_model::{Kind, Kri};
-use ursa_policy::{Matched, defaults::CONNECTION_LIMIT};
-use ursa_rollout::{Active, Scope};
-use ursa_state::Catalog;
-use ursa_traffic::Edge;
+use ursa_policy::{ProxyPolicies, defaults::CONNECTION_LIMIT};
+use ursa_rollout::{ActiveRollout, RolloutScope};
+use ursa_state::ResourceCatalog;
+use ursa_traffic::TrafficEdge;
 
-use super::{CallEndpoints, Finding, Step};
+use super::{CallEndpoints, CallFinding, CallStep};
 use crate::{evidence, listed};
 
 /// Returns the advice for a finding about a running rollout: the commands that show its status and abort it.
-pub(crate) fn rollout_advice(rollout: &Active) -> String {
+pub(crate) fn rollout_advice(rollout: &ActiveRollout) -> String {
     let (name, mesh) = (rollout.resource.name(), rollout.resource.mesh());
     let effect = if rollout.spec.is_upgrade() {
         "stops it, but Pods and earlier waves keep the new version"
@@ -21,7 +21,7 @@ pub(crate) fn rollout_advice(rollout: &Active) -> String {
 }
 
 /// Describes what a rollout changes, and its progress.
-pub(crate) fn describe_rollout(rollout: &Active) -> String {
+pub(crate) fn describe_rollout(rollout: &ActiveRollout) -> String {
     let changes = listed(rollout.spec.changes.iter().map(|change| format!("{} {}", change.kind, change.name)));
     let changes = if rollout.spec.is_upgrade() {
         "the version of proxies"
@@ -37,24 +37,24 @@ pub(crate) fn describe_rollout(rollout: &Active) -> String {
 
 /// Returns a finding for each rollout whose changes already apply to the call. The other diagnosis steps evaluate the policies with these
 /// changes applied.
-pub(super) fn rollouts(catalog: &Catalog, ends: &CallEndpoints) -> Vec<Finding> {
-    let to_backend = |port: &Kri| Edge {
+pub(super) fn rollouts(catalog: &ResourceCatalog, ends: &CallEndpoints) -> Vec<CallFinding> {
+    let to_backend = |port: &Kri| TrafficEdge {
         to: evidence::callee(port.clone()),
         ..ends.edge.clone()
     };
     let edges = Vec::from_iter(ends.backends.iter().map(to_backend).chain([ends.edge.clone()]));
-    let of_mesh = Active::all(&catalog.durable).filter(|rollout| rollout.resource.mesh() == ends.edge.mesh);
+    let of_mesh = ActiveRollout::all(&catalog.durable).filter(|rollout| rollout.resource.mesh() == ends.edge.mesh);
     let reaching = of_mesh.filter(|rollout| {
-        let scope = Scope::of(rollout, catalog);
+        let scope = RolloutScope::of(rollout, catalog);
         edges.iter().any(|edge| scope.has_changes(edge))
     });
-    let finding = |rollout: Active| Finding::warning(Step::Rollout, describe_rollout(&rollout), rollout_advice(&rollout));
+    let finding = |rollout: ActiveRollout| CallFinding::warning(CallStep::Rollout, describe_rollout(&rollout), rollout_advice(&rollout));
     reaching.map(finding).collect()
 }
 
 /// Names a caller's MeshCircuitBreakers for a port and their limits, as in `MeshCircuitBreaker tight sets maxRequests 2`.
 /// It omits the lifted limits of a new mesh.
-pub(crate) fn limits(matched: &Matched, port: &Kri) -> String {
+pub(crate) fn limits(matched: &ProxyPolicies, port: &Kri) -> String {
     let rule = matched.outbound.get(&Kind::MeshCircuitBreaker).and_then(|rules| rules.get(port));
     let Some((rule, limits)) = rule.and_then(|rule| Some((rule, rule.conf.get("connectionLimits")?.as_object()?))) else {
         return String::new();
@@ -71,7 +71,7 @@ pub(crate) fn limits(matched: &Matched, port: &Kri) -> String {
 }
 
 /// Names a caller's MeshTimeouts for a port and their values, as in `MeshTimeout slow sets requestTimeout 2s`.
-pub(super) fn timeouts(matched: &Matched, port: &Kri) -> String {
+pub(super) fn timeouts(matched: &ProxyPolicies, port: &Kri) -> String {
     let Some(rule) = matched.outbound.get(&Kind::MeshTimeout).and_then(|rules| rules.get(port)) else {
         return String::new();
     };

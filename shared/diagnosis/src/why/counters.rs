@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use ursa_traffic::{Counts, Reason};
+use ursa_traffic::{CallCounts, Reason};
 
-use super::{CallEndpoints, CalledEnd, Finding, Step};
+use super::{CallEndpoints, CallFinding, CallStep, ReceivingProxy};
 use crate::{evidence, listed};
 
 mod limits;
@@ -98,17 +98,17 @@ struct Statistic {
 
 /// The counters of one Envoy that are not 0, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reading(BTreeMap<String, u64>);
+pub struct EnvoyCounters(BTreeMap<String, u64>);
 
 /// The counters of one side's Envoy, or the reason why there are none.
-pub type Answered = Result<Reading, String>;
+pub type EnvoyCountersResult = Result<EnvoyCounters, String>;
 
-impl Reading {
+impl EnvoyCounters {
     /// Parses Envoy's response to `/stats?format=json`.
     ///
     /// # Errors
     /// The response is not valid.
-    pub fn parse(answer: &[u8]) -> Answered {
+    pub fn parse(answer: &[u8]) -> EnvoyCountersResult {
         let all: Statistics = serde_json::from_slice(answer).map_err(|_| "its Envoy did not return valid statistics".to_owned())?;
         let counted = all.stats.into_iter().filter_map(|one| Some((one.name, one.value.as_u64()?)));
         Ok(Self(counted.filter(|(_, value)| *value > 0).collect()))
@@ -161,8 +161,14 @@ impl Reading {
 
 /// Turns the counters of both sides into findings. `caller` has the caller's totals, and `minute` its calls of the last minute. `called` has
 /// the growth of the called proxy's counters between two readings, and is `None` if that proxy is not known.
-pub fn refusals(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
-    let unknown = |proxy: &str, why: &str| Finding::unchecked(Step::Refusals, format!("It is not known what {proxy} refused: {why}"), "");
+pub fn refusals(
+    ends: &CallEndpoints,
+    minute: &CallCounts,
+    caller: &EnvoyCountersResult,
+    called: Option<&EnvoyCountersResult>,
+) -> Vec<CallFinding> {
+    let unknown =
+        |proxy: &str, why: &str| CallFinding::unchecked(CallStep::Refusals, format!("It is not known what {proxy} refused: {why}"), "");
     let mut found = Vec::new();
     match (ends.called.as_ref(), called) {
         (Some(end), Some(Ok(growth))) => found.extend(invalid_responses(end, growth, minute).into_iter().chain(of_called(end, growth))),
@@ -180,7 +186,7 @@ pub fn refusals(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called
                 .sum();
             let count = Some(total.min(growth_limit(counter, minute))).filter(|count| *count > 0)?;
             let message = format!("In the last minute, {name} has counted {what}: up to {count}");
-            Some(Finding::warning(Step::Refusals, message, *advice))
+            Some(CallFinding::warning(CallStep::Refusals, message, *advice))
         })),
     }
     found.extend(caller.iter().flat_map(|totals| limits::of_caller(ends, minute, totals)));
@@ -188,7 +194,7 @@ pub fn refusals(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called
 }
 
 /// Returns by how much one of the caller's counters can have grown, according to its reports of the last minute.
-fn growth_limit(counter: &str, minute: &Counts) -> u64 {
+fn growth_limit(counter: &str, minute: &CallCounts) -> u64 {
     match counter {
         "upstream_cx_none_healthy" => minute.no_endpoint,
         "upstream_rq_timeout" => minute.timeouts,
@@ -198,7 +204,7 @@ fn growth_limit(counter: &str, minute: &Counts) -> u64 {
 }
 
 /// Says that the called sidecar refuses its application's responses, if the caller's calls of the last `minute` confirm it.
-fn invalid_responses(end: &CalledEnd, reading: &Reading, minute: &Counts) -> Option<Finding> {
+fn invalid_responses(end: &ReceivingProxy, reading: &EnvoyCounters, minute: &CallCounts) -> Option<CallFinding> {
     let total = reading.get(&format!("cluster.{}{INVALID_RESPONSES}", end.inbound));
     let count = Some(total.min(minute.calls_with(|reason| reason == Reason::Status(502)))).filter(|count| *count > 0)?;
     let name = end.proxy.display_name();
@@ -206,10 +212,10 @@ fn invalid_responses(end: &CalledEnd, reading: &Reading, minute: &Counts) -> Opt
         format!("The sidecar of {name} answered 502 because its application sent invalid HTTP: up to {count} times in the last minute");
     let advice = "The application's log may show success. Call it directly with `curl -i`, and look for `Transfer-Encoding` twice or in a 204, \
                   or for more than 60 KiB of headers. Or give the port the protocol `tcp`";
-    Some(Finding::warning(Step::Refusals, message, advice))
+    Some(CallFinding::warning(CallStep::Refusals, message, advice))
 }
 
-fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
+fn of_called(end: &ReceivingProxy, growth: &EnvoyCounters) -> Vec<CallFinding> {
     let name = end.proxy.display_name();
     let services = listed(
         end.authorizers
@@ -220,16 +226,16 @@ fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
         let message = format!("The authorization service {services} does not answer {name}, so requests get 503");
         let advice = "Read the log of the authorization service, and see that it listens at its port";
         match growth.at_inbound(&end.inbound, "ext_authz.ok") {
-            0 => Finding::failed(Step::Authorization, message, advice),
-            _ => Finding::may_fail(Step::Authorization, message, advice),
+            0 => CallFinding::failed(CallStep::Authorization, message, advice),
+            _ => CallFinding::may_fail(CallStep::Authorization, message, advice),
         }
     });
     let grown = AT_CALLED
         .iter()
         .filter(|(counter, ..)| growth.at_inbound(&end.inbound, counter) > 0);
     let finding = |(_, what, advice): &Counter| {
-        Finding::warning(
-            Step::Refusals,
+        CallFinding::warning(
+            CallStep::Refusals,
             format!("Right now, {name} is counting {what}"),
             advice.replace("NAME", name),
         )

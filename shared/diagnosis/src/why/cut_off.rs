@@ -4,10 +4,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{Resource, Timestamp, kind::dataplane::Dataplane};
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     mesh::{MeshState, Security, listed},
 };
 use crate::evidence;
@@ -27,7 +27,12 @@ fn deny_command(proxy: &Resource) -> String {
 
 /// Returns the finding for a caller that is not connected, but whose certificate may still be valid. `message` says what has happened.
 /// Returns `None` if the caller has no such certificate.
-pub(super) fn may_still_call(state: &MeshState<'_>, proxy: &Arc<Parsed<Dataplane>>, message: &str, advice: &str) -> Option<Finding> {
+pub(super) fn may_still_call(
+    state: &MeshState<'_>,
+    proxy: &Arc<ParsedResource<Dataplane>>,
+    message: &str,
+    advice: &str,
+) -> Option<CallFinding> {
     let lost = state.lost_at(&proxy.resource);
     let expiry = lost.map_or_else(|| state.certificate_expiry(&proxy.resource), |lost| state.latest_expiry(lost));
     let until = match (state.security(proxy), expiry) {
@@ -39,8 +44,8 @@ pub(super) fn may_still_call(state: &MeshState<'_>, proxy: &Arc<Parsed<Dataplane
         }
         _ => return None,
     };
-    Some(Finding::unknown(
-        Step::Caller,
+    Some(CallFinding::unknown(
+        CallStep::Caller,
         format!("{message}. If its sidecar still runs, it can make calls{until}"),
         format!("{advice}. To stop its calls, run {}", deny_command(&proxy.resource)),
     ))

@@ -7,17 +7,17 @@ use ursa_model::{
     Kind,
     duration::GoDuration,
     kind::{
-        caller::{Match, SniMatch, SniMatchType, SpiffeIdMatch, SpiffeIdMatchType},
-        mesh_fault_injection::{self, Fault},
-        mesh_global_rate_limit::{self, Mode},
+        caller::{CallerMatch, SniMatch, SniMatchType, SpiffeIdMatch, SpiffeIdMatchType},
+        mesh_fault_injection::{self, HttpFaultConf},
+        mesh_global_rate_limit::{self, RateLimitMode},
         mesh_http_route::IntOrString,
-        mesh_rate_limit::{self, Rate},
+        mesh_rate_limit::{self, RatePerInterval},
     },
 };
-use ursa_policy::{Conf, InboundRules};
+use ursa_policy::{InboundRules, TypedPolicyConf};
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     branches::{self, MAX_BRANCHES, Trail},
     called::{ServingProxy, Target},
     follow::Call,
@@ -32,7 +32,7 @@ const ALL: i64 = 100_000_000;
 const TOO_MANY_REQUESTS: u32 = 429;
 
 /// Returns the findings for the first [`MAX_BRANCHES`] proxies that receive the call.
-pub(super) fn check(call: &Call<'_>, target: &Target<'_>, served: &[ServingProxy], request: &Request) -> Vec<Finding> {
+pub(super) fn check(call: &Call<'_>, target: &Target<'_>, served: &[ServingProxy], request: &Request) -> Vec<CallFinding> {
     let branch = |served: &ServingProxy| {
         let trail = Trail {
             findings: at(call, target, served, request),
@@ -40,10 +40,10 @@ pub(super) fn check(call: &Call<'_>, target: &Target<'_>, served: &[ServingProxy
         };
         (format!("Calls to {}", served.proxy.resource.display_name()), trail)
     };
-    branches::join(Step::Limits, served.iter().take(MAX_BRANCHES).map(branch)).findings
+    branches::join(CallStep::Limits, served.iter().take(MAX_BRANCHES).map(branch)).findings
 }
 
-fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Request) -> Vec<Finding> {
+fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Request) -> Vec<CallFinding> {
     let matched = call.state.matched(&served.proxy);
     let rules = |kind: Kind| -> Arc<InboundRules> {
         let rules = matched.inbound.get(&served.section).and_then(|kinds| kinds.get(&kind));
@@ -55,7 +55,7 @@ fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Req
         }
     };
     let caller = match (call.state.security(call.caller), call.state.security(&served.proxy)) {
-        (Security::Certificate(value), Security::Certificate(_)) => Match {
+        (Security::Certificate(value), Security::Certificate(_)) => CallerMatch {
             spiffe_id: Some(SpiffeIdMatch {
                 kind: SpiffeIdMatchType::Exact,
                 value,
@@ -65,18 +65,18 @@ fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Req
                 value: target.sni.clone(),
             }),
         },
-        _ => Match {
+        _ => CallerMatch {
             spiffe_id: None,
             sni: None,
         },
     };
     let mut findings = Vec::new();
     let local = rules(Kind::MeshRateLimit);
-    let anybody = Match {
+    let anybody = CallerMatch {
         spiffe_id: None,
         sni: None,
     };
-    if let Some((policy, conf)) = applying::<mesh_rate_limit::Conf>(&local, &anybody, "/local/tcp") {
+    if let Some((policy, conf)) = applying::<mesh_rate_limit::RateLimitConf>(&local, &anybody, "/local/tcp") {
         let tcp = conf.local.and_then(|local| local.tcp).filter(|tcp| tcp.disabled != Some(true));
         let finding = |rate| {
             limit(
@@ -91,15 +91,16 @@ fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Req
     if !guards::is_http_at(target, served) {
         return findings;
     }
-    if let Some((policy, conf)) = applying::<mesh_rate_limit::Conf>(&local, &caller, "/local/http")
+    if let Some((policy, conf)) = applying::<mesh_rate_limit::RateLimitConf>(&local, &caller, "/local/http")
         && let Some(http) = conf.local.and_then(|local| local.http).filter(|http| http.disabled != Some(true))
     {
         let status = http.on_rate_limit.and_then(|answer| answer.status).unwrap_or(TOO_MANY_REQUESTS);
         let effect = format!("requests at each proxy, and answers the others with status {status}");
         findings.extend(http.request_rate.map(|rate| limit(Kind::MeshRateLimit, &policy, rate, &effect)));
     }
-    if let Some((policy, conf)) = applying::<mesh_global_rate_limit::Conf>(&rules(Kind::MeshGlobalRateLimit), &caller, "/http")
-        && conf.mode != Some(Mode::Shadow)
+    if let Some((policy, conf)) =
+        applying::<mesh_global_rate_limit::GlobalRateLimitConf>(&rules(Kind::MeshGlobalRateLimit), &caller, "/http")
+        && conf.mode != Some(RateLimitMode::Shadow)
     {
         let rate = conf
             .http
@@ -108,7 +109,7 @@ fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Req
         let effect = format!("requests in all zones together, and answers the others with status {TOO_MANY_REQUESTS}");
         findings.extend(rate.map(|rate| limit(Kind::MeshGlobalRateLimit, &policy, rate, &effect)));
     }
-    if let Some((policy, conf)) = applying::<mesh_fault_injection::Conf>(&rules(Kind::MeshFaultInjection), &caller, "/http") {
+    if let Some((policy, conf)) = applying::<mesh_fault_injection::FaultInjectionConf>(&rules(Kind::MeshFaultInjection), &caller, "/http") {
         let faults = conf.http.iter().flatten().take(mesh_fault_injection::MAX_FAULTS);
         // The faults act one after the other, so a later one gets only the requests that an earlier one has not answered.
         let mut requests = "every request";
@@ -123,19 +124,19 @@ fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Req
 }
 
 /// Returns the merged configuration for a caller, and the name of the policy that sets the field at `pointer`.
-fn applying<C: Conf + DeserializeOwned>(rules: &InboundRules, caller: &Match, pointer: &str) -> Option<(String, C)> {
+fn applying<C: TypedPolicyConf + DeserializeOwned>(rules: &InboundRules, caller: &CallerMatch, pointer: &str) -> Option<(String, C)> {
     let (named, sets) = (rules.of_callers(), |conf: &serde_json::Value| conf.pointer(pointer).is_some());
     let source = named.source(caller, sets).or_else(|| rules.source(sets))?;
     Some((source.policy.name.clone(), named.get(caller).or_else(|| rules.for_all())?))
 }
 
-fn limit(kind: Kind, policy: &str, rate: Rate, effect: &str) -> Finding {
+fn limit(kind: Kind, policy: &str, rate: RatePerInterval, effect: &str) -> CallFinding {
     let message = format!("Every {}, {kind} {policy} allows {} {effect}", rate.interval, rate.num);
-    Finding::may_fail(Step::Limits, message, "If calls are refused, raise the limit")
+    CallFinding::may_fail(CallStep::Limits, message, "If calls are refused, raise the limit")
 }
 
 /// Returns the findings for one fault. `all` names the requests that reach it.
-fn injected(policy: &str, fault: &Fault, request: &Request, all: &str) -> Vec<Finding> {
+fn injected(policy: &str, fault: &HttpFaultConf, request: &Request, all: &str) -> Vec<CallFinding> {
     let advice = format!("If the test is over, delete it: `ursactl delete meshfaultinjection {policy}`");
     let finding = |percentage: &IntOrString, verb: &str, rest: String, is_error: bool| {
         let share = percentage.millionths().filter(|share| *share > 0)?;
@@ -146,14 +147,14 @@ fn injected(policy: &str, fault: &Fault, request: &Request, all: &str) -> Vec<Fi
         };
         let message = format!("MeshFaultInjection {policy} {verb} {requests} {rest}");
         Some(match is_error {
-            true if share >= ALL => Finding::failed(Step::Limits, message, &advice),
-            true => Finding::may_fail(Step::Limits, message, &advice),
-            false => Finding::warning(Step::Limits, message, &advice),
+            true if share >= ALL => CallFinding::failed(CallStep::Limits, message, &advice),
+            true => CallFinding::may_fail(CallStep::Limits, message, &advice),
+            false => CallFinding::warning(CallStep::Limits, message, &advice),
         })
     };
     let abort = fault.abort.as_ref().and_then(|abort| {
         let status = abort.http_status;
-        Some(Finding {
+        Some(CallFinding {
             is_retried: status >= 500,
             decides: true,
             ..finding(&abort.percentage, "answers", format!("with status {status}"), status >= 400)?

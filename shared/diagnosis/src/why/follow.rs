@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use ursa_model::kind::dataplane::Dataplane;
-use ursa_policy::{Backend, Parsed};
+use ursa_policy::{DestinationPort, ParsedResource};
 
 use super::{
-    CalledEnd, Finding, Step, ZoneReports, authorizers, behind,
+    CallFinding, CallStep, ReceivingProxy, ZoneReports, authorizers, behind,
     branches::{self, MAX_BRANCHES, Trail},
     call_path,
     called::{self, Target},
@@ -16,21 +16,26 @@ use super::{
     request::Request,
     zones,
 };
-use crate::{Verdict, hazards::Survey};
+use crate::{CheckStatus, hazards::MeshCheckCache};
 
 /// The calls of one proxy.
 #[derive(Clone, Copy)]
 pub(super) struct Call<'a> {
     pub(super) state: &'a MeshState<'a>,
-    pub(super) survey: &'a Survey,
+    pub(super) survey: &'a MeshCheckCache,
     pub(super) reports: &'a ZoneReports,
-    pub(super) caller: &'a Arc<Parsed<Dataplane>>,
+    pub(super) caller: &'a Arc<ParsedResource<Dataplane>>,
     /// Whether the proxy itself makes the call, to ask an authorization service. That service's own authorizers are not followed.
     pub(super) is_check: bool,
 }
 
 /// Follows a call without a path to one port, by the catalog alone.
-pub(super) fn trace(state: &MeshState<'_>, survey: &Survey, caller: &Arc<Parsed<Dataplane>>, port: &Backend<'_>) -> Trail {
+pub(super) fn trace(
+    state: &MeshState<'_>,
+    survey: &MeshCheckCache,
+    caller: &Arc<ParsedResource<Dataplane>>,
+    port: &DestinationPort<'_>,
+) -> Trail {
     let call = Call {
         state,
         survey,
@@ -42,7 +47,7 @@ pub(super) fn trace(state: &MeshState<'_>, survey: &Survey, caller: &Arc<Parsed<
 }
 
 /// Whether the permissions let all requests of an edge in, or none. `None` if that depends on the request, or is not known.
-pub(crate) fn is_let_in(state: &MeshState<'_>, survey: &Survey, edge: &ursa_traffic::Edge) -> Option<bool> {
+pub(crate) fn is_let_in(state: &MeshState<'_>, survey: &MeshCheckCache, edge: &ursa_traffic::TrafficEdge) -> Option<bool> {
     if edge.from.is_outside() {
         return permission::lets_outside_in(state, &edge.to).then_some(true);
     }
@@ -57,24 +62,24 @@ pub(crate) fn is_let_in(state: &MeshState<'_>, survey: &Survey, edge: &ursa_traf
     // A gateway has guards of its own.
     let (caller, port) = state.ends_of(edge).filter(|(caller, _)| state.matched(caller).gateway.is_none())?;
     let mut findings = trace(state, survey, caller, &port).findings;
-    findings.retain(|finding| matches!(finding.step, Step::Zone | Step::Permission | Step::Configuration));
-    match findings.iter().find(|finding| finding.step == Step::Permission)?.has_failed() {
+    findings.retain(|finding| matches!(finding.step, CallStep::Zone | CallStep::Permission | CallStep::Configuration));
+    match findings.iter().find(|finding| finding.step == CallStep::Permission)?.has_failed() {
         true => Some(false),
-        false => findings.iter().all(|finding| finding.verdict == Verdict::Ok).then_some(true),
+        false => findings.iter().all(|finding| finding.verdict == CheckStatus::Ok).then_some(true),
     }
 }
 
 impl Call<'_> {
     /// Follows the call to one port of a destination.
-    pub(super) fn reach(&self, backend: &Backend<'_>, request: &Request) -> Trail {
+    pub(super) fn reach(&self, backend: &DestinationPort<'_>, request: &Request) -> Trail {
         let choice = zones::choose(self, backend);
         let branch = |target: &Target<'_>| (format!("Calls to zone {}", target.zone), self.visit(target, request));
-        let mut trail = branches::join(Step::Zone, choice.serving.iter().map(branch));
+        let mut trail = branches::join(CallStep::Zone, choice.serving.iter().map(branch));
         let is_retried = trail.has_failed() && trail.findings.iter().all(|finding| !finding.has_failed() || finding.is_retried);
         let mut others = choice.standby.iter().filter(|_| is_retried).take(MAX_BRANCHES);
         if let Some(other) = others.find(|target| !self.visit(target, request).has_failed()) {
             for finding in trail.findings.iter_mut().filter(|finding| finding.has_failed()) {
-                (finding.verdict, finding.decides) = (Verdict::Warning, true);
+                (finding.verdict, finding.decides) = (CheckStatus::Warning, true);
                 finding.message += &format!("; a retry may succeed in zone {}", other.zone);
             }
         }
@@ -89,7 +94,7 @@ impl Call<'_> {
     }
 
     /// Checks the called side. `findings` has the steps before it.
-    pub(super) fn arrive(&self, target: &Target<'_>, request: &Request, mut findings: Vec<Finding>) -> Trail {
+    pub(super) fn arrive(&self, target: &Target<'_>, request: &Request, mut findings: Vec<CallFinding>) -> Trail {
         let state = self.state;
         let (served, of_proxies) = called::proxies(state, target);
         findings.extend(of_proxies);
@@ -107,7 +112,7 @@ impl Call<'_> {
         findings.extend(obstacles.into_iter().map(|(_, obstacle)| obstacle.finding));
         findings.extend(faults::check(self, target, &served, request));
         behind::of_target(state, self.reports, target, &served, &mut findings);
-        let called = first.map(|first| CalledEnd {
+        let called = first.map(|first| ReceivingProxy {
             proxy: first.proxy.resource.clone(),
             inbound: first.statistics.clone(),
             authorizers: asked.into_iter().filter(|one| !one.fails_open).map(|one| one.port).collect(),

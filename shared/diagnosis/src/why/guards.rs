@@ -2,14 +2,14 @@
 
 use ursa_model::{
     Kind,
-    kind::{common::selected, mesh_jwt, mesh_traffic_permission::RuleConf},
+    kind::{common::selected, mesh_jwt, mesh_traffic_permission::PermissionConf},
 };
-use ursa_policy::{Matched, policy::GUARD_KINDS};
+use ursa_policy::{ProxyPolicies, policy::GUARD_KINDS};
 
 use super::called::{ServingProxy, Target};
 use crate::{
-    Finding, Verdict,
-    hazards::{Authorization, Denials, Entrance, Outcome, Port, Survey, checks_tokens, is_http},
+    CheckFinding, CheckStatus,
+    hazards::{Authorization, Denials, Entrance, MeshCheckCache, Outcome, Port, checks_tokens, is_http},
 };
 
 /// The effect of one port's guards on a call.
@@ -18,9 +18,9 @@ pub(super) struct Guards {
     /// Whether the proxy handles the port as HTTP.
     pub(super) is_http: bool,
     /// Why a guard refuses every call.
-    pub(super) refusal: Option<Finding>,
+    pub(super) refusal: Option<CheckFinding>,
     /// Why a guard lets calls pass without checking them.
-    pub(super) gap: Option<Finding>,
+    pub(super) gap: Option<CheckFinding>,
     /// One sentence for each MeshJWT and authorization service that decides about the requests.
     pub(super) deciders: Vec<String>,
 }
@@ -46,7 +46,7 @@ pub(super) fn is_http_at(target: &Target<'_>, served: &ServingProxy) -> bool {
 
 /// Evaluates the guards of the port that receives a call. `matched` holds the policies of the port's proxy. `void` names the policies
 /// whose external authorization lets every request pass.
-pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served: &ServingProxy, void: &[String]) -> Guards {
+pub(super) fn of(survey: &MeshCheckCache, matched: &ProxyPolicies, target: &Target<'_>, served: &ServingProxy, void: &[String]) -> Guards {
     let (proxy, port, is_http) = (&*served.proxy, port(target, served), is_http_at(target, served));
     let checks = authorizations(survey, matched, &port);
     let mut guards = Guards {
@@ -66,11 +66,15 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
             policy.name,
             port.title(survey)
         );
-        guards.refusal = Some(Finding::new(Verdict::Failed, message, "Apply the policy again, or delete it"));
+        guards.refusal = Some(CheckFinding::new(
+            CheckStatus::Failed,
+            message,
+            "Apply the policy again, or delete it",
+        ));
         return guards;
     }
     if !is_http {
-        let jwt = rules(Kind::MeshJWT).filter(|rules| rules.for_all::<mesh_jwt::Conf>().is_some_and(|conf| checks_tokens(&conf)));
+        let jwt = rules(Kind::MeshJWT).filter(|rules| rules.for_all::<mesh_jwt::JwtConf>().is_some_and(|conf| checks_tokens(&conf)));
         let jwt = jwt
             .and_then(|rules| rules.iter().last())
             .map(|rule| format!("MeshJWT {}", rule.origin.policy.name));
@@ -88,7 +92,7 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
         }
         return guards;
     }
-    let jwt = rules(Kind::MeshJWT).filter(|rules| rules.for_all::<mesh_jwt::Conf>().is_some_and(|conf| checks_tokens(&conf)));
+    let jwt = rules(Kind::MeshJWT).filter(|rules| rules.for_all::<mesh_jwt::JwtConf>().is_some_and(|conf| checks_tokens(&conf)));
     let jwt = jwt.and_then(|rules| rules.iter().last()).map(|rule| &rule.origin.policy.name);
     guards
         .deciders
@@ -113,7 +117,7 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
 }
 
 /// Returns the external authorizations that apply to a port.
-pub(super) fn authorizations(survey: &Survey, matched: &Matched, port: &Port<'_>) -> Vec<Authorization> {
+pub(super) fn authorizations(survey: &MeshCheckCache, matched: &ProxyPolicies, port: &Port<'_>) -> Vec<Authorization> {
     let rules = matched
         .inbound
         .get(&port.section)
@@ -121,7 +125,7 @@ pub(super) fn authorizations(survey: &Survey, matched: &Matched, port: &Port<'_>
     let all = rules.into_iter().flat_map(|rules| rules.iter()).filter_map(|rule| {
         Some(Authorization {
             title: format!("MeshTrafficPermission {}", rule.origin.policy.name),
-            auth: rule.conf::<RuleConf>()?.external_auth?,
+            auth: rule.conf::<PermissionConf>()?.external_auth?,
             namespace: rule.origin.policy.namespace.clone(),
             gateway: None,
         })

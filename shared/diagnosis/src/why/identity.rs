@@ -11,10 +11,10 @@ use ursa_model::{
         mesh_trust::MeshTrust,
     },
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     called::Target,
     mesh::{MeshState, Security, listed},
     permission::{MAX_PROXIES, takes_plain_text},
@@ -23,20 +23,20 @@ use super::{
 const NO_IDENTITY: &str =
     "Make a MeshIdentity that selects it. From then on every proxy that it selects lets in only whom a MeshTrafficPermission names";
 
-pub(super) fn of_caller(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>) -> Finding {
+pub(super) fn of_caller(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, target: &Target<'_>) -> CallFinding {
     let (name, title) = (caller.resource.display_name(), &target.title);
     let is_certified =
-        |proxy: &Parsed<Dataplane>| matches!(state.security(proxy), Security::Certificate(_)) && !takes_plain_text(state, proxy);
+        |proxy: &ParsedResource<Dataplane>| matches!(state.security(proxy), Security::Certificate(_)) && !takes_plain_text(state, proxy);
     let asks = target.is_other_zone || target.is_outside() || target.proxies.iter().take(MAX_PROXIES).any(|proxy| is_certified(proxy));
     match state.security(caller) {
         Security::None if asks => {
             let message = format!("{name} has no identity, and {title} takes only callers that have one");
-            Finding {
+            CallFinding {
                 example: Some(an_identity(state)),
-                ..Finding::failed(Step::Identity, message, NO_IDENTITY)
+                ..CallFinding::failed(CallStep::Identity, message, NO_IDENTITY)
             }
         }
-        Security::None => Finding::ok(Step::Identity, "Neither side has a certificate: the call is in plain text"),
+        Security::None => CallFinding::ok(CallStep::Identity, "Neither side has a certificate: the call is in plain text"),
         Security::Missing(why) => {
             let message = format!("{name} cannot prove who it is: {why}");
             let advice = format!(
@@ -44,22 +44,22 @@ pub(super) fn of_caller(state: &MeshState<'_>, caller: &Parsed<Dataplane>, targe
                 state.zone(&caller.resource)
             );
             match asks {
-                true => Finding::failed(Step::Identity, message, advice),
-                false => Finding::warning(Step::Identity, message + "; the call is in plain text", advice),
+                true => CallFinding::failed(CallStep::Identity, message, advice),
+                false => CallFinding::warning(CallStep::Identity, message + "; the call is in plain text", advice),
             }
         }
         Security::Certificate(id) => certified(state, &id, caller, target, asks),
     }
 }
 
-fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target: &Target<'_>, asks: bool) -> Finding {
+fn certified(state: &MeshState<'_>, id: &str, caller: &ParsedResource<Dataplane>, target: &Target<'_>, asks: bool) -> CallFinding {
     let (name, title) = (caller.resource.display_name(), &target.title);
-    let ok = || Finding::ok(Step::Identity, format!("{name} is {id}"));
+    let ok = || CallFinding::ok(CallStep::Identity, format!("{name} is {id}"));
     if !asks || target.is_outside() {
         return ok();
     }
     // A service in the same zone is called with TLS only once all its proxies have an identity.
-    let is_half = |(service, _): (&Parsed<_>, _)| {
+    let is_half = |(service, _): (&ParsedResource<_>, _)| {
         let status: MeshServiceStatus = service.resource.status().unwrap_or_default();
         status.tls.status == Some(TlsReadiness::NotReady)
     };
@@ -67,14 +67,14 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target
         let message =
             format!("Not every proxy of {title} has a certificate yet, so it is called in plain text, which those that have one refuse");
         let advice = "Let one MeshIdentity select all of its proxies; `ursactl get meshidentities` says whether it is ready";
-        return Finding::failed(Step::Identity, message, advice);
+        return CallFinding::failed(CallStep::Identity, message, advice);
     }
     let ids = target.backend.destination.spiffe_ids();
     if ids.is_empty() {
         let message = format!("{title} has no identity, which calls from another zone require");
-        return Finding {
+        return CallFinding {
             example: Some(an_identity(state)),
-            ..Finding::failed(Step::Identity, message, NO_IDENTITY)
+            ..CallFinding::failed(CallStep::Identity, message, NO_IDENTITY)
         };
     }
     let trusts = state.catalog.list_in(Kind::MeshTrust, state.mesh);
@@ -93,8 +93,8 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target
             "There is no MeshTrust for the trust domain {}, so its certificates are not trusted",
             listed(missing.into_iter())
         );
-        return Finding::failed(
-            Step::Identity,
+        return CallFinding::failed(
+            CallStep::Identity,
             message,
             "Its zone makes one with its MeshIdentity, or make it yourself",
         );

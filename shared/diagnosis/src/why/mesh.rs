@@ -16,14 +16,14 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Backend, Matched, Parsed, identity};
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Edge};
+use ursa_policy::{DestinationPort, ParsedResource, ProxyPolicies, identity};
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{CalledServicePort, TrafficEdge};
 
 pub(super) use crate::listed;
 use crate::{
     LostProxy, evidence, health,
-    inspect::{self, MeshPicture},
+    inspect::{self, InspectedMesh},
 };
 
 /// Whether a proxy is connected to the control plane of its zone.
@@ -51,32 +51,32 @@ pub(super) enum Security {
 
 /// The resources, policies and proxies of one mesh.
 pub struct MeshState<'a> {
-    pub(crate) catalog: &'a Catalog,
+    pub(crate) catalog: &'a ResourceCatalog,
     pub(crate) mesh: &'a str,
     here: Option<&'a str>,
     pub(super) now: Timestamp,
-    pub(crate) picture: MeshPicture,
-    pub(crate) proxies: Vec<Arc<Parsed<Dataplane>>>,
+    pub(crate) picture: InspectedMesh,
+    pub(crate) proxies: Vec<Arc<ParsedResource<Dataplane>>>,
     /// The proxies that have lost their Dataplane but may still run, each with the time of that loss.
-    pub(super) lost: Vec<(Arc<Parsed<Dataplane>>, Timestamp)>,
-    identities: Vec<Arc<Parsed<MeshIdentity>>>,
+    pub(super) lost: Vec<(Arc<ParsedResource<Dataplane>>, Timestamp)>,
+    identities: Vec<Arc<ParsedResource<MeshIdentity>>>,
     /// A cache of the merged policies, by the name of the proxy.
-    matched: Mutex<BTreeMap<String, Arc<Matched>>>,
+    matched: Mutex<BTreeMap<String, Arc<ProxyPolicies>>>,
 }
 
 impl<'a> MeshState<'a> {
     /// Reads a mesh from the catalog. `here` is the zone of this control plane.
-    pub fn new(catalog: &'a Catalog, mesh: &'a str, here: Option<&'a str>, now: Timestamp) -> Self {
+    pub fn new(catalog: &'a ResourceCatalog, mesh: &'a str, here: Option<&'a str>, now: Timestamp) -> Self {
         let identities = catalog.list_in(Kind::MeshIdentity, mesh).into_iter();
         Self {
             catalog,
             mesh,
             here,
             now,
-            picture: MeshPicture::of(catalog, mesh),
+            picture: InspectedMesh::of(catalog, mesh),
             proxies: inspect::dataplanes(catalog, mesh),
             lost: Vec::new(),
-            identities: identities.filter_map(|r| Parsed::parse(r).ok()).map(Arc::new).collect(),
+            identities: identities.filter_map(|r| ParsedResource::parse(r).ok()).map(Arc::new).collect(),
             matched: Mutex::default(),
         }
     }
@@ -86,7 +86,7 @@ impl<'a> MeshState<'a> {
     pub fn with_lost(mut self, lost: &[LostProxy]) -> Self {
         let read = |one: &LostProxy| {
             Some((
-                Arc::new(Parsed::parse(one.dataplane()?).ok()?),
+                Arc::new(ParsedResource::parse(one.dataplane()?).ok()?),
                 Timestamp::parse_rfc3339(&one.time)?,
             ))
         };
@@ -115,22 +115,22 @@ impl<'a> MeshState<'a> {
     }
 
     /// Returns the merged policies of a proxy.
-    pub(crate) fn matched(&self, proxy: &Parsed<Dataplane>) -> Arc<Matched> {
+    pub(crate) fn matched(&self, proxy: &ParsedResource<Dataplane>) -> Arc<ProxyPolicies> {
         let mut known = self.matched.lock();
         let entry = known.entry(proxy.resource.name().to_owned());
         entry.or_insert_with(|| Arc::new(self.picture.matched(proxy))).clone()
     }
 
     /// Returns a proxy that makes the calls of an edge, and the port that it calls.
-    pub(crate) fn ends_of(&self, edge: &Edge) -> Option<(&Arc<Parsed<Dataplane>>, Backend<'_>)> {
+    pub(crate) fn ends_of(&self, edge: &TrafficEdge) -> Option<(&Arc<ParsedResource<Dataplane>>, DestinationPort<'_>)> {
         let caller = self.proxies.iter().find(|proxy| evidence::caller(&proxy.resource) == edge.from)?;
         Some((caller, self.port_of(&edge.to)?))
     }
 
     /// Returns the port that the traffic statistics call `callee`.
-    pub(crate) fn port_of(&self, callee: &Callee) -> Option<Backend<'_>> {
+    pub(crate) fn port_of(&self, callee: &CalledServicePort) -> Option<DestinationPort<'_>> {
         let named = self.picture.destinations.named(&callee.name).iter();
-        let mut ports = named.flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
+        let mut ports = named.flat_map(|destination| destination.ports().iter().map(move |port| DestinationPort { destination, port }));
         ports.find(|port| evidence::callee(port.kri()) == *callee)
     }
 
@@ -183,7 +183,7 @@ impl<'a> MeshState<'a> {
     /// Whether a MeshIdentity may have issued certificates in a zone. Normally the evidence is the identity's MeshTrust, which the zone
     /// creates before the first certificate. If the operator provides the trust or SPIRE is used, there is no such evidence and the result
     /// is `true`.
-    fn may_have_issued(&self, identity: &Parsed<MeshIdentity>, zone: &str) -> bool {
+    fn may_have_issued(&self, identity: &ParsedResource<MeshIdentity>, zone: &str) -> bool {
         let kri = identity.kri().to_string();
         let is_its_own = |trust: &Arc<Resource>| {
             let status: MeshTrustStatus = trust.status().unwrap_or_default();
@@ -196,7 +196,7 @@ impl<'a> MeshState<'a> {
 
     /// Returns the SPIFFE ID that a proxy with these labels gets in `zone`. While another MeshIdentity takes over, the ID of the proxy's
     /// present certificate is there too.
-    pub(super) fn spiffe_ids(&self, proxy: &Parsed<Dataplane>, zone: &str) -> BTreeSet<String> {
+    pub(super) fn spiffe_ids(&self, proxy: &ParsedResource<Dataplane>, zone: &str) -> BTreeSet<String> {
         let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
         let selecting = identity::selecting(of_zone, proxy);
         let issuer = selecting.first().filter(|issuer| issuer.spec.provider.is_some());
@@ -210,7 +210,7 @@ impl<'a> MeshState<'a> {
         ids
     }
 
-    pub(super) fn security(&self, proxy: &Parsed<Dataplane>) -> Security {
+    pub(super) fn security(&self, proxy: &ParsedResource<Dataplane>) -> Security {
         let zone = self.zone(&proxy.resource);
         // Skip identities that were created in other zones. A global control plane stores the identities of all zones.
         let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
@@ -218,7 +218,7 @@ impl<'a> MeshState<'a> {
         let Some(first) = selecting.first().copied().filter(|_| !super::without_sidecar::is_stand_in(proxy)) else {
             return Security::None;
         };
-        let named = |issuer: &Parsed<MeshIdentity>| match identity::spiffe_id(issuer, zone, proxy) {
+        let named = |issuer: &ParsedResource<MeshIdentity>| match identity::spiffe_id(issuer, zone, proxy) {
             Ok(id) => Security::Certificate(id),
             Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
         };

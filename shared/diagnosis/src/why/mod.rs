@@ -1,7 +1,7 @@
 //! Diagnoses a call from a proxy to a service. It says whether the call should work and, if not, at which step it fails and what to do.
 //!
-//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`] with one
-//! [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics.
+//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`CallExplanation`] with one
+//! [`CallFinding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics.
 //!
 //! The diagnosis follows the call, not its name: through the caller's routes, to each backend, to each zone that gets calls. The code that
 //! configures the proxies ([`ursa_policy`]) makes each of these decisions. A call does not work only if it fails on all of its branches.
@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::LagCause};
 use ursa_model::{Kri, Resource, Timestamp};
-use ursa_policy::Parsed;
-use ursa_questions::in_effect::{Lagging, ZoneProxies};
-use ursa_state::Catalog;
-use ursa_traffic::Edge;
+use ursa_policy::ParsedResource;
+use ursa_questions::in_effect::{LaggingProxy, ZonePropagation};
+use ursa_state::ResourceCatalog;
+use ursa_traffic::TrafficEdge;
 
-use crate::{LostProxy, Verdict, evidence, hazards::Survey};
+use crate::{CheckStatus, LostProxy, evidence, hazards::MeshCheckCache};
 
 mod answer;
 pub(crate) mod authorizers;
@@ -49,7 +49,7 @@ mod without_sidecar;
 mod zone_copies;
 mod zones;
 
-pub use answer::{Answer, Outcome};
+pub use answer::{CallPrognosis, ExplanationBody};
 pub use call_path::add_loading;
 pub(crate) use called::member_port;
 pub use cut_off::after_revocation;
@@ -62,8 +62,7 @@ pub use zone_copies::{add_zone_copies, zones_on_path};
 /// The steps of a call, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "CallStep")]
-pub enum Step {
+pub enum CallStep {
     /// The caller has a proxy that is connected.
     Caller,
     /// The name resolves to a service, and the service has the port.
@@ -105,10 +104,9 @@ pub enum Step {
 
 /// The result of one step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "CallFinding")]
-pub struct Finding {
-    pub step: Step,
-    pub verdict: Verdict,
+pub struct CallFinding {
+    pub step: CallStep,
+    pub verdict: CheckStatus,
     pub message: String,
     /// What to do; empty if nothing has to be done.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -133,8 +131,8 @@ pub struct Finding {
     is_only_disconnected: bool,
 }
 
-impl Finding {
-    pub(crate) fn new(step: Step, verdict: Verdict, message: impl Into<String>, advice: impl Into<String>) -> Self {
+impl CallFinding {
+    pub(crate) fn new(step: CallStep, verdict: CheckStatus, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             step,
             verdict,
@@ -142,31 +140,31 @@ impl Finding {
             advice: advice.into(),
             example: None,
             zones: Vec::new(),
-            decides: verdict == Verdict::Unknown,
+            decides: verdict == CheckStatus::Unknown,
             is_retried: false,
             is_by_name: false,
             is_only_disconnected: false,
         }
     }
 
-    pub(crate) fn ok(step: Step, message: impl Into<String>) -> Self {
-        Self::new(step, Verdict::Ok, message, "")
+    pub(crate) fn ok(step: CallStep, message: impl Into<String>) -> Self {
+        Self::new(step, CheckStatus::Ok, message, "")
     }
 
-    pub(crate) fn warning(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(step, Verdict::Warning, message, advice)
+    pub(crate) fn warning(step: CallStep, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(step, CheckStatus::Warning, message, advice)
     }
 
-    pub(crate) fn failed(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(step, Verdict::Failed, message, advice)
+    pub(crate) fn failed(step: CallStep, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(step, CheckStatus::Failed, message, advice)
     }
 
-    fn unknown(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(step, Verdict::Unknown, message, advice)
+    fn unknown(step: CallStep, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(step, CheckStatus::Unknown, message, advice)
     }
 
     /// Creates a warning that some of the calls fail.
-    pub(crate) fn may_fail(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn may_fail(step: CallStep, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             decides: true,
             ..Self::warning(step, message, advice)
@@ -174,7 +172,7 @@ impl Finding {
     }
 
     /// Creates an unknown result that the verdict does not depend on.
-    pub(crate) fn unchecked(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn unchecked(step: CallStep, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             decides: false,
             ..Self::unknown(step, message, advice)
@@ -182,7 +180,13 @@ impl Finding {
     }
 
     /// Creates the failure that none of `proxies` is connected.
-    fn disconnected(step: Step, message: String, advice: &str, state: &MeshState<'_>, proxies: &[Arc<Parsed<Dataplane>>]) -> Self {
+    fn disconnected(
+        step: CallStep,
+        message: String,
+        advice: &str,
+        state: &MeshState<'_>,
+        proxies: &[Arc<ParsedResource<Dataplane>>],
+    ) -> Self {
         Self {
             is_only_disconnected: proxies.iter().all(|proxy| state.has_left_long_ago(&proxy.resource)),
             ..Self::failed(step, message, advice)
@@ -190,7 +194,7 @@ impl Finding {
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.verdict == Verdict::Failed
+        self.verdict == CheckStatus::Failed
     }
 }
 
@@ -203,9 +207,9 @@ pub struct CallEndpoints {
     /// The ports to which the caller's routes send the call. Each is also the name of an Envoy cluster.
     pub backends: Vec<Kri>,
     /// The proxy that receives the call. `None` if this control plane cannot query that proxy.
-    pub called: Option<CalledEnd>,
+    pub called: Option<ReceivingProxy>,
     /// The caller-service pair under which traffic statistics list these calls.
-    pub edge: Edge,
+    pub edge: TrafficEdge,
     /// The caller's timeouts for these calls, in words. Empty if no MeshTimeout applies.
     pub timeouts: String,
     /// The caller's connection limits for these calls, in words. Empty if no MeshCircuitBreaker applies.
@@ -218,7 +222,7 @@ pub struct CallEndpoints {
 
 impl CallEndpoints {
     /// Whether the traffic statistics of `edge` count such calls. A call counts for the backend that its route chose.
-    pub(crate) fn includes(&self, edge: &Edge) -> bool {
+    pub(crate) fn includes(&self, edge: &TrafficEdge) -> bool {
         let is_backend = || self.backends.iter().any(|port| evidence::callee(port.clone()) == edge.to);
         let is_caller = edge.from == self.edge.from || (edge.from.is_outside() && self.edge.from.is_outside());
         edge.mesh == self.edge.mesh && is_caller && (edge.to == self.edge.to || is_backend())
@@ -227,7 +231,7 @@ impl CallEndpoints {
 
 /// A proxy that receives the call.
 #[derive(Clone, Debug)]
-pub struct CalledEnd {
+pub struct ReceivingProxy {
     pub proxy: Arc<Resource>,
     /// The name of the inbound in Envoy's statistics.
     pub inbound: String,
@@ -238,13 +242,13 @@ pub struct CalledEnd {
 /// The diagnosis of a call: one finding per step, and the two proxies of the call. Their Envoy statistics can be fetched for further
 /// findings.
 #[derive(Clone, Debug, Default)]
-pub struct Explanation {
-    pub steps: Vec<Finding>,
+pub struct CallExplanation {
+    pub steps: Vec<CallFinding>,
     /// The proxies to query for statistics. `None` if the diagnosis stopped before it found them.
     pub ends: Option<CallEndpoints>,
 }
 
-impl Explanation {
+impl CallExplanation {
     /// Lets good calls outrank the control plane's view: a proxy that has lost its control plane still passes calls on.
     pub fn weigh(&mut self, newest_calls: &crate::Assessment) {
         // The calls prove nothing about one path, and the permissions of disconnected proxies were not checked.
@@ -254,9 +258,9 @@ impl Explanation {
             .iter_mut()
             .filter(|step| step.is_only_disconnected && newest_calls.is_good())
         {
-            *step = Finding::new(
+            *step = CallFinding::new(
                 step.step,
-                if names_path { Verdict::Unknown } else { Verdict::Warning },
+                if names_path { CheckStatus::Unknown } else { CheckStatus::Warning },
                 format!("{}. Calls still work: {newest_calls} just now", step.message),
                 "Check the network to the zone's control plane. Do not restart a proxy: it cannot start without the control plane",
             );
@@ -264,8 +268,8 @@ impl Explanation {
     }
 
     /// Builds the response body.
-    pub fn answer(&self) -> Answer {
-        Answer::of(self.steps.clone())
+    pub fn answer(&self) -> ExplanationBody {
+        ExplanationBody::of(self.steps.clone())
     }
 }
 
@@ -279,12 +283,12 @@ pub struct ZoneReports {
     pub unreachable: Vec<(String, String)>,
     /// The proxies that refuse their newest configuration or are late with it, each with its zone. Their insights say so only after ten
     /// seconds.
-    pub lagging: Vec<(String, Lagging)>,
+    pub lagging: Vec<(String, LaggingProxy)>,
 }
 
 impl ZoneReports {
     /// Reads the reports from the zones' traffic findings, and from their answers about what their proxies run.
-    pub fn of(evidence: &crate::Evidence, proxies: &[ZoneProxies]) -> Self {
+    pub fn of(evidence: &crate::IncidentEvidence, proxies: &[ZonePropagation]) -> Self {
         let mut unreachable = Vec::new();
         for window in &evidence.findings {
             let zones = window.findings.iter().flat_map(|findings| &findings.unreachable_zones);
@@ -309,7 +313,7 @@ impl ZoneReports {
 
 /// The input of the diagnosis: the call to explain, and the control plane's state.
 pub struct CallQuery<'a> {
-    pub catalog: &'a Catalog,
+    pub catalog: &'a ResourceCatalog,
     pub mesh: &'a str,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<&'a str>,
@@ -325,7 +329,7 @@ pub struct CallQuery<'a> {
 }
 
 /// Traces the call as far as possible. Steps after a failed one are checked too, so that the user sees all problems at once.
-pub fn explain(asked: &CallQuery<'_>) -> Explanation {
+pub fn explain(asked: &CallQuery<'_>) -> CallExplanation {
     let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now).with_lost(asked.lost);
     let mut steps = Vec::new();
     let (caller, finding) = caller::find(&state, asked.caller);
@@ -334,20 +338,20 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     }
     steps.push(finding);
     let Some(caller) = caller else {
-        return Explanation { steps, ends: None };
+        return CallExplanation { steps, ends: None };
     };
     let (found, finding) = name::find(&state, &caller, asked.service);
     if let Some((finding, ends)) = found.is_none().then(|| outside::explain(&state, &caller, asked.service)).flatten() {
         steps.push(finding);
-        return Explanation { steps, ends };
+        return CallExplanation { steps, ends };
     }
     steps.push(finding);
     let Some(found) = found else {
-        return Explanation { steps, ends: None };
+        return CallExplanation { steps, ends: None };
     };
     let call = follow::Call {
         state: &state,
-        survey: &Survey::new(asked.catalog, asked.mesh),
+        survey: &MeshCheckCache::new(asked.catalog, asked.mesh),
         reports: asked.reports,
         caller: &caller,
         is_check: false,
@@ -356,8 +360,8 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     // The routes and outbounds of a lost proxy are not known. The called side still decides by its present permissions.
     if state.lost_at(&caller.resource).is_some() {
         let findings = call.reach(&found.backend, &request).findings;
-        steps.extend(findings.into_iter().filter(|finding| finding.step == Step::Permission));
-        return Explanation { steps, ends: None };
+        steps.extend(findings.into_iter().filter(|finding| finding.step == CallStep::Permission));
+        return CallExplanation { steps, ends: None };
     }
     let mut trail = match found.is_pod {
         true => call.reach(&found.backend, &request),
@@ -367,7 +371,7 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     behind::of_caller(&state, asked.reports, &caller, &mut trail.findings);
     steps.extend(trail.findings);
     let (kri, matched) = (found.backend.kri(), state.matched(&caller));
-    let edge = Edge {
+    let edge = TrafficEdge {
         mesh: asked.mesh.to_owned(),
         from: evidence::caller(&caller.resource),
         to: evidence::callee(kri.clone()),
@@ -384,5 +388,5 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
         called: trail.called,
     };
     steps.extend(calls::rollouts(asked.catalog, &ends));
-    Explanation { steps, ends: Some(ends) }
+    CallExplanation { steps, ends: Some(ends) }
 }

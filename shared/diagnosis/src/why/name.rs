@@ -8,21 +8,21 @@ use ursa_model::{
         ALL,
         dataplane::Dataplane,
         hostname_generator::{self, HostnameGenerator},
-        mesh_service::{MeshServiceStatus, Port},
+        mesh_service::{MeshServicePort, MeshServiceStatus},
     },
     labels,
     read::nearest,
 };
-use ursa_policy::{Backend, Destination, Parsed, reachable, resolve_outbound};
+use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, reachable, resolve_outbound};
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     mesh::{MeshState, listed},
 };
 
 /// The service port that a name has resolved to.
 pub(super) struct Found<'a> {
-    pub(super) backend: Backend<'a>,
+    pub(super) backend: DestinationPort<'a>,
     /// Whether the user gave a host name that applications can resolve, such as `backend.svc.mesh.local`.
     pub(super) is_hostname: bool,
     /// Whether the user gave the address of one of the service's Pods.
@@ -75,7 +75,7 @@ pub(super) fn destination_kind(word: &str) -> Option<Kind> {
 }
 
 /// Finds the service that `text` names, and returns it with the finding for this step. The service is `None` if the name does not resolve.
-pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, text: &str) -> (Option<Found<'a>>, Finding) {
+pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, text: &str) -> (Option<Found<'a>>, CallFinding) {
     if let Some(backend) = text.parse::<Kri>().ok().and_then(|kri| state.picture.destinations.port(&kri)) {
         let message = format!("That is {}, port {}", title(state, backend.destination), backend.port.port);
         return (
@@ -84,12 +84,12 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
                 is_hostname: false,
                 is_pod: false,
             }),
-            Finding::ok(Step::Name, message),
+            CallFinding::ok(CallStep::Name, message),
         );
     }
     let written = ParsedName::parse(text);
     let in_cluster = in_cluster(state, caller, &written);
-    let has_port = |service: &Destination| {
+    let has_port = |service: &ServiceDestination| {
         service.ports().iter().any(|port| {
             written
                 .port
@@ -118,12 +118,13 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         return (None, missing(state, caller, &written));
     };
     // A Pod resolves the short names of its own cluster only.
-    let is_remote = matches!(destination, Destination::Service(..)) && state.zone(destination.resource()) != state.zone(&caller.resource);
+    let is_remote =
+        matches!(destination, ServiceDestination::Service(..)) && state.zone(destination.resource()) != state.zone(&caller.resource);
     if is_pod(caller) && is_remote && !is_hostname && (text.contains("://") || written.host.contains(".svc")) {
         return (None, missing(state, caller, &written));
     }
     let title = title(state, destination);
-    let all: Vec<String> = destination.ports().iter().map(Port::section).collect();
+    let all: Vec<String> = destination.ports().iter().map(MeshServicePort::section).collect();
     let port = match &written.port {
         None => destination.ports().first(),
         Some(wanted) => destination
@@ -142,30 +143,30 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         } else {
             format!("{title} has no {wanted}, only {}", numbers(destination))
         };
-        return (None, Finding::failed(Step::Name, message, instead));
+        return (None, CallFinding::failed(CallStep::Name, message, instead));
     };
     let mut message = format!("{text} is {title}, port {} ({})", port.port, port.app_protocol);
     if written.port.is_none() && all.len() > 1 {
         message += &format!("; it has {}, add `:PORT` to ask for another one", numbers(destination));
     }
-    let backend = Backend { destination, port };
+    let backend = DestinationPort { destination, port };
     (
         Some(Found {
             backend,
             is_hostname,
             is_pod: false,
         }),
-        Finding::ok(Step::Name, message),
+        CallFinding::ok(CallStep::Name, message),
     )
 }
 
-fn is_pod(proxy: &Parsed<Dataplane>) -> bool {
+fn is_pod(proxy: &ParsedResource<Dataplane>) -> bool {
     proxy.resource.label(labels::K8S_NAMESPACE).is_some()
 }
 
 /// Finds the service of the calling Pod's cluster that has this address, or that is the Pod with this name behind a headless Service. Source:
 /// <https://kubernetes.io/docs/concepts/services-networking/dns-pod-service/#pod-hostname-and-subdomain-field>.
-fn in_cluster<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Option<&'a Destination> {
+fn in_cluster<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> Option<&'a ServiceDestination> {
     let own = caller.resource.label(labels::K8S_NAMESPACE).filter(|_| written.kind.is_none())?;
     let host = written.host.trim_end_matches(".cluster.local").trim_end_matches(".svc");
     let is_named = |service: &Resource| {
@@ -176,7 +177,7 @@ fn in_cluster<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written:
         let has_address = |status: MeshServiceStatus| status.vips.iter().any(|vip| vip.ip == host);
         host == format!("{pod}.{namespace}") || host == pod && namespace == own || service.status().is_ok_and(has_address)
     };
-    let is_local = |destination: &&Destination| state.zone(destination.resource()) == state.zone(&caller.resource);
+    let is_local = |destination: &&ServiceDestination| state.zone(destination.resource()) == state.zone(&caller.resource);
     let found = state
         .picture
         .destinations
@@ -184,32 +185,32 @@ fn in_cluster<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written:
         .filter(is_local)
         .filter(|destination| is_named(destination.resource()));
     // A Pod's address has a service for each of its headless Services.
-    let has_port = |destination: &Destination| destination.ports().iter().any(|port| Some(port.port.to_string()) == written.port);
+    let has_port = |destination: &ServiceDestination| destination.ports().iter().any(|port| Some(port.port.to_string()) == written.port);
     found.min_by_key(|destination| (!has_port(destination), destination.resource().created))
 }
 
-fn numbers(destination: &Destination) -> String {
+fn numbers(destination: &ServiceDestination) -> String {
     let all: Vec<String> = destination.ports().iter().map(|port| port.port.to_string()).collect();
     listed(all.iter().map(String::as_str))
 }
 
 /// The name of a service in messages.
-pub(super) fn title(state: &MeshState<'_>, destination: &Destination) -> String {
+pub(super) fn title(state: &MeshState<'_>, destination: &ServiceDestination) -> String {
     let resource = destination.resource();
     let name = format!("{} {}", resource.kind(), ursa_rollout::service_name(resource));
     match destination {
-        Destination::Service(..) => format!("{name} of zone {}", state.zone(resource)),
-        Destination::MultiZone(_) | Destination::External(_) => name,
+        ServiceDestination::Service(..) => format!("{name} of zone {}", state.zone(resource)),
+        ServiceDestination::MultiZone(_) | ServiceDestination::External(_) => name,
     }
 }
 
 /// Resolves an IP address on the caller's machine to one of the caller's outbounds.
 fn by_address<'a>(
     state: &'a MeshState<'_>,
-    caller: &Parsed<Dataplane>,
+    caller: &ParsedResource<Dataplane>,
     address: IpAddr,
     port: Option<&str>,
-) -> (Option<Found<'a>>, Finding) {
+) -> (Option<Found<'a>>, CallFinding) {
     let name = caller.resource.display_name();
     let namespace = caller.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
     let outbounds = &caller.spec.networking.outbound;
@@ -233,12 +234,15 @@ fn by_address<'a>(
         let at = port.map_or_else(|| address.to_string(), |port| format!("{address}:{port}"));
         if is_pod(caller) {
             let message = format!("{at} is no Service or Pod of the mesh, so Ursa cannot follow the call");
-            return (None, Finding::unknown(Step::Name, message, "MeshPassthrough decides about it"));
+            return (
+                None,
+                CallFinding::unknown(CallStep::Name, message, "MeshPassthrough decides about it"),
+            );
         }
         return (
             None,
-            Finding::failed(
-                Step::Name,
+            CallFinding::failed(
+                CallStep::Name,
                 format!("{name} has no outbound at {at}; the ports of its outbounds: {has}"),
                 "Call a service by its name, or add the outbound to the Dataplane",
             ),
@@ -250,7 +254,7 @@ fn by_address<'a>(
         let wanted = reference.map_or_else(|| "a service".to_owned(), ToString::to_string);
         let message = format!("Outbound {} of {name} leads nowhere: there is no {wanted}", outbound.port);
         let advice = "Start the service, or correct `backendRef` in the Dataplane; `ursactl get meshservices` lists the services";
-        return (None, Finding::failed(Step::Name, message, advice));
+        return (None, CallFinding::failed(CallStep::Name, message, advice));
     };
     let message = format!("Outbound {} of {name} is {}", outbound.port, title(state, backend.destination));
     let found = Found {
@@ -258,7 +262,7 @@ fn by_address<'a>(
         is_hostname: false,
         is_pod: false,
     };
-    (Some(found), Finding::ok(Step::Name, message))
+    (Some(found), CallFinding::ok(CallStep::Name, message))
 }
 
 /// The hostname generators: first the stored ones, then the defaults, which apply even if none is stored.
@@ -283,13 +287,13 @@ fn seen_in(resource: &Resource, zone: &str) -> Resource {
     Resource::unstored(resource.key.clone(), labels, serde_json::Value::Null)
 }
 
-fn by_hostname<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, host: &str) -> Option<&'a Destination> {
+fn by_hostname<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, host: &str) -> Option<&'a ServiceDestination> {
     if !host.contains('.') {
         return None;
     }
     let zone = state.zone(&caller.resource);
     let all = state.picture.destinations.iter();
-    let all: Vec<(&Destination, Resource)> = all.map(|d| (d, seen_in(d.resource(), zone))).collect();
+    let all: Vec<(&ServiceDestination, Resource)> = all.map(|d| (d, seen_in(d.resource(), zone))).collect();
     let named = |generator: &HostnameGenerator, seen: &Resource| {
         generator.selects(seen) && generator.hostname(seen, zone).is_ok_and(|name| name == host)
     };
@@ -299,7 +303,7 @@ fn by_hostname<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, host: &
 }
 
 /// The hostnames by which the caller can call a destination.
-fn hostnames(state: &MeshState<'_>, caller: &Parsed<Dataplane>, destination: &Destination) -> BTreeSet<String> {
+fn hostnames(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, destination: &ServiceDestination) -> BTreeSet<String> {
     let zone = state.zone(&caller.resource);
     let seen = seen_in(destination.resource(), zone);
     let selecting = generators(state).into_iter().filter(|generator| generator.selects(&seen));
@@ -308,7 +312,7 @@ fn hostnames(state: &MeshState<'_>, caller: &Parsed<Dataplane>, destination: &De
 
 /// Finds a service by display name, stored name or Kubernetes-style `name.namespace`. If several match, prefers a service for which the
 /// caller has an outbound, and then the one nearest to the caller.
-fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Option<&'a Destination> {
+fn by_name<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> Option<&'a ServiceDestination> {
     let short = ["svc.cluster.local", "svc"]
         .iter()
         .find_map(|end| written.host.strip_suffix(end)?.strip_suffix('.'));
@@ -316,7 +320,7 @@ fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &P
         Some((name, namespace)) => (name, Some(namespace)),
         None => (written.host.as_str(), None),
     };
-    let is_called = |destination: &&Destination| {
+    let is_called = |destination: &&ServiceDestination| {
         let resource = destination.resource();
         let is_named = resource.name() == written.host
             || resource.display_name() == written.host
@@ -331,21 +335,21 @@ fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &P
             .collect(),
     };
     let own = (state.zone(&caller.resource), caller.resource.label(labels::K8S_NAMESPACE));
-    let distance = |destination: &&Destination| {
+    let distance = |destination: &&ServiceDestination| {
         let resource = destination.resource();
         let place = match destination {
-            Destination::Service(..) if (state.zone(resource), resource.label(labels::K8S_NAMESPACE)) == own => 0,
-            Destination::Service(..) if state.zone(resource) == own.0 => 1,
-            Destination::MultiZone(_) => 2,
-            Destination::Service(..) => 3,
-            Destination::External(_) => 4,
+            ServiceDestination::Service(..) if (state.zone(resource), resource.label(labels::K8S_NAMESPACE)) == own => 0,
+            ServiceDestination::Service(..) if state.zone(resource) == own.0 => 1,
+            ServiceDestination::MultiZone(_) => 2,
+            ServiceDestination::Service(..) => 3,
+            ServiceDestination::External(_) => 4,
         };
         (!reachable.contains(&destination.kri()), place)
     };
     state.picture.destinations.iter().filter(is_called).min_by_key(distance)
 }
 
-fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Finding {
+fn missing(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> CallFinding {
     let host = &written.host;
     let message = format!("There is no service {host:?} that {} could call", caller.resource.display_name());
     let all = || state.picture.destinations.iter();
@@ -354,7 +358,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
     let namesakes = || all().filter(|d| d.resource().display_name() == first);
     // A Pod may call a Service that is not in the mesh, while another namespace of its cluster has a service of that name.
     let is_cluster_name = is_pod(caller) && !host.ends_with(".mesh.local");
-    let is_neighbour = |d: &&Destination| is_cluster_name && state.zone(d.resource()) == state.zone(&caller.resource);
+    let is_neighbour = |d: &&ServiceDestination| is_cluster_name && state.zone(d.resource()) == state.zone(&caller.resource);
     let neighbour = namesakes()
         .filter(is_neighbour)
         .find_map(|d| d.resource().label(labels::K8S_NAMESPACE));
@@ -362,7 +366,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
         let names = hostnames(state, caller, other);
         if let Some(name) = names.first() {
             let advice = format!("Call {name}: that is {}", title(state, other));
-            return Finding::failed(Step::Name, message, advice);
+            return CallFinding::failed(CallStep::Name, message, advice);
         }
     }
     let names: BTreeSet<&str> = all().map(|destination| destination.resource().display_name()).collect();
@@ -377,7 +381,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
         let advice = "If it is a Service of type ExternalName, ask about the name that it stands for. MeshPassthrough decides about a \
             Service without sidecars or with the annotation `kuma.io/ignore`, and about a server outside of the cluster. \
             `kubectl describe service` shows the event ServiceDiffers if the mesh changes its calls";
-        return Finding::unknown(Step::Name, message, guess + advice);
+        return CallFinding::unknown(CallStep::Name, message, guess + advice);
     }
     let advice = match near {
         Some(near) => format!("Did you mean {near}?"),
@@ -388,7 +392,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
         None if names.is_empty() => "There are no services: start a proxy with an inbound".to_owned(),
         None => format!("There are {}; `ursactl get services` lists all", listed(names.into_iter())),
     };
-    Finding::failed(Step::Name, message, advice)
+    CallFinding::failed(CallStep::Name, message, advice)
 }
 
 #[cfg(test)]

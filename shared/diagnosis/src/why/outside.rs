@@ -7,16 +7,16 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         mesh,
-        mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol, parse_network},
+        mesh_passthrough::{PassthroughConf, PassthroughMatch, PassthroughMatchType, PassthroughMode, PassthroughProtocol, parse_network},
     },
     labels,
     proxy_faults::CAPTURES_ALL,
 };
-use ursa_policy::Parsed;
-use ursa_traffic::{Callee, Edge, outcome::PASSTHROUGH};
+use ursa_policy::ParsedResource;
+use ursa_traffic::{CalledServicePort, TrafficEdge, outcome::PASSTHROUGH};
 
 use super::{
-    CallEndpoints, Finding, Step,
+    CallEndpoints, CallFinding, CallStep,
     mesh::{MeshState, listed},
     name::ParsedName,
 };
@@ -32,7 +32,7 @@ struct Host {
 }
 
 /// Whether an entry of a MeshPassthrough names this address, or a network that has it.
-pub(crate) fn has_address(entry: &Match, address: IpAddr) -> bool {
+pub(crate) fn has_address(entry: &PassthroughMatch, address: IpAddr) -> bool {
     let Some((network, bits)) = parse_network(&entry.value) else {
         return entry.value.parse() == Ok(address);
     };
@@ -61,12 +61,12 @@ impl Host {
     }
 
     /// Whether an entry allows the call. `None` if that depends on the address of a name.
-    fn is_allowed_by(&self, entry: &Match) -> Option<bool> {
+    fn is_allowed_by(&self, entry: &PassthroughMatch) -> Option<bool> {
         let differs = |is_tls| {
             if is_tls {
                 entry.protocol.is_http()
             } else {
-                entry.protocol == Protocol::Tls
+                entry.protocol == PassthroughProtocol::Tls
             }
         };
         if entry.port.is_some_and(|port| port != self.port) || self.is_tls.is_some_and(differs) {
@@ -74,8 +74,8 @@ impl Host {
         }
         let value = entry.value.trim_end_matches('.').to_ascii_lowercase();
         Some(match entry.kind {
-            MatchType::Domain => value.strip_prefix('*').map_or(value == self.name, |end| self.name.ends_with(end)),
-            MatchType::IP | MatchType::CIDR => has_address(entry, self.address?),
+            PassthroughMatchType::Domain => value.strip_prefix('*').map_or(value == self.name, |end| self.name.ends_with(end)),
+            PassthroughMatchType::IP | PassthroughMatchType::CIDR => has_address(entry, self.address?),
         })
     }
 
@@ -104,10 +104,14 @@ impl Host {
 
 /// Returns the finding about a name that is no service, and the ends of the call if the sidecar lets it through. Returns `None` if the
 /// name is more likely a misspelt service.
-pub(super) fn explain(state: &MeshState<'_>, caller: &Parsed<Dataplane>, text: &str) -> Option<(Finding, Option<CallEndpoints>)> {
+pub(super) fn explain(
+    state: &MeshState<'_>,
+    caller: &ParsedResource<Dataplane>,
+    text: &str,
+) -> Option<(CallFinding, Option<CallEndpoints>)> {
     let (host, matched) = (Host::parse(text)?, state.matched(caller));
     let rule = matched.proxy.get(&Kind::MeshPassthrough);
-    let conf: Option<Conf> = rule.and_then(|rule| rule.conf());
+    let conf: Option<PassthroughConf> = rule.and_then(|rule| rule.conf());
     let entries = conf.as_ref().and_then(|conf| conf.append_match.as_deref()).unwrap_or_default();
     let allowing = entries.iter().find(|entry| host.is_allowed_by(entry) == Some(true));
     // A Pod may have a public address, as in IPv6 clusters.
@@ -122,28 +126,28 @@ pub(super) fn explain(state: &MeshState<'_>, caller: &Parsed<Dataplane>, text: &
     if caller.resource.label(labels::K8S_NAMESPACE).is_none() && caller.resource.label(CAPTURES_ALL.0).is_none() {
         let rest = format!("{name} does not report that such calls pass its sidecar");
         let advice = "Ursa sees them with a MeshExternalService, or after `dataplane transparent-proxy install --capture-all`";
-        return Some((Finding::unknown(Step::Name, message(&rest), advice), None));
+        return Some((CallFinding::unknown(CallStep::Name, message(&rest), advice), None));
     }
     let policies = listed(rule.iter().flat_map(|rule| &rule.origins).map(|origin| &origin.policy.name));
     let stored = ResourceKey::mesh_itself(state.mesh).ok().and_then(|key| state.catalog.get(&key));
     let advice = "Allow it in `appendMatch` of a MeshPassthrough, or write a MeshExternalService";
-    let blocked = |rest: String| Finding::failed(Step::Permission, message(&rest), advice);
-    let finding = match (conf.as_ref().map(Conf::mode), allowing) {
+    let blocked = |rest: String| CallFinding::failed(CallStep::Permission, message(&rest), advice);
+    let finding = match (conf.as_ref().map(PassthroughConf::mode), allowing) {
         (None, _) if stored.is_some_and(|stored| mesh::is_closed(&stored.labels)) => {
             blocked(format!("the Mesh has the label {}: closed", mesh::OUTBOUND))
         }
-        (None, _) => Finding::ok(Step::Permission, message(&format!("no MeshPassthrough limits {name}"))),
-        (Some(Mode::All), _) | (Some(Mode::Matched), Some(_)) => {
-            Finding::ok(Step::Permission, message(&format!("MeshPassthrough {policies} allows it")))
+        (None, _) => CallFinding::ok(CallStep::Permission, message(&format!("no MeshPassthrough limits {name}"))),
+        (Some(PassthroughMode::All), _) | (Some(PassthroughMode::Matched), Some(_)) => {
+            CallFinding::ok(CallStep::Permission, message(&format!("MeshPassthrough {policies} allows it")))
         }
-        (Some(Mode::Matched), None) if entries.iter().any(|entry| host.is_allowed_by(entry).is_none()) => {
+        (Some(PassthroughMode::Matched), None) if entries.iter().any(|entry| host.is_allowed_by(entry).is_none()) => {
             let rest = format!("MeshPassthrough {policies} allows this port only at some addresses");
-            Finding::unknown(Step::Permission, message(&rest), "Ask again with the host's address")
+            CallFinding::unknown(CallStep::Permission, message(&rest), "Ask again with the host's address")
         }
         (Some(_), _) => blocked(format!("MeshPassthrough {policies} does not allow it")),
     };
     // Requests count for the entry that allows them.
-    let of_entry = |entry: &Match| {
+    let of_entry = |entry: &PassthroughMatch| {
         format!(
             "{}:{}",
             entry.value,
@@ -156,10 +160,10 @@ pub(super) fn explain(state: &MeshState<'_>, caller: &Parsed<Dataplane>, text: &
         cluster: PASSTHROUGH.to_owned(),
         backends: Vec::new(),
         called: None,
-        edge: Edge {
+        edge: TrafficEdge {
             mesh: state.mesh.to_owned(),
             from: evidence::caller(&caller.resource),
-            to: Callee::host(counted_as),
+            to: CalledServicePort::host(counted_as),
         },
         timeouts: String::new(),
         limits: String::new(),

@@ -16,13 +16,13 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         mesh_service::is_behind,
-        mesh_traffic_permission::{Access, MeshTrafficPermission, RuleConf},
+        mesh_traffic_permission::{MeshTrafficPermission, PermissionConf, PermissionMatch},
     },
     labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, UNIVERSAL, WORKLOAD},
     read::nearest,
 };
-use ursa_policy::{Destination, Parsed, select::has_labels};
-use ursa_state::Role;
+use ursa_policy::{ParsedResource, ServiceDestination, select::has_labels};
+use ursa_state::ControlPlaneRole;
 
 use self::denial::DenialName;
 pub(crate) use self::{denial::ShutOutCallers, service::ServiceName};
@@ -36,7 +36,7 @@ use crate::evidence;
 mod denial;
 mod service;
 
-type Proxy = Parsed<Dataplane>;
+type Proxy = ParsedResource<Dataplane>;
 
 /// Maximum length of a caller or a service, which is that of a SPIFFE ID.
 const MAX_TEXT: usize = 2048;
@@ -45,7 +45,7 @@ const NO_IDENTITY: &str =
 
 /// A caller and a service as the user names them, and the decision about their calls.
 #[derive(Clone, Debug, Default)]
-pub struct Pair {
+pub struct CallerServicePair {
     /// `[ZONE/]NAME[.NAMESPACE]`, or a SPIFFE ID.
     pub caller: String,
     /// `[ZONE/]NAME[.NAMESPACE][:PORT]`. In a denial, an empty text means all services.
@@ -166,13 +166,13 @@ fn future_proxy(state: &MeshState<'_>, name: &str) -> Result<Proxy, String> {
     };
     let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let key = ResourceKey::new(Kind::Dataplane, state.mesh, name).map_err(|_| format!("{name:?} cannot be the name of a workload"))?;
-    Ok(Parsed {
+    Ok(ParsedResource {
         resource: Arc::new(Resource::unstored(key, labels, Value::Null)),
         spec: Dataplane::default(),
     })
 }
 
-impl Pair {
+impl CallerServicePair {
     /// Returns the permissions, or a message that says what is wrong with the names.
     pub fn permissions(&self, state: &MeshState<'_>) -> Result<PairPermissions, String> {
         if self.caller.len().max(self.service.len()) > MAX_TEXT {
@@ -184,7 +184,7 @@ impl Pair {
             true => self.deny(state, &mut found)?,
             false => self.allow(state, &mut found)?,
         }
-        if state.catalog.role == Role::Zone {
+        if state.catalog.role == ControlPlaneRole::Zone {
             found
                 .warnings
                 .insert("this applies only within this zone; for several zones, log in to the global control plane".to_owned());
@@ -253,7 +253,7 @@ impl Pair {
         };
         let workload = |proxy: &Proxy| evidence::caller(&proxy.resource).to_string();
         let account = |proxy: &Proxy| qualified(proxy.resource.workload(), &proxy.resource);
-        let services = || state.picture.destinations.iter().filter_map(Destination::service);
+        let services = || state.picture.destinations.iter().filter_map(ServiceDestination::service);
         let known = proxies().flat_map(|proxy| [workload(proxy), account(proxy)]);
         let mut known: BTreeSet<String> = known.chain(services().map(|service| title(&service.resource))).collect();
         let name = complete(name, &known)?.unwrap_or_else(|| name.to_owned());
@@ -270,7 +270,7 @@ impl Pair {
         if own.is_empty() {
             if !self.not_running {
                 known.remove(&name);
-                let advice = match state.catalog.role == Role::Global {
+                let advice = match state.catalog.role == ControlPlaneRole::Global {
                     true => "`ursactl proxies` lists those that do.",
                     false => "Only the global control plane knows the callers of other zones.",
                 };
@@ -365,7 +365,7 @@ impl Selection {
     }
 
     /// Returns the rules of each selected inbound, with the names of their policies.
-    fn rules_by_inbound(&self, state: &MeshState<'_>) -> Vec<Vec<(String, RuleConf)>> {
+    fn rules_by_inbound(&self, state: &MeshState<'_>) -> Vec<Vec<(String, PermissionConf)>> {
         let mut all = Vec::new();
         for proxy in self.proxies(state) {
             let matched = state.matched(proxy);
@@ -379,13 +379,13 @@ impl Selection {
     }
 
     /// Whether an entry of a permission is about one of the `ids` here.
-    fn is_about(&self, entry: &Access, ids: &BTreeSet<String>) -> bool {
+    fn is_about(&self, entry: &PermissionMatch, ids: &BTreeSet<String>) -> bool {
         ids.iter().any(|id| is_about(entry, id, self.sni.as_deref().unwrap_or_default()))
     }
 
     /// Returns the names of the policies by which a selected proxy denies all calls of one of the `ids`.
     fn denying(&self, state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
-        let denies = |conf: &RuleConf| conf.deny.iter().any(|entry| !entry.names_requests() && self.is_about(entry, ids));
+        let denies = |conf: &PermissionConf| conf.deny.iter().any(|entry| !entry.names_requests() && self.is_about(entry, ids));
         let rules = self.rules_by_inbound(state).into_iter().flatten();
         rules.filter(|(_, conf)| denies(conf)).map(|(policy, _)| policy).collect()
     }

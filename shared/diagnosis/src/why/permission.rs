@@ -7,21 +7,21 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         mesh_service::is_behind,
-        mesh_tls::{self, Mode},
-        mesh_traffic_permission::{Access, DENIAL, RequestPath, RuleConf},
+        mesh_tls::{self, MtlsMode},
+        mesh_traffic_permission::{DENIAL, PermissionConf, PermissionMatch, RequestPathMatch},
     },
     labels::WORKLOAD,
 };
-use ursa_policy::{Matched, Parsed};
+use ursa_policy::{ParsedResource, ProxyPolicies};
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     called::{ServingProxy, Target},
     follow, guards,
     mesh::{MeshState, Security, listed},
     request,
 };
-use crate::hazards::Survey;
+use crate::hazards::MeshCheckCache;
 
 /// Maximum proxies per service whose rules are evaluated. The proxies of one service usually have the same rules.
 pub(super) const MAX_PROXIES: usize = 20;
@@ -44,9 +44,9 @@ enum Decision {
     /// The proxy accepts no calls at all, for this reason.
     Closed(String),
     /// The permissions allow the caller, but a guard refuses every call.
-    Blocked(crate::Finding),
+    Blocked(crate::CheckFinding),
     /// The permissions allow the caller, and a guard lets its calls pass without checking them.
-    Unchecked(crate::Finding),
+    Unchecked(crate::CheckFinding),
 }
 
 impl Decision {
@@ -75,14 +75,14 @@ enum Coverage {
 }
 
 impl Call<'_> {
-    fn covered_by(self, entry: &Access, denies: bool) -> Coverage {
+    fn covered_by(self, entry: &PermissionMatch, denies: bool) -> Coverage {
         if !is_about(entry, self.id, self.sni) || (entry.names_requests() && !self.is_http && !denies) {
             return Coverage::None;
         }
         if !self.is_http {
             return Coverage::All;
         }
-        let covers = |mut wanted: RequestPath, path: &str| {
+        let covers = |mut wanted: RequestPathMatch, path: &str| {
             if !denies {
                 return wanted.covers(&request::decode(path));
             }
@@ -107,7 +107,7 @@ pub(super) fn check(
     served: &[ServingProxy],
     path: Option<&str>,
     void: &[String],
-) -> Option<Finding> {
+) -> Option<CallFinding> {
     let follow::Call { state, survey, caller, .. } = *call;
     let id = match state.security(caller) {
         Security::Certificate(id) => Some(id),
@@ -127,18 +127,18 @@ pub(super) fn check(
         let name = first.proxy.resource.display_name();
         let all = || inside.iter().map(|(_, decision)| decision);
         if let Some(Decision::Unchecked(gap)) = all().find(|d| matches!(d, Decision::Unchecked(_))) {
-            return Some(Finding::warning(Step::Permission, &gap.message, &gap.advice));
+            return Some(CallFinding::warning(CallStep::Permission, &gap.message, &gap.advice));
         }
         if let Some(Decision::Limited(limits)) = all().find(|d| matches!(d, Decision::Limited(_))) {
             let advice = "Other requests get 403. To check one path, name the service by a URL with that path";
-            return Some(Finding::may_fail(
-                Step::Permission,
+            return Some(CallFinding::may_fail(
+                CallStep::Permission,
                 format!("Only some requests pass: {limits}"),
                 advice,
             ));
         }
-        return Some(Finding::ok(
-            Step::Permission,
+        return Some(CallFinding::ok(
+            CallStep::Permission,
             match decision {
                 Decision::Allowed(policy) => format!("MeshTrafficPermission {policy} lets it in"),
                 _ => format!("{name} lets everybody in"),
@@ -156,8 +156,8 @@ pub(super) fn check(
         outside.len() + inside.len(),
         finding.message
     );
-    Some(Finding {
-        verdict: super::Verdict::Warning,
+    Some(CallFinding {
+        verdict: super::CheckStatus::Warning,
         decides: true,
         message,
         ..finding
@@ -166,16 +166,16 @@ pub(super) fn check(
 
 fn refused(
     state: &MeshState<'_>,
-    caller: &Parsed<Dataplane>,
+    caller: &ParsedResource<Dataplane>,
     target: &Target<'_>,
     by: &ServingProxy,
     refusal: &Decision,
     call: Call<'_>,
-) -> Finding {
+) -> CallFinding {
     let Call { id, path, .. } = call;
     let at = path.map(|path| format!(" at {path}")).unwrap_or_default();
     let (name, caller_name) = (by.proxy.resource.display_name(), caller.resource.display_name());
-    let failed = |message: String, advice: String| Finding::failed(Step::Permission, message, advice);
+    let failed = |message: String, advice: String| CallFinding::failed(CallStep::Permission, message, advice);
     match refusal {
         Decision::Denied(policy) => failed(
             format!(
@@ -204,7 +204,7 @@ fn refused(
                 target.zone
             ),
         ),
-        Decision::Blocked(guard) => Finding {
+        Decision::Blocked(guard) => CallFinding {
             is_retried: true,
             ..failed(guard.message.clone(), guard.advice.clone())
         },
@@ -212,7 +212,7 @@ fn refused(
             format!("{name} checks paths, and refuses {what}: {}", path.unwrap_or_default()),
             "Let the caller send a plain path".to_owned(),
         ),
-        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody | Decision::Unchecked(_) => Finding {
+        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody | Decision::Unchecked(_) => CallFinding {
             example: Some(a_permission(state, caller, target, by, id)),
             ..failed(
                 format!("No MeshTrafficPermission lets {id} call {}{at}", target.title),
@@ -222,7 +222,14 @@ fn refused(
     }
 }
 
-fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &ServingProxy, call: Call<'_>, void: &[String]) -> Decision {
+fn decide(
+    state: &MeshState<'_>,
+    survey: &MeshCheckCache,
+    target: &Target<'_>,
+    served: &ServingProxy,
+    call: Call<'_>,
+    void: &[String],
+) -> Decision {
     let has_identity = match state.security(&served.proxy) {
         Security::None => false,
         Security::Missing(why) => return Decision::Closed(why),
@@ -230,7 +237,7 @@ fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &
     };
     let matched = state.matched(&served.proxy);
     let guards = guards::of(survey, &matched, target, served, void);
-    let names_paths = |(_, conf): (_, RuleConf)| {
+    let names_paths = |(_, conf): (_, PermissionConf)| {
         let allowing = conf.allow.iter().chain(&conf.allow_with_shadow_deny).filter(|_| has_identity);
         let mut entries = conf.deny.iter().chain(allowing);
         conf.external_auth.is_some() || entries.any(|entry| entry.request_path().is_some())
@@ -263,7 +270,7 @@ fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &
 }
 
 /// Whether no permission of a service's proxies denies a request of a caller without an identity.
-pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::Callee) -> bool {
+pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::CalledServicePort) -> bool {
     let Some(service) = state.port_of(port).and_then(|port| port.destination.service()) else {
         return false;
     };
@@ -280,8 +287,15 @@ pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::Callee
 
 /// Whether a proxy's permissions allow a caller at one of its inbounds or listeners. Entries with a condition on the request, such as a
 /// path or method, are ignored. `matched` holds the proxy's policies.
-pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: &Matched, section: &str, id: &str, sni: &str) -> bool {
-    let names_it = |entry: &Access| !entry.names_requests() && is_about(entry, id, sni);
+pub(crate) fn allows(
+    state: &MeshState<'_>,
+    proxy: &ParsedResource<Dataplane>,
+    matched: &ProxyPolicies,
+    section: &str,
+    id: &str,
+    sni: &str,
+) -> bool {
+    let names_it = |entry: &PermissionMatch| !entry.names_requests() && is_about(entry, id, sni);
     let (mut is_allowed, mut is_denied) = (false, false);
     for (_, conf) in rules(matched, section) {
         is_allowed |= conf.allow.iter().chain(&conf.allow_with_shadow_deny).any(names_it);
@@ -291,7 +305,7 @@ pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: 
 }
 
 /// The rules of the MeshTrafficPermissions for one inbound or listener, each with the name of its policy.
-pub(super) fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a String, RuleConf)> {
+pub(super) fn rules<'a>(matched: &'a ProxyPolicies, section: &str) -> impl Iterator<Item = (&'a String, PermissionConf)> {
     let rules = matched
         .inbound
         .get(section)
@@ -302,7 +316,7 @@ pub(super) fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<It
 
 /// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. For such a caller, a deny entry applies only if
 /// it has a condition on the HTTP request, such as a path or method. `deciders` describes the authorization services that the proxy asks.
-fn evaluate(matched: &Matched, section: &str, call: Call<'_>, deciders: Vec<String>) -> Decision {
+fn evaluate(matched: &ProxyPolicies, section: &str, call: Call<'_>, deciders: Vec<String>) -> Decision {
     let is_anonymous = call.id.is_empty();
     let mut allowing = is_anonymous.then_some(Decision::Everybody);
     let (mut allowed, mut limits) = (Vec::new(), Vec::new());
@@ -332,26 +346,32 @@ fn evaluate(matched: &Matched, section: &str, call: Call<'_>, deciders: Vec<Stri
 }
 
 /// Whether an entry of an allow or deny list matches some requests of this caller.
-pub(crate) fn is_about(matching: &Access, id: &str, sni: &str) -> bool {
+pub(crate) fn is_about(matching: &PermissionMatch, id: &str, sni: &str) -> bool {
     let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| wanted.matches(id));
     !matching.is_empty() && is_caller && matching.sni.as_ref().is_none_or(|wanted| wanted.value == sni)
 }
 
 /// Whether a MeshTLS lets callers without a certificate into an inbound.
-pub(crate) fn is_permissive(matched: &Matched, section: &str) -> bool {
+pub(crate) fn is_permissive(matched: &ProxyPolicies, section: &str) -> bool {
     let rules = matched.inbound.get(section).and_then(|kinds| kinds.get(&Kind::MeshTLS));
-    let conf = rules.and_then(|rules| rules.for_all::<mesh_tls::Conf>());
-    conf.and_then(|conf| conf.mode) == Some(Mode::Permissive)
+    let conf = rules.and_then(|rules| rules.for_all::<mesh_tls::TlsConf>());
+    conf.and_then(|conf| conf.mode) == Some(MtlsMode::Permissive)
 }
 
 /// Whether a MeshTLS lets callers without a certificate into every inbound of a proxy.
-pub(super) fn takes_plain_text(state: &MeshState<'_>, proxy: &Parsed<Dataplane>) -> bool {
+pub(super) fn takes_plain_text(state: &MeshState<'_>, proxy: &ParsedResource<Dataplane>) -> bool {
     let matched = state.matched(proxy);
     !matched.inbound.is_empty() && matched.inbound.keys().all(|section| is_permissive(&matched, section))
 }
 
 /// An example policy that allows only this caller to call this target.
-fn a_permission(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, by: &ServingProxy, id: &str) -> serde_json::Value {
+fn a_permission(
+    state: &MeshState<'_>,
+    caller: &ParsedResource<Dataplane>,
+    target: &Target<'_>,
+    by: &ServingProxy,
+    id: &str,
+) -> serde_json::Value {
     let resource = target.backend.destination.resource();
     let workload = by.proxy.resource.label(WORKLOAD).unwrap_or_default();
     let mut allowed = json!({"spiffeID": {"type": "Exact", "value": id}});

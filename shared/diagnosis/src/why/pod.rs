@@ -7,24 +7,24 @@ use ursa_model::{
     on_demand::PODS_FEATURE,
     service_labels::{excludes_port, is_pod, second_address},
 };
-use ursa_policy::{Backend, Parsed};
+use ursa_policy::{DestinationPort, ParsedResource};
 
-use super::{Finding, Step, mesh::MeshState};
+use super::{CallFinding, CallStep, mesh::MeshState};
 
 /// Returns the service's port that such a call counts for, and the finding. Returns `None` if no Pod of the mesh has the address.
 pub(super) fn find<'a>(
     state: &'a MeshState<'_>,
-    caller: &Parsed<Dataplane>,
+    caller: &ParsedResource<Dataplane>,
     address: IpAddr,
     port: Option<&str>,
-) -> Option<(Option<Backend<'a>>, Finding)> {
+) -> Option<(Option<DestinationPort<'a>>, CallFinding)> {
     let mut pods = state
         .proxies
         .iter()
         .filter(|pod| is_pod(&pod.resource) && state.zone(&pod.resource) == state.zone(&caller.resource));
     let pod = pods.find(|pod| pod.spec.networking.address.parse() == Ok(address) || second_address(&pod.resource) == Some(address))?;
     let it = format!("{address} is Pod {}", pod.resource.display_name());
-    let unknown = |what: &str, advice: &str| Some((None, Finding::unknown(Step::Name, format!("{it}, {what}"), advice)));
+    let unknown = |what: &str, advice: &str| Some((None, CallFinding::unknown(CallStep::Name, format!("{it}, {what}"), advice)));
     let features = state
         .insight(&caller.resource)
         .and_then(|insight| insight.metadata?.get("features")?.as_array().cloned());
@@ -50,7 +50,7 @@ pub(super) fn find<'a>(
             .filter(|service| service.spec.selector.dataplane_ref.is_none());
         whole.is_some_and(|service| is_behind(&service.resource, &service.spec.selector, &pod.resource))
     });
-    let mut ports = services.flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
+    let mut ports = services.flat_map(|destination| destination.ports().iter().map(move |port| DestinationPort { destination, port }));
     let Some(backend) = ports.find(|to| inbound.serves(&to.port.target())) else {
         let advice = "The call needs a MeshTrafficPermission without a path. A MeshJWT or an external authorization closes the port. \
             List the port in a Service to have the call explained";
@@ -59,5 +59,5 @@ pub(super) fn find<'a>(
     let service = backend.destination.resource().display_name();
     let message =
         format!("{it}. The call reaches only this Pod, and no route applies. The next steps are about all Pods of service {service}");
-    Some((Some(backend), Finding::ok(Step::Name, message)))
+    Some((Some(backend), CallFinding::ok(CallStep::Name, message)))
 }

@@ -6,17 +6,17 @@ use regex::Regex;
 use ursa_model::{
     Kind,
     duration::GoDuration,
-    kind::mesh_http_route::{Match, PathMatchType, PathRewriteType, QueryParamMatch, QueryParamMatchType},
+    kind::mesh_http_route::{HttpRouteMatch, PathMatchType, PathRewriteType, QueryParamMatch, QueryParamMatchType},
 };
 use ursa_policy::{
-    Backend, Matched,
-    http_route::{self, Route, RouteBackend},
-    paths::{self, Pattern},
+    DestinationPort, ProxyPolicies,
+    http_route::{self, ResolvedHttpRoute, RouteBackend},
+    paths::{self, PathPattern},
     tcp_route,
 };
 
 use super::{
-    Finding, Step,
+    CallFinding, CallStep,
     branches::{self, Trail},
     follow::Call,
     mesh::listed,
@@ -25,7 +25,7 @@ use super::{
 };
 
 /// Follows the call to the port `to` along every route that it can take.
-pub(super) fn follow(call: &Call<'_>, to: &Backend<'_>, request: &Request) -> Trail {
+pub(super) fn follow(call: &Call<'_>, to: &DestinationPort<'_>, request: &Request) -> Trail {
     let (matched, destinations) = (call.state.matched(call.caller), &call.state.picture.destinations);
     if matched.gateway.is_some() {
         return call.reach(to, &Request::default());
@@ -44,7 +44,8 @@ pub(super) fn follow(call: &Call<'_>, to: &Backend<'_>, request: &Request) -> Tr
     let normalizes = paths::are_read_by(&routes) || matched.proxy.contains_key(&Kind::MeshProxyPatch);
     let normal = request.path.as_deref().filter(|_| normalizes).map(request::normalize);
     let changed = request.path.as_ref().zip(normal.as_ref()).filter(|(given, normal)| given != normal);
-    let changed = changed.map(|(given, normal)| Finding::ok(Step::Route, format!("The caller's proxy normalizes {given} to {normal}")));
+    let changed =
+        changed.map(|(given, normal)| CallFinding::ok(CallStep::Route, format!("The caller's proxy normalizes {given} to {normal}")));
     let request = Request {
         path: normal.or_else(|| request.path.clone()),
         ..request.clone()
@@ -57,22 +58,22 @@ pub(super) fn follow(call: &Call<'_>, to: &Backend<'_>, request: &Request) -> Tr
             break;
         }
     }
-    let branch = |route: &Route| (requests(&route.matching), along(call, &matched, to, route, &request));
+    let branch = |route: &ResolvedHttpRoute| (requests(&route.matching), along(call, &matched, to, route, &request));
     match possible.is_empty() {
-        true => Trail::ending(Finding::failed(
-            Step::Route,
+        true => Trail::ending(CallFinding::failed(
+            CallStep::Route,
             "No route takes the request",
             "Add a rule for its path",
         )),
-        false => branches::join(Step::Route, possible.into_iter().map(branch)).after(changed),
+        false => branches::join(CallStep::Route, possible.into_iter().map(branch)).after(changed),
     }
 }
 
 /// Whether a route takes the request. `None` if that depends on something that is not known.
-fn takes(matching: &Match, request: &Request) -> Option<bool> {
+fn takes(matching: &HttpRouteMatch, request: &Request) -> Option<bool> {
     let patterns = paths::patterns(matching);
     let by_path = match &request.path {
-        _ if patterns == [Pattern::Prefix("/".into())] => Some(true),
+        _ if patterns == [PathPattern::Prefix("/".into())] => Some(true),
         Some(path) if patterns.iter().any(|pattern| covers(pattern, path) == Some(true)) => Some(true),
         Some(path) => patterns.iter().all(|pattern| covers(pattern, path).is_some()).then_some(false),
         None => None,
@@ -87,11 +88,11 @@ fn takes(matching: &Match, request: &Request) -> Option<bool> {
     }
 }
 
-fn covers(pattern: &Pattern, path: &str) -> Option<bool> {
+fn covers(pattern: &PathPattern, path: &str) -> Option<bool> {
     match pattern {
-        Pattern::Exact(wanted) => Some(path == wanted),
-        Pattern::Prefix(prefix) => Some(path.starts_with(prefix)),
-        Pattern::Regex(regex) => matches_whole(regex, path),
+        PathPattern::Exact(wanted) => Some(path == wanted),
+        PathPattern::Prefix(prefix) => Some(path.starts_with(prefix)),
+        PathPattern::Regex(regex) => matches_whole(regex, path),
     }
 }
 
@@ -111,7 +112,7 @@ fn has_parameter(query: &str, wanted: &QueryParamMatch) -> Option<bool> {
 }
 
 /// Names the requests of a route, as in `GET requests for /api with the header x-canary`.
-fn requests(matching: &Match) -> String {
+fn requests(matching: &HttpRouteMatch) -> String {
     let path = matching.path.as_ref();
     let path = path.filter(|path| path.kind != PathMatchType::PathPrefix || path.value != "/");
     let mut words = Vec::from_iter(path.map(|path| format!("for {}", path.value)));
@@ -128,7 +129,7 @@ fn requests(matching: &Match) -> String {
 }
 
 /// Follows the request along one route.
-fn along(call: &Call<'_>, matched: &Matched, to: &Backend<'_>, route: &Route, request: &Request) -> Trail {
+fn along(call: &Call<'_>, matched: &ProxyPolicies, to: &DestinationPort<'_>, route: &ResolvedHttpRoute, request: &Request) -> Trail {
     let mut request = Request {
         timeout: timeout(matched, to, route),
         ..request.clone()
@@ -140,14 +141,18 @@ fn along(call: &Call<'_>, matched: &Matched, to: &Backend<'_>, route: &Route, re
     if let Some(redirect) = route.filters.iter().rev().find_map(|filter| filter.request_redirect.as_ref()) {
         let (calls, status) = (requests(&route.matching), redirect.status_code);
         let message = format!("{calls} do not reach the service: {title} answers them with a redirect ({status})");
-        return Trail::ending(Finding::may_fail(Step::Route, message, "Ask about the address of the redirect"));
+        return Trail::ending(CallFinding::may_fail(
+            CallStep::Route,
+            message,
+            "Ask about the address of the redirect",
+        ));
     }
     let exact = route.matching.path.as_ref().filter(|path| path.kind == PathMatchType::Exact);
     request.path = request.path.or_else(|| exact.map(|path| path.value.clone()));
     let rewritten = rewrite(route, request.path.as_deref());
     let note = rewritten.as_ref().map(|new| {
         let old = request.path.as_deref().unwrap_or("the path");
-        Finding::ok(Step::Route, format!("{title} rewrites {old} to {new}"))
+        CallFinding::ok(CallStep::Route, format!("{title} rewrites {old} to {new}"))
     });
     request.path = rewritten.or(request.path);
     let lost_weight = route.unresolved_weight.max(route.all_unresolved.into());
@@ -156,7 +161,7 @@ fn along(call: &Call<'_>, matched: &Matched, to: &Backend<'_>, route: &Route, re
 }
 
 /// Returns the path after a route's rewrite. `None` if the route rewrites nothing, or if the result depends on a path that is not known.
-fn rewrite(route: &Route, path: Option<&str>) -> Option<String> {
+fn rewrite(route: &ResolvedHttpRoute, path: Option<&str>) -> Option<String> {
     let mut filters = route.filters.iter().rev();
     let rewrite = filters.find_map(|filter| filter.url_rewrite.as_ref()?.path.as_ref())?;
     if rewrite.kind == PathRewriteType::ReplaceFullPath {
@@ -166,13 +171,13 @@ fn rewrite(route: &Route, path: Option<&str>) -> Option<String> {
     let mut patterns = paths::patterns(&route.matching).into_iter();
     let pattern = patterns.find(|pattern| covers(pattern, path) == Some(true))?;
     let rest = match &pattern {
-        Pattern::Prefix(prefix) => path.strip_prefix(prefix)?,
-        Pattern::Exact(_) | Pattern::Regex(_) => "",
+        PathPattern::Prefix(prefix) => path.strip_prefix(prefix)?,
+        PathPattern::Exact(_) | PathPattern::Regex(_) => "",
     };
     Some(paths::replaced_prefix(rewrite, pattern.part())? + rest)
 }
 
-fn timeout(matched: &Matched, to: &Backend<'_>, route: &Route) -> Option<Duration> {
+fn timeout(matched: &ProxyPolicies, to: &DestinationPort<'_>, route: &ResolvedHttpRoute) -> Option<Duration> {
     let of_policy = || {
         let (rules, port) = (matched.outbound.get(&Kind::MeshTimeout)?, to.kri());
         let rule = rules.get_for_route(route.policy.as_ref().unwrap_or(&port), &port)?;
@@ -193,7 +198,7 @@ fn to_backends(call: &Call<'_>, title: &str, backends: &[RouteBackend], (lost, e
     let nowhere = (lost > 0).then(|| {
         let message = format!("{title} has no backend for {}, and {effect}", share(lost));
         let advice = "Start the service that `backendRefs` names, or correct its labels, port and weight";
-        (share(lost), Trail::ending(Finding::failed(Step::Route, message, advice)))
+        (share(lost), Trail::ending(CallFinding::failed(CallStep::Route, message, advice)))
     });
     let branch = |backend: &RouteBackend| {
         let to = call.state.picture.destinations.port(&backend.destination)?;
@@ -203,7 +208,7 @@ fn to_backends(call: &Call<'_>, title: &str, backends: &[RouteBackend], (lost, e
         if let Some(failed) = trail.findings.iter_mut().find(|finding| finding.has_failed()) {
             failed.message += &format!(" ({title} leads there)");
         }
-        Some((calls, trail.after([Finding::ok(Step::Route, sent)])))
+        Some((calls, trail.after([CallFinding::ok(CallStep::Route, sent)])))
     };
-    branches::join(Step::Route, nowhere.into_iter().chain(backends.iter().filter_map(branch)))
+    branches::join(CallStep::Route, nowhere.into_iter().chain(backends.iter().filter_map(branch)))
 }

@@ -2,9 +2,12 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
-use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State, observed::Observation};
+use ursa_state::{
+    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
+    observed::ObservedChange,
+};
 
-use super::{CallQuery, Explanation, Finding, Step, Verdict, ZoneReports, explain};
+use super::{CallExplanation, CallFinding, CallQuery, CallStep, CheckStatus, ZoneReports, explain};
 
 mod cluster;
 mod denial;
@@ -20,8 +23,8 @@ pub(crate) const FRONTEND: &str = "spiffe://default.east.mesh.local/workload/fro
 
 /// A mesh in which `frontend` of zone east may call `backend` of both zones.
 pub(crate) struct Mesh {
-    state: State,
-    observed: Observed,
+    state: StoreState,
+    observed: ObservedTier,
     requests: u128,
     reports: ZoneReports,
     lost: Vec<crate::LostProxy>,
@@ -37,8 +40,8 @@ pub(crate) fn labels(zone: &str, more: &[(&str, &str)]) -> Labels {
 
 fn key(kind: Kind, name: &str) -> ResourceKey {
     let mesh = match kind.descriptor().scope {
-        ursa_model::Scope::Mesh => "default",
-        ursa_model::Scope::Global => "",
+        ursa_model::KindScope::Mesh => "default",
+        ursa_model::KindScope::Global => "",
     };
     ResourceKey::new(kind, mesh, name).unwrap()
 }
@@ -52,8 +55,8 @@ pub(crate) fn insight() -> Value {
 impl Mesh {
     pub(crate) fn new() -> Self {
         let mut mesh = Self {
-            state: State::default(),
-            observed: Observed::default(),
+            state: StoreState::default(),
+            observed: ObservedTier::default(),
             requests: 0,
             reports: ZoneReports::default(),
             lost: Vec::new(),
@@ -93,7 +96,7 @@ impl Mesh {
     }
 
     pub(crate) fn store(&mut self, kind: Kind, name: &str, labels: Labels, spec: Value) {
-        let put = Put {
+        let put = PutOp {
             key: key(kind, name),
             labels,
             spec,
@@ -102,28 +105,28 @@ impl Mesh {
             owner: None,
             expect: Default::default(),
         };
-        self.apply(Op::Put(put));
+        self.apply(WriteOp::Put(put));
     }
 
     pub(crate) fn delete(&mut self, kind: Kind, name: &str) {
-        self.apply(Op::delete(key(kind, name)));
+        self.apply(WriteOp::delete(key(kind, name)));
     }
 
-    pub(crate) fn catalog(&self) -> Catalog {
-        Catalog {
-            role: Role::Global,
+    pub(crate) fn catalog(&self) -> ResourceCatalog {
+        ResourceCatalog {
+            role: ControlPlaneRole::Global,
             durable: self.state.view().clone(),
             observed: self.observed.view(),
         }
     }
 
-    pub(crate) fn apply(&mut self, op: Op) {
+    pub(crate) fn apply(&mut self, op: WriteOp) {
         self.requests += 1;
         let mut set = Changeset::atomic(RequestId(self.requests), NOW, vec![op]);
         set.actor = "ada".to_owned();
         assert!(
             self.state
-                .apply(self.state.applied_index() + 1, &Command::Change(set))
+                .apply(self.state.applied_index() + 1, &StoreCommand::Change(set))
                 .rejected
                 .is_none()
         );
@@ -132,7 +135,7 @@ impl Mesh {
     pub(crate) fn observe(&self, kind: Kind, name: &str, labels: Labels, spec: Value) {
         self.observed.apply(
             NOW,
-            [Observation::Put {
+            [ObservedChange::Put {
                 key: key(kind, name),
                 labels,
                 spec: spec.into(),
@@ -158,11 +161,11 @@ impl Mesh {
         self.observe(Kind::DataplaneInsight, proxy, Labels::new(), left);
     }
 
-    pub(crate) fn why(&self, caller: &str, service: &str) -> Explanation {
+    pub(crate) fn why(&self, caller: &str, service: &str) -> CallExplanation {
         self.at(None, caller, service)
     }
 
-    fn at(&self, here: Option<&str>, caller: &str, service: &str) -> Explanation {
+    fn at(&self, here: Option<&str>, caller: &str, service: &str) -> CallExplanation {
         let catalog = self.catalog();
         explain(&CallQuery {
             catalog: &catalog,
@@ -181,14 +184,18 @@ pub(crate) fn permission(list: &str, id: &str) -> Value {
     json!({"rules": [{"default": {list: [{"spiffeID": {"type": "Exact", "value": id}}]}}]})
 }
 
-fn problems(explanation: &Explanation) -> Vec<&Finding> {
-    explanation.steps.iter().filter(|finding| finding.verdict != Verdict::Ok).collect()
+fn problems(explanation: &CallExplanation) -> Vec<&CallFinding> {
+    explanation
+        .steps
+        .iter()
+        .filter(|finding| finding.verdict != CheckStatus::Ok)
+        .collect()
 }
 
 /// Asserts that the call fails at `step`, and that the message and the advice contain the given texts.
 #[track_caller]
-fn ends(explanation: &Explanation, step: Step, message: &str, advice: &str) {
-    let failed = explanation.steps.iter().find(|finding| finding.verdict == Verdict::Failed);
+fn ends(explanation: &CallExplanation, step: CallStep, message: &str, advice: &str) {
+    let failed = explanation.steps.iter().find(|finding| finding.verdict == CheckStatus::Failed);
     let failed = failed.unwrap_or_else(|| panic!("nothing has failed: {:#?}", explanation.steps));
     assert!(
         failed.step == step && failed.message.contains(message) && failed.advice.contains(advice),
@@ -232,22 +239,22 @@ fn caller_in_two_zones_names_both_and_can_be_chosen_by_its_zone() {
     assert_eq!(both.message, "frontend-1 of zone east is connected; frontend also runs in west");
     let east = mesh.why("east/frontend", "backend");
     assert!(problems(&east).is_empty() && east.steps[0].zones.is_empty(), "{:#?}", east.steps);
-    ends(&mesh.why("west/frontend", "backend"), Step::Permission, "", "");
+    ends(&mesh.why("west/frontend", "backend"), CallStep::Permission, "", "");
     ends(
         &mesh.why("north/frontend", "backend"),
-        Step::Caller,
+        CallStep::Caller,
         "no proxy in zone \"north\"",
         "east",
     );
     ends(
         &mesh.why("east/frontent", "backend"),
-        Step::Caller,
+        CallStep::Caller,
         "no proxy, workload",
         "Did you mean frontend?",
     );
     mesh.offline("frontend-2");
     assert!(mesh.why("frontend", "backend").steps[0].zones.is_empty());
-    ends(&mesh.why("west/frontend", "backend"), Step::Caller, "is not connected", "");
+    ends(&mesh.why("west/frontend", "backend"), CallStep::Caller, "is not connected", "");
 }
 
 #[test]
@@ -257,21 +264,21 @@ fn unknown_caller_or_service_gets_suggestions() {
         (
             "frontent",
             "backend",
-            Step::Caller,
+            CallStep::Caller,
             "no proxy, workload or service",
             "Did you mean frontend?",
         ),
-        ("frontend", "backent", Step::Name, "no service", "Did you mean backend?"),
-        ("frontend", "backend:80", Step::Name, "no port 80, only 8080", "backend:8080"),
+        ("frontend", "backent", CallStep::Name, "no service", "Did you mean backend?"),
+        ("frontend", "backend:80", CallStep::Name, "no port 80, only 8080", "backend:8080"),
         (
             "frontend",
             "http://backend.svc.mesh.local",
-            Step::Name,
+            CallStep::Name,
             "no port 80",
             "backend.svc.mesh.local:8080",
         ),
-        ("frontend", "example.com", Step::Name, "no service", "MeshExternalService"),
-        ("frontend", "127.0.0.1:9", Step::Name, "no outbound at 127.0.0.1:9", ""),
+        ("frontend", "example.com", CallStep::Name, "no service", "MeshExternalService"),
+        ("frontend", "127.0.0.1:9", CallStep::Name, "no outbound at 127.0.0.1:9", ""),
     ] {
         ends(&mesh.why(caller, service), step, message, advice);
     }
@@ -279,7 +286,7 @@ fn unknown_caller_or_service_gets_suggestions() {
     mesh.delete(Kind::MeshService, "backend-east");
     ends(
         &mesh.why("frontend", "backend.svc.mesh.local"),
-        Step::Name,
+        CallStep::Name,
         "no service",
         "Call backend.svc.west.mesh.local",
     );
@@ -291,17 +298,22 @@ fn caller_must_be_connected_and_have_an_outbound() {
     mesh.offline("frontend-1");
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Caller,
+        CallStep::Caller,
         "not connected",
         "describe proxy frontend-1",
     );
     mesh.frontend(json!({}));
-    ends(&mesh.why("frontend", "backend"), Step::Outbound, "no outbound", "Add an outbound");
+    ends(
+        &mesh.why("frontend", "backend"),
+        CallStep::Outbound,
+        "no outbound",
+        "Add an outbound",
+    );
     let refs = json!([{"kind": "MeshService", "name": "other"}]);
     mesh.frontend(json!({"transparentProxying": {"redirectPortOutbound": 15001, "reachableBackends": {"refs": refs}}}));
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Outbound,
+        CallStep::Outbound,
         "does not list it",
         "reachableBackends",
     );
@@ -325,7 +337,7 @@ fn caller_needs_an_identity_if_the_server_requires_mtls() {
     mesh.observe(Kind::DataplaneInsight, "frontend-1", Labels::new(), plain.clone());
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Identity,
+        CallStep::Identity,
         "has issued no certificate",
         "meshidentities",
     );
@@ -337,7 +349,7 @@ fn caller_needs_an_identity_if_the_server_requires_mtls() {
     let explanation = mesh.why("frontend", "backend");
     assert!(problems(&explanation).is_empty(), "all is in plain text: {:#?}", explanation.steps);
     let elsewhere = mesh.why("frontend", "backend-west");
-    ends(&elsewhere, Step::Identity, "has no identity", "Make a MeshIdentity");
+    ends(&elsewhere, CallStep::Identity, "has no identity", "Make a MeshIdentity");
     let example = problems(&elsewhere)[0].example.as_ref().unwrap();
     Kind::MeshIdentity.written(&example["spec"]).unwrap();
 
@@ -345,7 +357,7 @@ fn caller_needs_an_identity_if_the_server_requires_mtls() {
     mesh.delete(Kind::MeshTrust, "trust-west");
     ends(
         &mesh.why("frontend", "backend-west"),
-        Step::Identity,
+        CallStep::Identity,
         "no MeshTrust for the trust domain default.west.mesh.local",
         "",
     );
@@ -358,7 +370,7 @@ fn cross_zone_call_needs_an_ingress_and_a_ready_proxy() {
     mesh.delete(Kind::MeshZoneAddress, "ingress-west");
     ends(
         &mesh.why("frontend", "backend-west"),
-        Step::Gateway,
+        CallStep::Gateway,
         "no ingress",
         "zone-ingress run",
     );
@@ -367,7 +379,7 @@ fn cross_zone_call_needs_an_ingress_and_a_ready_proxy() {
     mesh.offline("backend-east");
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Proxies,
+        CallStep::Proxies,
         "No proxy of MeshService backend of zone east is connected",
         "describe proxy",
     );
@@ -375,15 +387,15 @@ fn cross_zone_call_needs_an_ingress_and_a_ready_proxy() {
     mesh.proxy("backend-east", labels("east", &[("kuma.io/workload", "backend")]), not_ready);
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Port,
+        CallStep::Port,
         "not ready at backend-east",
         "Start the application",
     );
     mesh.observed
-        .apply(NOW, [Observation::Delete(key(Kind::Dataplane, "backend-east"))]);
+        .apply(NOW, [ObservedChange::Delete(key(Kind::Dataplane, "backend-east"))]);
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Proxies,
+        CallStep::Proxies,
         "has no proxy",
         "kuma.io/workload=backend",
     );
@@ -395,20 +407,20 @@ fn denial_names_its_permission_or_suggests_a_missing_one() {
     mesh.store(Kind::MeshTrafficPermission, "nobody", Labels::new(), permission("deny", FRONTEND));
     ends(
         &mesh.why("frontend", "backend"),
-        Step::Permission,
+        CallStep::Permission,
         "MeshTrafficPermission nobody denies",
         "edit meshtrafficpermission nobody",
     );
     mesh.delete(Kind::MeshTrafficPermission, "nobody");
     mesh.delete(Kind::MeshTrafficPermission, "frontend");
     let explanation = mesh.why("frontend", "backend");
-    ends(&explanation, Step::Permission, FRONTEND, "Apply one");
+    ends(&explanation, CallStep::Permission, FRONTEND, "Apply one");
     // Applying the example policy from the finding must fix the call, and must allow no other calls.
     let example = problems(&explanation)[0].example.clone().unwrap();
     let written = Kind::MeshTrafficPermission.written(&example["spec"]).unwrap();
     mesh.store(Kind::MeshTrafficPermission, "example", Labels::new(), written.spec);
     assert!(problems(&mesh.why("frontend", "backend")).is_empty());
-    ends(&mesh.why("backend-west", "backend-east"), Step::Outbound, "no outbound", "");
+    ends(&mesh.why("backend-west", "backend-east"), CallStep::Outbound, "no outbound", "");
 }
 
 #[test]
@@ -423,7 +435,7 @@ fn external_service_needs_an_egress_that_allows_the_caller() {
     );
     ends(
         &mesh.why("frontend", "api.extsvc.mesh.local"),
-        Step::Gateway,
+        CallStep::Gateway,
         "Zone east has no egress",
         "--egress-port",
     );
@@ -436,7 +448,7 @@ fn external_service_needs_an_egress_that_allows_the_caller() {
     );
     mesh.delete(Kind::MeshTrafficPermission, "frontend");
     let explanation = mesh.why("frontend", "api");
-    ends(&explanation, Step::Permission, "No MeshTrafficPermission", "");
+    ends(&explanation, CallStep::Permission, "No MeshTrafficPermission", "");
     let example = problems(&explanation)[0].example.clone().unwrap();
     assert_eq!(example["spec"]["targetRef"]["labels"], json!({"kuma.io/workload": "egress"}));
     mesh.store(Kind::MeshTrafficPermission, "example", Labels::new(), example["spec"].clone());
@@ -458,7 +470,7 @@ fn unknown_state_is_not_reported_as_a_failure() {
     let away = mesh.why("frontend", "backend-west");
     assert_eq!(
         problems(&away).iter().map(|f| (f.step, f.verdict)).collect::<Vec<_>>(),
-        [(Step::Proxies, Verdict::Unknown)],
+        [(CallStep::Proxies, CheckStatus::Unknown)],
         "{:#?}",
         away.steps
     );
@@ -466,7 +478,7 @@ fn unknown_state_is_not_reported_as_a_failure() {
     let in_zone = mesh.at(Some("east"), "frontend", "backend-west");
     assert_eq!(
         problems(&in_zone).iter().map(|f| f.verdict).collect::<Vec<_>>(),
-        [Verdict::Unknown],
+        [CheckStatus::Unknown],
         "{:#?}",
         in_zone.steps
     );
@@ -486,19 +498,31 @@ fn path_limited_permission_is_reported_and_checked_against_the_path() {
         panic!("{:#?}", without_path.steps)
     };
     assert!(
-        limited.verdict == Verdict::Warning && limited.message.contains("allows /api/*") && limited.message.contains("denies /api/keys")
+        limited.verdict == CheckStatus::Warning
+            && limited.message.contains("allows /api/*")
+            && limited.message.contains("denies /api/keys")
     );
     let at = |path: &str| mesh.why("frontend", &format!("http://backend:8080{path}"));
     assert!(problems(&at("/api/cart?a=1")).is_empty());
-    ends(&at("/apis"), Step::Permission, "at /apis", "Apply one");
-    ends(&at("/api/KEYS/"), Step::Permission, "MeshTrafficPermission frontend denies", "");
+    ends(&at("/apis"), CallStep::Permission, "at /apis", "Apply one");
+    ends(&at("/api/KEYS/"), CallStep::Permission, "MeshTrafficPermission frontend denies", "");
 }
 
 #[test]
 fn caller_without_a_sidecar_gets_in_only_where_the_port_is_permissive() {
     let mut mesh = Mesh::new();
-    ends(&mesh.why("outside", "backend"), Step::Permission, "outside has none", "Permissive");
-    ends(&mesh.why("outside", "backent"), Step::Name, "no service", "Did you mean backend?");
+    ends(
+        &mesh.why("outside", "backend"),
+        CallStep::Permission,
+        "outside has none",
+        "Permissive",
+    );
+    ends(
+        &mesh.why("outside", "backent"),
+        CallStep::Name,
+        "no service",
+        "Did you mean backend?",
+    );
     let spec =
         json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/zone": "west"}}, "rules": [{"default": {"mode": "Permissive"}}]});
     mesh.store(Kind::MeshTLS, "open", Labels::new(), spec);
@@ -508,5 +532,5 @@ fn caller_without_a_sidecar_gets_in_only_where_the_port_is_permissive() {
         assert!(problems(one).is_empty(), "{one:#?}");
     }
     let edge = west.ends.unwrap().edge;
-    assert!(edge.from == ursa_traffic::Caller::outside("west") && both.ends.unwrap().includes(&edge));
+    assert!(edge.from == ursa_traffic::CallingWorkload::outside("west") && both.ends.unwrap().includes(&edge));
 }

@@ -3,33 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::kind::{dataplane::Dataplane, mesh_service::WithoutSidecar};
-use ursa_policy::Parsed;
+use ursa_model::kind::{dataplane::Dataplane, mesh_service::UnmeshedEndpoints};
+use ursa_policy::ParsedResource;
 use ursa_traffic::{
-    Callee, Edge,
-    picture::{EdgeFigures, Missing},
+    CalledServicePort, TrafficEdge,
+    picture::{EdgeFigures, MissingZone},
 };
 
 use super::{
     authorizers, called,
     mesh::{MeshState, Security},
 };
-use crate::{evidence, hazards::Survey, hidden_zones};
+use crate::{evidence, hazards::MeshCheckCache, hidden_zones};
 
 /// The response of `GET /traffic/ways`.
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Ways {
-    pub items: Vec<Way>,
-    pub missing: Vec<Missing>,
+#[schemars(rename = "Ways")]
+pub struct EdgePathList {
+    pub items: Vec<EdgePath>,
+    pub missing: Vec<MissingZone>,
 }
 
 /// The way of the calls of one edge, by the present configuration.
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "EdgeWay")]
-pub struct Way {
+pub struct EdgePath {
     #[serde(flatten)]
-    pub edge: Edge,
+    pub edge: TrafficEdge,
     /// The protocol that the port declares.
     pub protocol: String,
     /// Whether the caller and the called proxies have certificates. Absent if only some have, or if that is not known here.
@@ -40,17 +41,17 @@ pub struct Way {
     /// The zones through whose egresses the calls leave the mesh.
     pub egresses: BTreeSet<String>,
     /// The authorization services that the called proxies ask.
-    pub authorizers: BTreeSet<Callee>,
+    pub authorizers: BTreeSet<CalledServicePort>,
 }
 
 /// Returns the ways of these edges of one mesh. Leaves out those whose caller or service no longer exists.
-pub fn of<'a>(state: &MeshState<'_>, edges: impl Iterator<Item = &'a EdgeFigures>) -> Vec<Way> {
+pub fn of<'a>(state: &MeshState<'_>, edges: impl Iterator<Item = &'a EdgeFigures>) -> Vec<EdgePath> {
     let (survey, hidden) = (
-        Survey::new(state.catalog, state.mesh),
+        MeshCheckCache::new(state.catalog, state.mesh),
         hidden_zones::of_mesh(state.catalog, state.mesh),
     );
     let callers = BTreeMap::from_iter(state.proxies.iter().map(|proxy| (evidence::caller(&proxy.resource), proxy)));
-    let has_certificate = |proxy: &Parsed<Dataplane>| matches!(state.security(proxy), Security::Certificate(_));
+    let has_certificate = |proxy: &ParsedResource<Dataplane>| matches!(state.security(proxy), Security::Certificate(_));
     let way = |EdgeFigures { edge, zones, .. }: &EdgeFigures| {
         let (caller, backend) = (*callers.get(&edge.from)?, state.port_of(&edge.to)?);
         let protocol = if backend.port.is_http_like() {
@@ -58,10 +59,10 @@ pub fn of<'a>(state: &MeshState<'_>, edges: impl Iterator<Item = &'a EdgeFigures
         } else {
             "tcp"
         };
-        let mut way = Way {
+        let mut way = EdgePath {
             edge: edge.clone(),
             protocol: protocol.to_owned(),
-            ..Way::default()
+            ..EdgePath::default()
         };
         let mut secured = BTreeSet::new();
         let targets = called::targets(state, caller, &backend);
@@ -75,7 +76,7 @@ pub fn of<'a>(state: &MeshState<'_>, edges: impl Iterator<Item = &'a EdgeFigures
             let local = target.member.filter(|_| !target.is_other_zone);
             secured.extend(
                 local
-                    .filter(|(service, port)| WithoutSidecar::of(&service.resource).at(port.port).count() > 0)
+                    .filter(|(service, port)| UnmeshedEndpoints::of(&service.resource).at(port.port).count() > 0)
                     .map(|_| false),
             );
             if let Some(served) = called::proxies(state, target).0.first() {

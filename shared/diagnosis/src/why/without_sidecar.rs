@@ -4,32 +4,33 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde_json::json;
 use ursa_model::{Kind, Resource, ResourceKey, kind::dataplane::Dataplane, labels::ZONE};
-use ursa_policy::Parsed;
-use ursa_traffic::{Edge, edge::OUTSIDE};
+use ursa_policy::ParsedResource;
+use ursa_traffic::{TrafficEdge, edge::OUTSIDE};
 
 use super::{
-    CallEndpoints, CallQuery, Explanation, Finding, Step, branches, called, calls, follow::Call, mesh::MeshState, name, request::Request,
+    CallEndpoints, CallExplanation, CallFinding, CallQuery, CallStep, branches, called, calls, follow::Call, mesh::MeshState, name,
+    request::Request,
 };
-use crate::{evidence, hazards::Survey};
+use crate::{evidence, hazards::MeshCheckCache};
 
 /// Returns a Dataplane that stands for the callers without a sidecar in a zone.
-fn stand_in(mesh: &str, zone: &str) -> Option<Arc<Parsed<Dataplane>>> {
+fn stand_in(mesh: &str, zone: &str) -> Option<Arc<ParsedResource<Dataplane>>> {
     let (key, labels) = (
         ResourceKey::new(Kind::Dataplane, mesh, OUTSIDE).ok()?,
         [(ZONE.to_owned(), zone.to_owned())],
     );
     let resource = Resource::unstored(key, labels.into(), json!({"networking": {"address": ""}}));
-    Parsed::parse(Arc::new(resource)).ok().map(Arc::new)
+    ParsedResource::parse(Arc::new(resource)).ok().map(Arc::new)
 }
 
 /// Whether a Dataplane stands for callers without a sidecar. Each real one has an address.
-pub(super) fn is_stand_in(proxy: &Parsed<Dataplane>) -> bool {
+pub(super) fn is_stand_in(proxy: &ParsedResource<Dataplane>) -> bool {
     proxy.spec.networking.address.is_empty() && proxy.resource.name() == OUTSIDE
 }
 
 /// Checks the called side in each zone that has a service of the given name.
-pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> Explanation {
-    let (survey, request) = (Survey::new(asked.catalog, asked.mesh), Request::parse(asked.service));
+pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> CallExplanation {
+    let (survey, request) = (MeshCheckCache::new(asked.catalog, asked.mesh), Request::parse(asked.service));
     let zones = BTreeSet::from_iter(
         state
             .picture
@@ -37,8 +38,8 @@ pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> Explanati
             .iter()
             .filter_map(|one| Some(state.zone(&one.service()?.resource))),
     );
-    let mut steps = vec![Finding::ok(
-        Step::Caller,
+    let mut steps = vec![CallFinding::ok(
+        CallStep::Caller,
         "outside stands for the callers without a sidecar; their network was not checked",
     )];
     let (mut ways, mut first, mut failure, mut checked) = (Vec::new(), None, None, BTreeSet::new());
@@ -76,12 +77,14 @@ pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> Explanati
     }
     let Some((caller, backend)) = first else {
         let message = "A caller without a sidecar reaches only the instances of a MeshService";
-        steps.push(failure.unwrap_or_else(|| Finding::failed(Step::Name, message, "Name one; `ursactl get meshservices` lists them")));
-        return Explanation { steps, ends: None };
+        steps.push(
+            failure.unwrap_or_else(|| CallFinding::failed(CallStep::Name, message, "Name one; `ursactl get meshservices` lists them")),
+        );
+        return CallExplanation { steps, ends: None };
     };
-    let trail = branches::join(Step::Zone, ways);
+    let trail = branches::join(CallStep::Zone, ways);
     let ends = CallEndpoints {
-        edge: Edge {
+        edge: TrafficEdge {
             mesh: asked.mesh.to_owned(),
             from: evidence::caller(&caller.resource),
             to: evidence::callee(backend.kri()),
@@ -96,5 +99,5 @@ pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> Explanati
         called: trail.called,
     };
     steps.extend(trail.findings.into_iter().chain(calls::rollouts(asked.catalog, &ends)));
-    Explanation { steps, ends: Some(ends) }
+    CallExplanation { steps, ends: Some(ends) }
 }

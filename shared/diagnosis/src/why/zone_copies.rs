@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 
 use ursa_api::deletions::{HeldResource, HeldResources};
 use ursa_model::{Kind, ResourceKey, Timestamp, kind::mesh_multi_zone_service::MeshMultiZoneService, service_labels};
-use ursa_questions::survey::Survey;
-use ursa_state::{Catalog, KeyFilter};
+use ursa_questions::survey::ZoneReplies;
+use ursa_state::{KeyFilter, ResourceCatalog};
 
-use super::{CallEndpoints, Finding, Step};
-use crate::{Verdict, finding::named_zones, health, listed};
+use super::{CallEndpoints, CallFinding, CallStep};
+use crate::{CheckStatus, finding::named_zones, health, listed};
 
 /// A connected zone may lack a change that is no policy for this many milliseconds. In a busy mesh, one is always on its way.
 const IN_TRANSIT: u64 = 10_000;
 
 /// Returns the zones that may take part in the call: the caller's, and those of the services that can get it.
-pub fn zones_on_path(catalog: &Catalog, ends: &CallEndpoints) -> Vec<String> {
+pub fn zones_on_path(catalog: &ResourceCatalog, ends: &CallEndpoints) -> Vec<String> {
     let proxies = ends.called.iter().map(|called| &called.proxy).chain([&ends.caller]);
     let mut zones: BTreeSet<String> = proxies.filter_map(|proxy| proxy.zone()).map(str::to_owned).collect();
     zones.extend(ends.backends.iter().map(|backend| backend.zone.clone()));
@@ -35,7 +35,13 @@ pub fn zones_on_path(catalog: &Catalog, ends: &CallEndpoints) -> Vec<String> {
 
 /// Adds a step if one of the zones in `held` has other resources than the global control plane, or gave no answer. `held` has the answers
 /// of the zones on the call's path.
-pub fn add_zone_copies(steps: &mut Vec<Finding>, catalog: &Catalog, mesh: &str, held: &Survey<HeldResources>, now: Timestamp) {
+pub fn add_zone_copies(
+    steps: &mut Vec<CallFinding>,
+    catalog: &ResourceCatalog,
+    mesh: &str,
+    held: &ZoneReplies<HeldResources>,
+    now: Timestamp,
+) {
     let matters = |item: &&HeldResource| item.mesh == mesh || (item.drain.is_some() && item.directs_calls());
     let holds = |zone: &&HeldResources| zone.count > zone.items.len() || zone.items.iter().any(|item| matters(&item));
     let holders: Vec<&HeldResources> = held.zones.iter().filter(holds).collect();
@@ -58,23 +64,28 @@ pub fn add_zone_copies(steps: &mut Vec<Finding>, catalog: &Catalog, mesh: &str, 
             "Resources that the global control plane lacks still apply in {zones}: {}",
             listed(titles)
         );
-        found.push(Finding::unknown(
-            Step::Configuration,
+        found.push(CallFinding::unknown(
+            CallStep::Configuration,
             message,
             "`ursactl zone deletions` lists them, and says how to decide",
         ));
     }
     if !lagging.is_empty() {
         let message = format!("Changes of the global control plane are missing in {}", named_zones(&lagging));
-        found.push(Finding::unknown(Step::Configuration, message, "`ursactl check` says why"));
+        found.push(CallFinding::unknown(CallStep::Configuration, message, "`ursactl check` says why"));
     }
     // The calls' own results stay true. A failure that was derived from the resources does not.
-    let is_derived = |step: Step| !matches!(step, Step::Caller | Step::Port | Step::Refusals | Step::Calls | Step::Alarm);
+    let is_derived = |step: CallStep| {
+        !matches!(
+            step,
+            CallStep::Caller | CallStep::Port | CallStep::Refusals | CallStep::Calls | CallStep::Alarm
+        )
+    };
     for step in steps
         .iter_mut()
         .filter(|step| !found.is_empty() && step.has_failed() && is_derived(step.step))
     {
-        step.verdict = Verdict::Unknown;
+        step.verdict = CheckStatus::Unknown;
     }
     // Other steps already say that a zone is offline.
     let silent = held
@@ -87,15 +98,15 @@ pub fn add_zone_copies(steps: &mut Vec<Finding>, catalog: &Catalog, mesh: &str, 
         let advice = "Run `ursactl zone deletions` at the control plane of the zone";
         // Only a restore or a recovery makes it likely that a zone holds something.
         found.push(match catalog.durable.origin() {
-            Some(_) => Finding::unknown(Step::Configuration, message, advice),
-            None => Finding::unchecked(Step::Configuration, message, advice),
+            Some(_) => CallFinding::unknown(CallStep::Configuration, message, advice),
+            None => CallFinding::unchecked(CallStep::Configuration, message, advice),
         });
     }
     steps.extend(found);
 }
 
 /// Whether a zone that reports its progress has not stored a change that may affect the call.
-fn lacks_changes(catalog: &Catalog, mesh: &str, zone: &str, now: Timestamp) -> bool {
+fn lacks_changes(catalog: &ResourceCatalog, mesh: &str, zone: &str, now: Timestamp) -> bool {
     let view = &catalog.durable;
     let Some(insight) = health::zone_insight(catalog, zone) else {
         return false;
@@ -123,33 +134,36 @@ fn lacks_changes(catalog: &Catalog, mesh: &str, zone: &str, now: Timestamp) -> b
 mod tests {
     use serde_json::json;
     use ursa_model::Labels;
-    use ursa_state::{Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State, observed::Observation};
+    use ursa_state::{
+        Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition,
+        observed::ObservedChange,
+    };
 
     use super::*;
-    use crate::why::{Answer, Outcome};
+    use crate::why::{CallPrognosis, ExplanationBody};
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
     /// Returns the outcome of a call that the global's policies deny. Revision 1 changed a policy, and revision 2 a service `age` ms ago.
-    fn outcome(stored: u64, age: u64, holds: &[(&str, &str)]) -> Outcome {
-        let mut state = State::default();
+    fn outcome(stored: u64, age: u64, holds: &[(&str, &str)]) -> CallPrognosis {
+        let mut state = StoreState::default();
         for (index, kind) in [(1, Kind::MeshTrafficPermission), (2, Kind::MeshService)] {
-            let put = Put {
+            let put = PutOp {
                 key: ResourceKey::new(kind, "default", "web").unwrap(),
                 labels: Labels::new(),
                 spec: json!({}),
                 status: None,
                 owner: None,
-                expect: Expect::Any,
+                expect: WritePrecondition::Any,
             };
-            let set = Changeset::atomic(RequestId(index.into()), Timestamp(NOW.0 - age), vec![Op::Put(put)]);
-            state.apply(index, &Command::Change(set));
+            let set = Changeset::atomic(RequestId(index.into()), Timestamp(NOW.0 - age), vec![WriteOp::Put(put)]);
+            state.apply(index, &StoreCommand::Change(set));
         }
         let progress = json!({"history": state.history_id().to_string(), "stored": stored.to_string()});
-        let observed = Observed::default();
+        let observed = ObservedTier::default();
         observed.apply(
             NOW,
-            vec![Observation::Put {
+            vec![ObservedChange::Put {
                 key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
                 labels: Labels::new(),
                 spec: json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}], "ursaProgress": progress}).into(),
@@ -157,8 +171,8 @@ mod tests {
                 owner: None,
             }],
         );
-        let catalog = Catalog {
-            role: Role::Global,
+        let catalog = ResourceCatalog {
+            role: ControlPlaneRole::Global,
             durable: state.view().clone(),
             observed: observed.view(),
         };
@@ -168,18 +182,22 @@ mod tests {
                 .map(|(kind, mesh)| json!({"type": kind, "mesh": mesh, "name": "allow"})),
         );
         let held = json!({"zones": [{"zone": "east", "count": items.len(), "items": items}], "missing": []});
-        let mut steps = vec![Finding::failed(Step::Permission, "No permission allows it", "")];
+        let mut steps = vec![CallFinding::failed(CallStep::Permission, "No permission allows it", "")];
         add_zone_copies(&mut steps, &catalog, "default", &serde_json::from_value(held).unwrap(), NOW);
-        Answer::of(steps).outcome
+        ExplanationBody::of(steps).outcome
     }
 
     #[test]
     fn zone_with_other_policies_makes_a_denial_unknown() {
-        assert_eq!(outcome(2, 0, &[]), Outcome::Fails);
-        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "other")]), Outcome::Fails);
-        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "default")]), Outcome::Unknown);
-        assert_eq!(outcome(0, 0, &[]), Outcome::Unknown, "it lacks a policy");
-        assert_eq!(outcome(1, 0, &[]), Outcome::Fails, "only a service is on its way");
-        assert_eq!(outcome(1, 2 * IN_TRANSIT, &[]), Outcome::Unknown, "it stores nothing any more");
+        assert_eq!(outcome(2, 0, &[]), CallPrognosis::Fails);
+        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "other")]), CallPrognosis::Fails);
+        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "default")]), CallPrognosis::Unknown);
+        assert_eq!(outcome(0, 0, &[]), CallPrognosis::Unknown, "it lacks a policy");
+        assert_eq!(outcome(1, 0, &[]), CallPrognosis::Fails, "only a service is on its way");
+        assert_eq!(
+            outcome(1, 2 * IN_TRANSIT, &[]),
+            CallPrognosis::Unknown,
+            "it stores nothing any more"
+        );
     }
 }

@@ -2,17 +2,17 @@
 
 use ursa_model::{
     Kind,
-    drain::{DRAINED, Shift},
+    drain::{DRAINED, TrafficShift},
     kind::mesh_service::ServiceState,
 };
 use ursa_policy::{
-    Backend,
-    zones::{self, LOCAL_PRIORITY, OtherZones, Standing},
+    DestinationPort,
+    zones::{self, CrossZoneUse, EndpointDrainState, LOCAL_PRIORITY},
 };
-use ursa_state::records::{self, StoredRecord, Unreadable};
+use ursa_state::records::{self, StoredRecord, UnreadableRecord};
 
 use super::{
-    Finding, Step, call_path,
+    CallFinding, CallStep, call_path,
     called::{self, Target},
     follow::Call,
     identity,
@@ -28,11 +28,11 @@ pub(super) struct Choice<'a> {
     /// The services that get calls only after the serving ones have failed.
     pub(super) standby: Vec<Target<'a>>,
     /// Why the calls go there.
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<CallFinding>,
 }
 
 /// Chooses among the services behind a destination, as the caller's proxy does.
-pub(super) fn choose<'a>(call: &Call<'a>, backend: &Backend<'a>) -> Choice<'a> {
+pub(super) fn choose<'a>(call: &Call<'a>, backend: &DestinationPort<'a>) -> Choice<'a> {
     let mut targets = called::targets(call.state, call.caller, backend);
     if targets.iter().all(|target| !target.spans_zones) {
         return Choice {
@@ -43,7 +43,9 @@ pub(super) fn choose<'a>(call: &Call<'a>, backend: &Backend<'a>) -> Choice<'a> {
     targets.sort_by_key(|target| target.is_other_zone);
     let own = call.state.zone(&call.caller.resource);
     let locality = zones::strategy(&call.state.matched(call.caller), backend).and_then(|conf| conf.locality_awareness);
-    let order = locality.map(|locality| OtherZones::of(&locality, backend, own)).unwrap_or_default();
+    let order = locality
+        .map(|locality| CrossZoneUse::of(&locality, backend, own))
+        .unwrap_or_default();
     let (mut usable, mut down, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
     let mut choice = Choice::default();
     for target in targets {
@@ -54,10 +56,12 @@ pub(super) fn choose<'a>(call: &Call<'a>, backend: &Backend<'a>) -> Choice<'a> {
         match (priority, obstacle(call, &target)) {
             (Some(priority), None) => {
                 let moved = Some(drained_percent(call, &target.zone).unwrap_or_else(|why| {
-                    choice.findings.push(Finding::warning(Step::Zone, why.to_string(), why.advice()));
+                    choice
+                        .findings
+                        .push(CallFinding::warning(CallStep::Zone, why.to_string(), why.advice()));
                     0
                 }));
-                usable.push((Standing { moved, priority }, target));
+                usable.push((EndpointDrainState { moved, priority }, target));
             }
             (Some(_), Some(why)) => down.push((why, target)),
             (None, why) => excluded.push((why, target)),
@@ -70,7 +74,7 @@ pub(super) fn choose<'a>(call: &Call<'a>, backend: &Backend<'a>) -> Choice<'a> {
             let zones = listed(excluded.iter().map(|(_, target)| &target.zone));
             let message = format!("No allowed zone can take the call: {} excludes zone {zones}", strategy());
             let advice = format!("Start the service in zone {own}, or allow another zone in `crossZone.failover`");
-            Finding::failed(Step::Zone, message, advice)
+            CallFinding::failed(CallStep::Zone, message, advice)
         });
         return Choice {
             serving: down.into_iter().map(|(_, target)| target).collect(),
@@ -91,24 +95,24 @@ pub(super) fn choose<'a>(call: &Call<'a>, backend: &Backend<'a>) -> Choice<'a> {
         });
         if serves { &mut choice.serving } else { &mut choice.standby }.push(target);
     }
-    if order != OtherZones::Last {
+    if order != CrossZoneUse::Last {
         reasons.push(format!("{} orders the zones", strategy()));
     }
     let mut zones = Vec::from_iter(choice.serving.iter().map(|target| target.zone.as_str()));
     zones.dedup();
     let message = [vec![format!("The calls go to zone {}", listed(zones))], reasons].concat();
-    choice.findings.push(Finding::ok(Step::Zone, message.join("; ")));
+    choice.findings.push(CallFinding::ok(CallStep::Zone, message.join("; ")));
     // Another zone that is down matters only if the calls leave the caller's zone.
     let leaves = choice.serving.iter().any(|target| target.is_other_zone);
     choice.findings.extend(down.into_iter().filter(|_| leaves).map(|(why, target)| {
         let message = format!("The calls fail over from zone {}: {}", target.zone, why.message);
-        Finding::warning(Step::Zone, message, why.advice)
+        CallFinding::warning(CallStep::Zone, message, why.advice)
     }));
     choice
 }
 
 /// Returns why calls cannot reach any instance of a service. The caller's proxy then avoids that service.
-fn obstacle(call: &Call<'_>, target: &Target<'_>) -> Option<Finding> {
+fn obstacle(call: &Call<'_>, target: &Target<'_>) -> Option<CallFinding> {
     let mut findings = called::proxies(call.state, target).1;
     if target.is_other_zone {
         findings.extend(call_path::gateway(call, target));
@@ -116,23 +120,23 @@ fn obstacle(call: &Call<'_>, target: &Target<'_>) -> Option<Finding> {
         let is_unavailable = target
             .member
             .is_some_and(|(service, _)| service.spec.state == ServiceState::Unavailable);
-        findings.extend(is_unavailable.then(|| Finding::failed(Step::Proxies, format!("{} is not available", target.title), "")));
+        findings.extend(is_unavailable.then(|| CallFinding::failed(CallStep::Proxies, format!("{} is not available", target.title), "")));
     }
-    findings.into_iter().find(Finding::has_failed)
+    findings.into_iter().find(CallFinding::has_failed)
 }
 
 /// Returns the percentage of the caller's calls that a drain moves away from `zone`. A zone of an earlier version ignores drains.
-fn drained_percent(call: &Call<'_>, zone: &str) -> Result<u8, Unreadable> {
+fn drained_percent(call: &Call<'_>, zone: &str) -> Result<u8, UnreadableRecord> {
     let catalog = call.state.catalog;
     if health::zone_insight(catalog, call.state.zone(&call.caller.resource)).is_some_and(|insight| !insight.ursa_zone_drains) {
         return Ok(0);
     }
-    let stored = records::get(&catalog.durable, &Shift::KIND.named(zone)).filter(|stored| records::drained_zone(stored).is_some());
-    stored.map_or(Ok(0), |stored| Ok(Shift::parse(stored)?.percent.min(DRAINED)))
+    let stored = records::get(&catalog.durable, &TrafficShift::KIND.named(zone)).filter(|stored| records::drained_zone(stored).is_some());
+    stored.map_or(Ok(0), |stored| Ok(TrafficShift::parse(stored)?.percent.min(DRAINED)))
 }
 
 /// Names the MeshLoadBalancingStrategies that apply to the calls.
-fn strategies(call: &Call<'_>, backend: &Backend<'_>) -> String {
+fn strategies(call: &Call<'_>, backend: &DestinationPort<'_>) -> String {
     let matched = call.state.matched(call.caller);
     let ports = [Some(backend.kri()), backend.multi_zone_kri()];
     let rules = ports.iter().flatten();

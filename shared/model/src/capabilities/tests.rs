@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    kind::{ALL, Tier},
+    kind::{ALL, StorageTier},
     schema::CHOICES,
 };
 
@@ -27,14 +27,14 @@ fn add_paths(schema: &Value, path: &str, paths: &mut BTreeSet<String>) {
 #[test]
 fn capability_table_lists_every_kind_field_and_value() {
     let mut paths: BTreeSet<String> = ALL.iter().map(Kind::to_string).collect();
-    for kind in ALL.iter().filter(|kind| kind.descriptor().tier_zone == Tier::Durable) {
+    for kind in ALL.iter().filter(|kind| kind.descriptor().tier_zone == StorageTier::Durable) {
         add_paths(&kind.schema(), kind.name(), &mut paths);
     }
     let listed = lines().map(|line| line.split(' ').next().unwrap().to_owned());
     let listed: BTreeSet<String> = listed.filter(|path| !path.contains('[')).collect();
     let missing: Vec<String> = paths
         .difference(&listed)
-        .map(|path| format!("{path} {}", Release::CURRENT))
+        .map(|path| format!("{path} {}", UrsaRelease::CURRENT))
         .collect();
     assert!(
         missing.is_empty(),
@@ -50,25 +50,28 @@ fn capability_table_lists_every_kind_field_and_value() {
 
 #[test]
 fn release_that_adds_a_security_field_has_a_new_feature_level() {
-    assert_eq!(env!("CARGO_PKG_VERSION").parse(), Ok(Release::CURRENT));
-    assert_eq!(Release::all().next_back(), Some(Release::CURRENT));
+    assert_eq!(env!("CARGO_PKG_VERSION").parse(), Ok(UrsaRelease::CURRENT));
+    assert_eq!(UrsaRelease::all().next_back(), Some(UrsaRelease::CURRENT));
     for line in lines() {
-        let capability = Capability::parse(line).expect(line);
-        assert!(Release::all().any(|release| release == capability.since), "{line}");
+        let capability = ReleaseCapability::parse(line).expect(line);
+        assert!(UrsaRelease::all().any(|release| release == capability.since), "{line}");
     }
-    for capability in unknown_to(Release::V0_4) {
-        let before = Release::all().rfind(|release| *release < capability.since).unwrap();
+    for capability in unknown_to(UrsaRelease::V0_4) {
+        let before = UrsaRelease::all().rfind(|release| *release < capability.since).unwrap();
         assert!(capability.since.level() > before.level(), "{capability} needs a new feature level");
     }
-    assert_eq!([1, 2, 3].map(Release::of_level), [Release::V0_4, Release::V0_5, Release::V0_7]);
+    assert_eq!(
+        [1, 2, 3].map(UrsaRelease::of_level),
+        [UrsaRelease::V0_4, UrsaRelease::V0_5, UrsaRelease::V0_7]
+    );
 }
 
 #[test]
 fn versions_are_read_in_each_form() {
     let versions = ["0.5.0", "3.0.0-preview.ursa.0.5.2", "0.1.0", "3.0.0-preview.ursa.0.1.0", "", "dev"];
-    let newest = Some(Release::V0_5);
-    assert_eq!(versions.map(Release::of_version), [newest, newest, None, None, None, None]);
-    assert_eq!(Release::of_control_plane("2.14.3"), None);
+    let newest = Some(UrsaRelease::V0_5);
+    assert_eq!(versions.map(UrsaRelease::of_version), [newest, newest, None, None, None, None]);
+    assert_eq!(UrsaRelease::of_control_plane("2.14.3"), None);
 }
 
 /// Returns policies that together use each protecting field.
@@ -96,21 +99,21 @@ fn protecting_policies() -> Vec<(Kind, Value)> {
 #[test]
 fn older_zone_never_gets_a_security_field_it_would_ignore() {
     let (policies, labels) = (protecting_policies(), Labels::new());
-    let fields = |release| unknown_to(release).filter(|one| matches!(one.part, Part::Field(..)));
-    for field in fields(Release::V0_1).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
+    let fields = |release| unknown_to(release).filter(|one| matches!(one.part, CapabilityScope::Field(..)));
+    for field in fields(UrsaRelease::V0_1).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
         let is_tested = |(kind, spec): &(Kind, Value)| *kind == field.kind && field.is_used(&labels, spec);
         assert!(
             policies.iter().any(is_tested),
             "{field} needs a stricter form, and a policy in this test"
         );
     }
-    for release in Release::all() {
+    for release in UrsaRelease::all() {
         for (kind, spec) in &policies {
             let ignored = |spec: &Value| fields(release).any(|one| one.kind == *kind && one.is_used(&labels, spec));
             match fallback(release, *kind, spec) {
-                Fallback::Unchanged => assert!(!ignored(spec), "{release} gets {spec}"),
-                Fallback::Stricter(stricter) => assert!(ignored(spec) && !ignored(&stricter), "{release} gets {stricter}"),
-                Fallback::Withheld => panic!("{release} must not lose {spec}"),
+                OldZoneFallback::Unchanged => assert!(!ignored(spec), "{release} gets {spec}"),
+                OldZoneFallback::Stricter(stricter) => assert!(ignored(spec) && !ignored(&stricter), "{release} gets {stricter}"),
+                OldZoneFallback::Withheld => panic!("{release} must not lose {spec}"),
             }
         }
     }
@@ -119,17 +122,17 @@ fn older_zone_never_gets_a_security_field_it_would_ignore() {
 #[test]
 fn jwt_claims_fall_back_to_rejecting_all_tokens_in_older_zones() {
     let (kind, spec) = protecting_policies().pop().unwrap();
-    let Fallback::Stricter(stricter) = fallback(Release::V0_2, kind, &spec) else {
+    let OldZoneFallback::Stricter(stricter) = fallback(UrsaRelease::V0_2, kind, &spec) else {
         panic!("0.2 gets the claims");
     };
     let provider = &stricter["rules"][0]["default"]["providers"][0];
     assert_eq!(provider["audiences"], json!([request_rules::NO_AUDIENCE]));
-    assert_eq!(fallback(Release::V0_3, kind, &spec), Fallback::Unchanged);
+    assert_eq!(fallback(UrsaRelease::V0_3, kind, &spec), OldZoneFallback::Unchanged);
 }
 
 #[test]
 fn guards_label_counts_as_used_unless_absent_or_open() {
-    let guards = unknown_to(Release::V0_4).next().unwrap();
+    let guards = unknown_to(UrsaRelease::V0_4).next().unwrap();
     let is_used = |value: Option<&str>| {
         let labels = value.map(|value| ("ursa.io/guards".to_owned(), value.to_owned()));
         guards.is_used(&labels.into_iter().collect(), &json!({}))

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Kind, Scope, Spec,
+    Kind, KindScope, ResourceSpec,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
 };
 use crate::{
     labels::{LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
     resource::ResourceKey,
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Maximum number of rules, and of items in each of their lists.
@@ -31,12 +31,12 @@ pub const ZONE_PROXY_TAGS: [&str; 2] = [LISTENER_ZONE_INGRESS, LISTENER_ZONE_EGR
 pub struct AccessRole {
     /// The permissions. Anything that no rule allows is denied.
     #[serde(default)]
-    pub rules: Vec<Rule>,
+    pub rules: Vec<AccessRoleRule>,
 }
 
 /// Allows each listed `access` to the resources that match all other fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct AccessRoleRule {
     /// Resource kinds. `*` or absent means all kinds except the admin-only ones, such as secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<String>,
@@ -47,16 +47,16 @@ pub struct Rule {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub mesh: String,
     /// The actions that the rule allows.
-    pub access: Vec<Access>,
+    pub access: Vec<AccessVerb>,
     /// Conditions, of which at least one must be met. Absent means no condition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub when: Vec<Condition>,
+    pub when: Vec<AccessCondition>,
 }
 
 /// An operation that a role can allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum Access {
+pub enum AccessVerb {
     Create,
     Update,
     Delete,
@@ -79,12 +79,12 @@ pub enum Access {
     Tap,
 }
 
-impl Access {
+impl AccessVerb {
     const WRITES: [Self; 3] = [Self::Create, Self::Update, Self::Delete];
 
     /// Whether the access is to resources, which a rule can limit by their kinds, names and mesh.
     pub fn is_about_resources(self) -> bool {
-        use Access::{GenerateDataplaneToken, GenerateUserToken, GenerateZoneToken, ViewControlPlaneMetadata};
+        use AccessVerb::{GenerateDataplaneToken, GenerateUserToken, GenerateZoneToken, ViewControlPlaneMetadata};
         !matches!(
             self.canonical(),
             GenerateDataplaneToken | GenerateUserToken | GenerateZoneToken | ViewControlPlaneMetadata
@@ -103,13 +103,13 @@ impl Access {
 /// A condition on the content of a policy, or on a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Condition {
+pub struct AccessCondition {
     /// The policy must select these proxies, or a subset of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     /// The policy must configure only traffic to these destinations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<Destination>,
+    pub to: Option<AccessDestination>,
     /// The dataplane token must have these tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dp_token: Option<TokenCondition>,
@@ -117,7 +117,7 @@ pub struct Condition {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Destination {
+pub struct AccessDestination {
     /// The destinations that the policy may name in `to`.
     pub target_ref: TargetRef,
 }
@@ -126,11 +126,11 @@ pub struct Destination {
 pub struct TokenCondition {
     /// The tags that the token must have.
     #[serde(default)]
-    pub tags: Vec<Tag>,
+    pub tags: Vec<TokenTag>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tag {
+pub struct TokenTag {
     /// The tag's name. `kuma.io/workload` stands for the token's workload.
     pub name: String,
     /// The tag's value.
@@ -142,14 +142,14 @@ pub struct Tag {
 pub struct AccessRoleBinding {
     /// The users and groups that get the roles.
     #[serde(default)]
-    pub subjects: Vec<Subject>,
+    pub subjects: Vec<BindingSubject>,
     /// Names of AccessRoles.
     #[serde(default)]
     pub roles: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subject {
+pub struct BindingSubject {
     /// Whether `name` is a user or a group.
     #[serde(rename = "type")]
     pub kind: SubjectKind,
@@ -166,10 +166,10 @@ pub enum SubjectKind {
 
 /// An operation that a user requests.
 #[derive(Clone, Debug)]
-pub enum Action<'a> {
+pub enum RequestedAction<'a> {
     /// An operation on a resource. If `specs` is empty, only the kind, mesh and name are checked, and not the content.
     Resource {
-        access: Access,
+        access: AccessVerb,
         kind: Kind,
         /// The resource's mesh. Empty means all meshes, or that the kind has no mesh.
         mesh: &'a str,
@@ -186,14 +186,14 @@ pub enum Action<'a> {
         granting: &'a [&'a str],
     },
     /// An operation that concerns no resource.
-    Other(Access),
+    Other(AccessVerb),
 }
 
-impl<'a> Action<'a> {
+impl<'a> RequestedAction<'a> {
     /// Builds the action of ending or silencing the alarms of a service. A rule with a condition on policies does not allow it.
     pub fn on_alarms(mesh: &'a str, name: &'a str) -> Self {
         Self::Resource {
-            access: Access::Update,
+            access: AccessVerb::Update,
             kind: Kind::MeshService,
             mesh,
             name,
@@ -201,7 +201,7 @@ impl<'a> Action<'a> {
         }
     }
 
-    pub fn on(access: Access, key: &'a ResourceKey, specs: &'a [&'a Value]) -> Self {
+    pub fn on(access: AccessVerb, key: &'a ResourceKey, specs: &'a [&'a Value]) -> Self {
         Self::Resource {
             access,
             kind: key.kind(),
@@ -222,7 +222,7 @@ impl AccessRoleBinding {
 }
 
 impl AccessRole {
-    pub fn allows(&self, action: &Action<'_>) -> bool {
+    pub fn allows(&self, action: &RequestedAction<'_>) -> bool {
         self.rules.iter().any(|rule| rule.allows(action))
     }
 
@@ -235,32 +235,32 @@ impl AccessRole {
     }
 }
 
-impl Rule {
+impl AccessRoleRule {
     /// Whether the rule lets its users create, update or delete resources.
     pub fn writes(&self) -> bool {
-        self.access.iter().any(|access| Access::WRITES.contains(access))
+        self.access.iter().any(|access| AccessVerb::WRITES.contains(access))
     }
 
     /// Whether a `mesh` would be valid in this rule, and would limit it.
     pub fn can_name_mesh(&self) -> bool {
-        let is_global = |name: &String| name.parse::<Kind>().is_ok_and(|kind| kind.descriptor().scope == Scope::Global);
-        let is_in_mesh = |access: &Access| access.is_about_resources() || *access == Access::GenerateDataplaneToken;
+        let is_global = |name: &String| name.parse::<Kind>().is_ok_and(|kind| kind.descriptor().scope == KindScope::Global);
+        let is_in_mesh = |access: &AccessVerb| access.is_about_resources() || *access == AccessVerb::GenerateDataplaneToken;
         self.access.iter().any(is_in_mesh) && !self.types.iter().any(is_global)
     }
 
     fn issues_tokens(&self, mesh: &str) -> bool {
-        self.access.contains(&Access::GenerateDataplaneToken) && [mesh, EVERY_MESH, ""].contains(&self.mesh.as_str())
+        self.access.contains(&AccessVerb::GenerateDataplaneToken) && [mesh, EVERY_MESH, ""].contains(&self.mesh.as_str())
     }
 
     fn token_conditions(&self) -> impl Iterator<Item = &TokenCondition> {
         self.when.iter().filter_map(|condition| condition.dp_token.as_ref())
     }
 
-    fn allows(&self, action: &Action<'_>) -> bool {
-        let gives = |access: Access| self.access.iter().any(|given| given.canonical() == access.canonical());
+    fn allows(&self, action: &RequestedAction<'_>) -> bool {
+        let gives = |access: AccessVerb| self.access.iter().any(|given| given.canonical() == access.canonical());
         let has = |list: &[String], wanted: &str| list.iter().any(|item| item == wanted);
         match *action {
-            Action::Resource {
+            RequestedAction::Resource {
                 access,
                 kind,
                 mesh,
@@ -270,20 +270,20 @@ impl Rule {
                 let has_every_type = self.types.is_empty() || has(&self.types, EVERY_TYPE);
                 let typed = has(&self.types, kind.name()) || (has_every_type && !kind.descriptor().admin_only);
                 let here = match (kind.descriptor().scope, self.mesh.as_str()) {
-                    (_, "") | (Scope::Mesh, EVERY_MESH) => true,
-                    (Scope::Mesh, wanted) => wanted == mesh,
-                    (Scope::Global, _) => false,
+                    (_, "") | (KindScope::Mesh, EVERY_MESH) => true,
+                    (KindScope::Mesh, wanted) => wanted == mesh,
+                    (KindScope::Global, _) => false,
                 };
                 let named = self.names.is_empty() || has(&self.names, name);
                 let fits = |spec: &&Value| self.when.is_empty() || kind.descriptor().policy.is_some() && fits(&self.when, spec);
                 gives(access) && typed && here && named && specs.iter().all(fits)
             }
-            Action::DataplaneToken { mesh, tags, granting } => {
+            RequestedAction::DataplaneToken { mesh, tags, granting } => {
                 let names_all = |wanted: &TokenCondition| granting.iter().all(|name| wanted.tags.iter().any(|tag| tag.name == *name));
                 let is_free = self.when.is_empty() && !granting.iter().any(|name| ZONE_PROXY_TAGS.contains(name));
                 self.issues_tokens(mesh) && (is_free || self.token_conditions().any(|wanted| wanted.fits(tags) && names_all(wanted)))
             }
-            Action::Other(access) => gives(access) && self.mesh.is_empty() && self.when.is_empty(),
+            RequestedAction::Other(access) => gives(access) && self.mesh.is_empty() && self.when.is_empty(),
         }
     }
 }
@@ -291,7 +291,7 @@ impl Rule {
 impl TokenCondition {
     /// Whether the token has the required tags. A token is valid for each value of a tag, so all values must match.
     fn fits(&self, tags: &[(String, Vec<String>)]) -> bool {
-        let has = |wanted: &Tag| {
+        let has = |wanted: &TokenTag| {
             let of_name: Vec<_> = tags.iter().filter(|(name, _)| *name == wanted.name).collect();
             !of_name.is_empty()
                 && of_name
@@ -310,7 +310,7 @@ pub fn token_tags(workload: &str, tags: impl IntoIterator<Item = (String, Vec<St
 
 /// Whether every part of a policy (each `to` item, and the rest of the spec) meets one of the conditions in `when`. A condition that has
 /// `to` can be met only by `to` items that target the condition's destinations.
-fn fits(when: &[Condition], policy: &Value) -> bool {
+fn fits(when: &[AccessCondition], policy: &Value) -> bool {
     let target = |at: &Value| {
         at.get("targetRef")
             .and_then(|target| TargetRef::deserialize(target).ok())
@@ -327,7 +327,7 @@ fn fits(when: &[Condition], policy: &Value) -> bool {
     let fits = |destination: Option<&TargetRef>| {
         when.iter().filter(|condition| condition.dp_token.is_none()).any(|condition| {
             let of_target = condition.target_ref.as_ref().is_none_or(|wanted| is_within(&selected, wanted));
-            let of_destination = |wanted: &Destination| destination.is_some_and(|there| is_within(there, &wanted.target_ref));
+            let of_destination = |wanted: &AccessDestination| destination.is_some_and(|there| is_within(there, &wanted.target_ref));
             of_target && condition.to.as_ref().is_none_or(of_destination)
         })
     };
@@ -343,8 +343,8 @@ fn is_within(target: &TargetRef, wanted: &TargetRef) -> bool {
         && (wanted.section_name.is_none() || wanted.section_name == target.section_name)
 }
 
-impl Spec for AccessRole {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for AccessRole {
+    fn validate(&self, out: &mut FieldViolations) {
         if self.rules.is_empty() {
             out.add("rules", "cannot be empty");
         }
@@ -355,8 +355,8 @@ impl Spec for AccessRole {
     }
 }
 
-impl Rule {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl AccessRoleRule {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.access.is_empty() {
             out.add(format!("{at}.access"), "cannot be empty");
         }
@@ -371,14 +371,14 @@ impl Rule {
                     format!("{at}.types[{n}]"),
                     format!("there is no type {name:?}; GET /_resources lists all"),
                 ),
-                Some(Scope::Global) if in_mesh => out.add(format!("{at}.mesh"), format!("must not be set: a {name} lives in no mesh")),
+                Some(KindScope::Global) if in_mesh => out.add(format!("{at}.mesh"), format!("must not be set: a {name} lives in no mesh")),
                 Some(_) => {}
             }
         }
         for (n, condition) in self.when.iter().enumerate() {
             condition.validate(&format!("{at}.when[{n}]"), out);
         }
-        let without_when = |access: &&Access| !Access::WRITES.contains(access) && **access != Access::GenerateDataplaneToken;
+        let without_when = |access: &&AccessVerb| !AccessVerb::WRITES.contains(access) && **access != AccessVerb::GenerateDataplaneToken;
         if let Some(access) = self.access.iter().find(without_when).filter(|_| !self.when.is_empty()) {
             out.add(
                 format!("{at}.when"),
@@ -388,15 +388,15 @@ impl Rule {
     }
 }
 
-fn name_of(access: Access) -> String {
+fn name_of(access: AccessVerb) -> String {
     serde_json::to_value(access)
         .ok()
         .and_then(|name| name.as_str().map(str::to_owned))
         .unwrap_or_default()
 }
 
-impl Condition {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl AccessCondition {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self == &Self::default() {
             out.add(at, "cannot be empty: it has a targetRef, a to or a dpToken");
         }
@@ -432,8 +432,8 @@ impl Condition {
     }
 }
 
-impl Spec for AccessRoleBinding {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for AccessRoleBinding {
+    fn validate(&self, out: &mut FieldViolations) {
         for (at, is_empty) in [("subjects", self.subjects.is_empty()), ("roles", self.roles.is_empty())] {
             if is_empty {
                 out.add(at, "cannot be empty");

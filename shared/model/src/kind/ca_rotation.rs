@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Spec;
-use crate::{labels::is_label_value, validate::Violations};
+use super::ResourceSpec;
+use crate::{labels::is_label_value, validate::FieldViolations};
 
 /// Label on the Secrets of a CA. Its value is the id of the rotation that created the CA.
 pub const LABEL: &str = "ursa.io/ca-rotation";
@@ -21,7 +21,7 @@ pub struct CaRotation {
     /// The unique id of this rotation.
     pub id: String,
     /// The current step of the rotation.
-    pub step: Step,
+    pub step: CaRotationStep,
     /// The zones that must issue certificates with their new CA. Each value is the fingerprint of the zone's new root, which all proxies trust.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issuing: BTreeMap<String, String>,
@@ -35,7 +35,7 @@ pub struct CaRotation {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "RotationStep")]
-pub enum Step {
+pub enum CaRotationStep {
     /// Each zone makes a new CA, and adds its root to its MeshTrust.
     #[default]
     Trust,
@@ -49,7 +49,7 @@ pub enum Step {
     Aborted,
 }
 
-impl Step {
+impl CaRotationStep {
     pub fn is_active(self) -> bool {
         !matches!(self, Self::Done | Self::Aborted)
     }
@@ -59,18 +59,18 @@ impl CaRotation {
     /// Describes the current step in a sentence.
     pub fn describe(&self) -> String {
         match self.step {
-            Step::Trust => "step 1 of 3: each zone makes a new CA, and all proxies get its root".to_owned(),
-            Step::Issue if self.issuing.len() == 1 => "step 2 of 3: 1 zone issues certificates with its new CA".to_owned(),
-            Step::Issue => format!("step 2 of 3: {} zones issue certificates with their new CAs", self.issuing.len()),
-            Step::Retire => "step 3 of 3: no proxy has an old certificate, and the old roots are removed".to_owned(),
-            Step::Done => "done: the new CAs issue, and the old roots are gone".to_owned(),
-            Step::Aborted => "aborted: zones that use their new CA keep it, and the old roots stay".to_owned(),
+            CaRotationStep::Trust => "step 1 of 3: each zone makes a new CA, and all proxies get its root".to_owned(),
+            CaRotationStep::Issue if self.issuing.len() == 1 => "step 2 of 3: 1 zone issues certificates with its new CA".to_owned(),
+            CaRotationStep::Issue => format!("step 2 of 3: {} zones issue certificates with their new CAs", self.issuing.len()),
+            CaRotationStep::Retire => "step 3 of 3: no proxy has an old certificate, and the old roots are removed".to_owned(),
+            CaRotationStep::Done => "done: the new CAs issue, and the old roots are gone".to_owned(),
+            CaRotationStep::Aborted => "aborted: zones that use their new CA keep it, and the old roots stay".to_owned(),
         }
     }
 }
 
-impl Spec for CaRotation {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for CaRotation {
+    fn validate(&self, out: &mut FieldViolations) {
         if self.id.is_empty() || !is_label_value(&self.id) {
             out.add("id", "must be a label value, and not empty");
         }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::common::{MAX_ITEMS, validate_len};
-use crate::{name::is_dns1123_subdomain, validate::Violations};
+use crate::{name::is_dns1123_subdomain, validate::FieldViolations};
 
 /// Maximum number of callers in one list.
 pub const MAX_MATCHES: usize = 4096;
@@ -15,7 +15,7 @@ pub const ANY_DOMAIN: &str = "spiffe://*";
 
 /// Matches callers by SPIFFE ID and SNI. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Match {
+pub struct CallerMatch {
     /// Matches the identity in the caller's certificate.
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<SpiffeIdMatch>,
@@ -56,10 +56,10 @@ pub enum SniMatchType {
 
 /// An item of `rules`, in a policy whose configuration can depend on the caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule<C> {
+pub struct PerCallerRule<C> {
     /// The callers that the rule applies to. Absent or empty means all traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub matches: Vec<Match>,
+    pub matches: Vec<CallerMatch>,
     /// The settings for these callers. A more specific policy overrides them field by field.
     #[serde(default)]
     pub default: C,
@@ -103,14 +103,14 @@ impl SpiffeIdMatch {
     }
 }
 
-impl Match {
+impl CallerMatch {
     /// Whether neither field is set. Such a match selects no caller.
     pub fn is_empty(&self) -> bool {
         self.spiffe_id.is_none() && self.sni.is_none()
     }
 
     /// Checks that at least one field is set, and that the set fields are valid.
-    pub fn validate(&self, at: &str, out: &mut Violations) {
+    pub fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.is_empty() {
             out.add(at, "must specify at least one of 'spiffeID' or 'sni'");
         }
@@ -133,7 +133,7 @@ impl Match {
 }
 
 /// Adds a warning for each match that may select unintended callers. `at` is the list's path.
-pub fn warn_of_callers(at: &str, callers: &[Match], out: &mut Vec<String>) {
+pub fn warn_of_callers(at: &str, callers: &[CallerMatch], out: &mut Vec<String>) {
     for (i, caller) in callers.iter().enumerate() {
         let warning = caller.spiffe_id.as_ref().and_then(SpiffeIdMatch::warning);
         out.extend(warning.map(|warning| format!("{at}[{i}].spiffeID.value {warning}")));
@@ -141,14 +141,18 @@ pub fn warn_of_callers(at: &str, callers: &[Match], out: &mut Vec<String>) {
 }
 
 /// Calls [`warn_of_callers`] for the matches of each rule.
-pub fn warn_of_rules<C>(rules: &[Rule<C>], out: &mut Vec<String>) {
+pub fn warn_of_rules<C>(rules: &[PerCallerRule<C>], out: &mut Vec<String>) {
     for (i, rule) in rules.iter().enumerate() {
         warn_of_callers(&format!("rules[{i}].matches"), &rule.matches, out);
     }
 }
 
 /// Validates a policy's `rules`. It checks the matches itself, and calls `conf` to check each rule's configuration.
-pub fn validate_rules<C>(rules: &[Rule<C>], out: &mut Violations, conf: impl Fn(&Rule<C>, &str, &mut Violations)) {
+pub fn validate_rules<C>(
+    rules: &[PerCallerRule<C>],
+    out: &mut FieldViolations,
+    conf: impl Fn(&PerCallerRule<C>, &str, &mut FieldViolations),
+) {
     validate_len("rules", rules, MAX_ITEMS, out);
     for (i, rule) in rules.iter().enumerate() {
         let at = format!("rules[{i}]");

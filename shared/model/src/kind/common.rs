@@ -7,12 +7,12 @@ use serde_json::Value;
 use super::Kind;
 use crate::{
     labels::{self, Labels},
-    validate::{Violations, one_of},
+    validate::{FieldViolations, one_of},
 };
 
 /// An extension point for programs built on Kuma. Its effect in Ursa depends on the resource kind that contains it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extension {
+pub struct KumaExtension {
     /// The name of the extension.
     #[serde(rename = "type", default)]
     pub kind: String,
@@ -126,7 +126,7 @@ pub struct TargetItem<C> {
 }
 
 /// Validates a target reference. Its kind must be one of `allowed`, and it may have a `sectionName` only if `section` is true.
-pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind], section: bool, out: &mut Violations) {
+pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind], section: bool, out: &mut FieldViolations) {
     let kind = format!("{at}.kind");
     let allowed_here = || one_of(allowed.iter().map(|kind| kind.as_str()));
     // The parser has already rejected the target's kind, but it did not know which kinds are allowed here. Replace the parser's message
@@ -176,7 +176,7 @@ pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind],
         }
     }
     if let Some(labels) = &target.labels {
-        let mut found = Violations::default();
+        let mut found = FieldViolations::default();
         crate::labels::validate(labels, &mut found);
         out.0.extend(found.0.into_iter().map(|mut v| {
             v.field = format!("{at}.{}", v.field);
@@ -190,8 +190,8 @@ pub fn validate_items<C>(
     field: &str,
     items: &[TargetItem<C>],
     kinds: &[TargetKind],
-    out: &mut Violations,
-    conf: impl Fn(&TargetItem<C>, &str, &mut Violations),
+    out: &mut FieldViolations,
+    conf: impl Fn(&TargetItem<C>, &str, &mut FieldViolations),
 ) {
     validate_len(field, items, MAX_ITEMS, out);
     for (i, item) in items.iter().enumerate() {
@@ -201,14 +201,14 @@ pub fn validate_items<C>(
 }
 
 /// Checks that a port is in 1..=65535.
-pub fn validate_port(at: &str, port: u32, out: &mut Violations) {
+pub fn validate_port(at: &str, port: u32, out: &mut FieldViolations) {
     if port == 0 || port > 65_535 {
         out.add(at, "port must be in the range [1, 65535]");
     }
 }
 
 /// Limits the length of a list that a user writes, so that one resource cannot make every proxy's configuration huge.
-pub fn validate_len<T>(at: &str, list: &[T], max: usize, out: &mut Violations) {
+pub fn validate_len<T>(at: &str, list: &[T], max: usize, out: &mut FieldViolations) {
     if list.len() > max {
         out.add(at, format!("must have at most {max} items"));
     }
@@ -277,7 +277,7 @@ impl SecureDataSource {
     }
 
     /// Requires a Secret as the source. Use it for keys: an inline value would be visible to everyone who reads the resource.
-    pub fn validate_secret(&self, at: &str, out: &mut Violations) {
+    pub fn validate_secret(&self, at: &str, out: &mut FieldViolations) {
         match self.kind {
             DataSourceKind::Secret => self.validate(at, out),
             _ => out.add(
@@ -287,7 +287,7 @@ impl SecureDataSource {
         }
     }
 
-    pub fn validate(&self, at: &str, out: &mut Violations) {
+    pub fn validate(&self, at: &str, out: &mut FieldViolations) {
         match self.kind {
             DataSourceKind::File => match &self.file {
                 Some(f) if f.path.starts_with('/') && !f.path.split('/').any(|p| p == "..") => {}

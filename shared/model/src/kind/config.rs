@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Spec;
-use crate::validate::Violations;
+use super::ResourceSpec;
+use crate::validate::FieldViolations;
 
 /// Name of the Config that identifies the whole deployment.
 pub const CLUSTER_ID: &str = "kuma-cluster-id";
@@ -14,6 +14,6 @@ pub struct Config {
     pub config: String,
 }
 
-impl Spec for Config {
-    fn validate(&self, _: &mut Violations) {}
+impl ResourceSpec for Config {
+    fn validate(&self, _: &mut FieldViolations) {}
 }

@@ -18,33 +18,33 @@ pub use listeners::NO_SERVICE_PORT;
 pub struct Dataplane {
     /// The proxy's address and ports.
     #[serde(default)]
-    pub networking: Networking,
+    pub networking: DataplaneNetworking,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Networking {
+pub struct DataplaneNetworking {
     /// IP address or DNS name under which other proxies reach this one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
     /// The ports at which the proxy accepts calls for its application.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub inbound: Vec<Inbound>,
+    pub inbound: Vec<DataplaneInbound>,
     /// Local ports at which the application calls services. Transparent proxying needs none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub outbound: Vec<Outbound>,
+    pub outbound: Vec<DataplaneOutbound>,
     /// Makes the proxy a gateway, which gets its requests from outside the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<Gateway>,
+    pub gateway: Option<DataplaneGateway>,
     /// The settings of a proxy to which the application's traffic is redirected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transparent_proxying: Option<TransparentProxying>,
     /// Envoy's admin interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub admin: Option<Admin>,
+    pub admin: Option<DataplaneAdmin>,
     /// The listeners that make the proxy a zone ingress or egress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<DataplaneListener>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub enum InboundState {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Inbound {
+pub struct DataplaneInbound {
     /// The port at which other proxies call this one.
     #[serde(default)]
     pub port: u32,
@@ -72,7 +72,7 @@ pub struct Inbound {
     pub address: String,
     /// The readiness of the application. Absent means ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub health: Option<Health>,
+    pub health: Option<InboundHealth>,
     /// Kuma's probe of the application. It has no effect in Ursa, whose sidecar watches the application without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_probe: Option<ServiceProbe>,
@@ -88,7 +88,7 @@ pub struct Inbound {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Health {
+pub struct InboundHealth {
     /// Whether the application can take calls.
     #[serde(default)]
     pub ready: bool,
@@ -119,7 +119,7 @@ pub struct TcpProbe {}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outbound {
+pub struct DataplaneOutbound {
     /// The address to listen on. Default 127.0.0.1.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
@@ -166,7 +166,7 @@ impl fmt::Display for OutboundRef {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gateway {
+pub struct DataplaneGateway {
     /// The tags of the gateway, as in Kuma 2.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub tags: Labels,
@@ -229,7 +229,7 @@ pub struct ReachableBackendRef {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admin {
+pub struct DataplaneAdmin {
     /// The port of the admin interface.
     #[serde(default)]
     pub port: u32,
@@ -252,7 +252,7 @@ pub enum ListenerState {
 
 /// A listener of a zone ingress or zone egress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listener {
+pub struct DataplaneListener {
     /// Whether the listener takes calls from other zones (ingress), or calls to external services (egress).
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub kind: ListenerType,
@@ -278,7 +278,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-impl Inbound {
+impl DataplaneInbound {
     /// Returns the inbound's section name: its name or, if it has none, its port number.
     pub fn section(&self) -> String {
         if self.name.is_empty() {
@@ -312,7 +312,7 @@ impl Inbound {
     }
 }
 
-impl Listener {
+impl DataplaneListener {
     pub fn section(&self) -> String {
         if self.name.is_empty() {
             self.port.to_string()

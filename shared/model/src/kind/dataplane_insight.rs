@@ -6,18 +6,18 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Spec, common::validate_len};
-use crate::validate::Violations;
+use super::{ResourceSpec, common::validate_len};
+use crate::validate::FieldViolations;
 
 /// The state of a proxy's connection to its zone control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DataplaneInsight {
     /// The proxy's recent connections, with their times, versions and xDS counters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub subscriptions: Vec<Subscription>,
+    pub subscriptions: Vec<XdsSubscription>,
     /// The proxy's certificate, and the CAs that it trusts.
     #[serde(rename = "mTLS", default, skip_serializing_if = "Option::is_none")]
-    pub mtls: Option<Mtls>,
+    pub mtls: Option<MtlsInsight>,
     /// The metadata that the proxy's Envoy sends in its xDS `node` field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Value>,
@@ -27,7 +27,7 @@ pub struct DataplaneInsight {
     ///
     /// It is late after [`BEHIND_AFTER`].
     #[serde(rename = "ursaBehind", default, skip_serializing_if = "Option::is_none")]
-    pub behind: Option<Behind>,
+    pub behind: Option<ConfigLag>,
 }
 
 /// How long a proxy may lack its newest configuration before its zone reports it as behind.
@@ -36,7 +36,7 @@ pub const BEHIND_AFTER: Duration = Duration::from_secs(10);
 /// Since when and why a proxy does not run its newest configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Behind {
+pub struct ConfigLag {
     /// When the oldest change that the proxy lacks was due, in RFC 3339.
     pub since: String,
     pub cause: LagCause,
@@ -73,7 +73,7 @@ impl LagCause {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Mtls {
+pub struct MtlsInsight {
     /// When the proxy's certificate expires, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expiration_time: Option<String>,
@@ -91,7 +91,7 @@ pub struct Mtls {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Subscription {
+pub struct XdsSubscription {
     #[serde(default)]
     pub id: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -198,8 +198,8 @@ impl DataplaneInsight {
     }
 }
 
-impl Spec for DataplaneInsight {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for DataplaneInsight {
+    fn validate(&self, out: &mut FieldViolations) {
         validate_len("subscriptions", &self.subscriptions, 64, out);
     }
 }

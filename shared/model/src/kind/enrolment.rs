@@ -4,15 +4,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Spec;
-use crate::{Timestamp, validate::Violations};
+use super::ResourceSpec;
+use crate::{Timestamp, validate::FieldViolations};
 
 /// The record of an enrolment token, with which a machine joins as a zone or a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Enrolment {
     /// Whether the machine joins as a zone or as a workload.
-    pub purpose: Purpose,
+    pub purpose: EnrolmentPurpose,
     /// The name of the zone or workload.
     pub name: String,
     /// The workload's mesh.
@@ -30,7 +30,7 @@ pub struct Enrolment {
     pub replace: bool,
     /// The machine that used the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub used: Option<Used>,
+    pub used: Option<EnrolmentUse>,
     /// The number of machines that may join, if it is more than one. Each machine that joins gets a separate Enrolment, which records the machine in `used`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machines: Option<u32>,
@@ -41,7 +41,8 @@ pub const MAX_MACHINES: u32 = 10_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Purpose {
+#[schemars(rename = "Purpose")]
+pub enum EnrolmentPurpose {
     #[default]
     Zone,
     Workload,
@@ -49,7 +50,7 @@ pub enum Purpose {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Used {
+pub struct EnrolmentUse {
     /// The id that the machine chose for itself. If the enrolment response was lost, only the machine with this id may repeat the enrolment
     /// request.
     pub installation: String,
@@ -66,8 +67,8 @@ impl Enrolment {
     }
 }
 
-impl Spec for Enrolment {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for Enrolment {
+    fn validate(&self, out: &mut FieldViolations) {
         if self.name.is_empty() {
             out.add("name", "cannot be empty");
         }

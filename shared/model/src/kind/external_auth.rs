@@ -10,7 +10,7 @@ use super::{
     literal::Patterns,
     mesh_http_route::{BackendRef, validate::validate_header_name},
 };
-use crate::{duration::GoDuration, validate::Violations};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// The entry that stands for all headers in a list of header names.
 pub const ALL_HEADERS: &str = "*";
@@ -99,7 +99,7 @@ impl ExternalAuth {
     }
 
     /// Validates the settings. Set `at_gateway` for a gateway's route, which may also refer to the gateway's own backends.
-    pub(crate) fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
+    pub(crate) fn validate(&self, at: &str, at_gateway: bool, out: &mut FieldViolations) {
         self.backend_ref.validate(&format!("{at}.backendRef"), at_gateway, out);
         if self.timeout().is_zero() || self.timeout() > MAX_TIMEOUT {
             out.add(format!("{at}.timeout"), "must be more than 0s and at most 60s");

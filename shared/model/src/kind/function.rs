@@ -3,23 +3,23 @@
 use serde::Deserialize;
 use serde_json::json;
 
-use super::common::{Extension, SecretRef};
-use crate::{url::HttpsUrl, validate::Violations};
+use super::common::{KumaExtension, SecretRef};
+use crate::{url::HttpsUrl, validate::FieldViolations};
 
 const AT: &str = "extension.config";
 
 /// The validated configuration of a cloud function extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Function {
+pub struct CloudFunction {
     /// The function's base URL, without a path. Callers supply the path.
     pub url: HttpsUrl,
-    pub cloud: Cloud,
+    pub cloud: CloudProvider,
     /// The name of the Secret with the credentials. If `None`, the egress uses the cloud role of its machine.
     pub secret: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cloud {
+pub enum CloudProvider {
     /// Requests are signed for this region and service.
     Aws { region: String, service: String },
     /// Requests have an ID token for this audience.
@@ -61,9 +61,9 @@ fn refuse<T>(field: &'static str, why: &str) -> Result<T, Refusal> {
     Err((field, why.to_owned()))
 }
 
-impl Function {
+impl CloudFunction {
     /// Parses and validates the extension. Returns `None` if it is not a cloud function.
-    pub fn of(extension: &Extension) -> Option<Result<Self, Violations>> {
+    pub fn of(extension: &KumaExtension) -> Option<Result<Self, FieldViolations>> {
         let cloud = match extension.kind.as_str() {
             "AWSLambda" => aws,
             "GoogleCloudRun" => google,
@@ -71,13 +71,13 @@ impl Function {
             _ => return None,
         };
         Some(Self::read(extension, cloud).map_err(|(field, why)| {
-            let mut found = Violations::default();
+            let mut found = FieldViolations::default();
             found.add(format!("{AT}{field}"), why);
             found
         }))
     }
 
-    fn read(extension: &Extension, cloud: fn(&mut Config, &HttpsUrl) -> Result<Cloud, Refusal>) -> Result<Self, Refusal> {
+    fn read(extension: &KumaExtension, cloud: fn(&mut Config, &HttpsUrl) -> Result<CloudProvider, Refusal>) -> Result<Self, Refusal> {
         let config = extension.config.clone().unwrap_or_else(|| json!({}));
         let mut config: Config = serde_json::from_value(config).map_err(|error| ("", error.to_string()))?;
         let url = origin(".url", &config.url)?;
@@ -96,7 +96,7 @@ impl Function {
             (CredentialsType::Secret, Some(secret)) if secret.kind == "Secret" && !secret.name.is_empty() => Some(secret.name),
             (CredentialsType::Secret, _) => return refuse(".credentials.secretRef", "must name a Secret"),
             (CredentialsType::MachineRole, Some(_)) => return refuse(".credentials.secretRef", "is not for MachineRole: leave it out"),
-            (CredentialsType::MachineRole, None) if matches!(cloud, Cloud::Aws { .. }) => None,
+            (CredentialsType::MachineRole, None) if matches!(cloud, CloudProvider::Aws { .. }) => None,
             (CredentialsType::MachineRole, None) => return refuse(".credentials.type", "MachineRole is only for AWSLambda: use a Secret"),
         };
         Ok(Self { url, cloud, secret })
@@ -120,7 +120,7 @@ fn word(field: &'static str, text: String) -> Result<String, Refusal> {
 
 /// Reads the settings for AWS. Hosts are `ID.lambda-url.REGION.on.aws` and `ID.execute-api.REGION.amazonaws.com`. Source:
 /// <https://docs.aws.amazon.com/lambda/latest/dg/urls-configuration.html>.
-fn aws(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
+fn aws(config: &mut Config, url: &HttpsUrl) -> Result<CloudProvider, Refusal> {
     let (service, region) = match url.host.split('.').collect::<Vec<_>>().as_slice() {
         [_, "lambda-url", region, ..] => ("lambda", Some(*region)),
         [_, "execute-api", region, ..] => ("execute-api", Some(*region)),
@@ -129,27 +129,27 @@ fn aws(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
     let Some(region) = config.region.take().or(region.map(str::to_owned)) else {
         return refuse(".region", "is required, such as eu-west-1: the url names no region");
     };
-    Ok(Cloud::Aws {
+    Ok(CloudProvider::Aws {
         region: word(".region", region)?,
         service: word(".service", config.service.take().unwrap_or_else(|| service.to_owned()))?,
     })
 }
 
 /// Reads the settings for Google Cloud. Source: <https://cloud.google.com/run/docs/authenticating/service-to-service>.
-fn google(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
+fn google(config: &mut Config, url: &HttpsUrl) -> Result<CloudProvider, Refusal> {
     let audience = config.audience.take().unwrap_or_else(|| format!("https://{}", url.authority()));
-    Ok(Cloud::Google {
+    Ok(CloudProvider::Google {
         audience: word(".audience", audience)?,
     })
 }
 
 /// Reads the settings for Azure. Source: <https://learn.microsoft.com/entra/identity-platform/v2-oauth2-client-creds-grant-flow>.
-fn azure(config: &mut Config, _: &HttpsUrl) -> Result<Cloud, Refusal> {
+fn azure(config: &mut Config, _: &HttpsUrl) -> Result<CloudProvider, Refusal> {
     let Some(scope) = config.scope.take() else {
         return refuse(".scope", "is required: the application ID URI of the function app and /.default");
     };
     let login = config.login_url.take();
-    Ok(Cloud::Azure {
+    Ok(CloudProvider::Azure {
         scope: word(".scope", scope)?,
         login: origin(".loginUrl", login.as_deref().unwrap_or("https://login.microsoftonline.com"))?,
     })
@@ -177,7 +177,10 @@ mod tests {
         ] {
             let extension = serde_json::from_value(spec("AWSLambda", json!({"url": url}))["extension"].take()).unwrap();
             let (region, service) = (region.into(), service.into());
-            assert_eq!(Function::of(&extension).unwrap().unwrap().cloud, Cloud::Aws { region, service });
+            assert_eq!(
+                CloudFunction::of(&extension).unwrap().unwrap().cloud,
+                CloudProvider::Aws { region, service }
+            );
         }
     }
 

@@ -4,26 +4,26 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Kind, Spec, common::Extension, mesh_service::LabelSelector};
+use super::{Kind, ResourceSpec, common::KumaExtension, mesh_service::LabelSelector};
 use crate::{
     labels::{self, Labels},
     resource::Resource,
     template,
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Generates the DNS names by which applications call services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostnameGenerator {
     #[serde(default)]
-    pub selector: Selector,
+    pub selector: HostnameSelector,
     /// The template of the host name. It is a DNS name that may contain the placeholders `{{ .DisplayName }}`, `{{ .Name }}`, `{{
     /// .Namespace }}`, `{{ .Mesh }}`, `{{ .Zone }}` and `{{ label "key" }}`.
     #[serde(default)]
     pub template: String,
     /// An extension of Kuma. It has no effect in Ursa.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extension: Option<Extension>,
+    pub extension: Option<KumaExtension>,
 }
 
 /// Variables of the template.
@@ -33,7 +33,7 @@ const VARIABLES: [&str; 5] = ["Name", "DisplayName", "Namespace", "Mesh", "Zone"
 /// selector without labels selects all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Selector {
+pub struct HostnameSelector {
     /// The MeshServices that get a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_service: Option<LabelSelector>,
@@ -92,11 +92,11 @@ impl HostnameGenerator {
     }
 }
 
-impl Spec for HostnameGenerator {
-    fn validate(&self, _out: &mut Violations) {}
+impl ResourceSpec for HostnameGenerator {
+    fn validate(&self, _out: &mut FieldViolations) {}
 
     /// Rejects invalid templates. Kuma accepts them, and reports the problem in each service's status.
-    fn validate_written(&self, _written: &Value, out: &mut Violations) {
+    fn validate_written(&self, _written: &Value, out: &mut FieldViolations) {
         if self.template.is_empty() {
             out.add("template", "must be set, as in {{ .DisplayName }}.svc.mesh.local");
             return;
@@ -110,7 +110,7 @@ impl Spec for HostnameGenerator {
 
     fn warn(&self, out: &mut Vec<String>) {
         out.extend(self.extension.as_ref().map(|_| "extension has no effect".to_owned()));
-        let Selector {
+        let HostnameSelector {
             mesh_service,
             mesh_external_service,
             mesh_multi_zone_service,

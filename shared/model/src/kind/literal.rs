@@ -1,15 +1,15 @@
 //! Finds patterns in the paths and header names of guards: permissions, MeshJWT and external authorization. A proxy compares these values as plain
 //! text, so a pattern matches no request and protects nothing.
-//! Invariant: only new writes are refused ([`Spec::validate_new`](super::Spec::validate_new)). A stored policy with a pattern still applies.
+//! Invariant: only new writes are refused ([`ResourceSpec::validate_new`](super::ResourceSpec::validate_new)). A stored policy with a pattern still applies.
 
-use super::mesh_http_route::{Match, PathMatchType};
-use crate::validate::Violations;
+use super::mesh_http_route::{HttpRouteMatch, PathMatchType};
+use crate::validate::FieldViolations;
 
 /// The patterns in one spec. Field paths are relative to the spec.
 #[derive(Default)]
 pub(crate) struct Patterns {
     /// Values that are mistakes. A new write with one is refused.
-    pub(crate) refused: Violations,
+    pub(crate) refused: FieldViolations,
     /// Values that look like a pattern, but may be meant literally.
     pub(crate) warnings: Vec<String>,
 }
@@ -38,7 +38,7 @@ impl Patterns {
     }
 
     /// Checks the path and the header names of a request match.
-    pub(crate) fn request(&mut self, at: &str, request: &Match) {
+    pub(crate) fn request(&mut self, at: &str, request: &HttpRouteMatch) {
         if let Some(path) = request.path.as_ref().filter(|path| path.kind != PathMatchType::RegularExpression) {
             self.path(format!("{at}.path.value"), &path.value, "PathPrefix");
         }

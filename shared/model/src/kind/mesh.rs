@@ -5,12 +5,12 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spec, common::validate_len};
-use crate::{labels::Labels, validate::Violations};
+use super::{ResourceSpec, common::validate_len};
+use crate::{labels::Labels, validate::FieldViolations};
 
-/// The Mesh label that holds the [`OfflineZones`] setting.
+/// The Mesh label that holds the [`OfflineZonesMode`] setting.
 pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
-/// The Mesh label that holds the [`Destinations`] setting.
+/// The Mesh label that holds the [`DestinationsMode`] setting.
 pub const DESTINATIONS: &str = "ursa.io/destinations";
 /// Label of a Mesh: `open`, the default, or `closed`. See [`is_closed`].
 pub const OUTBOUND: &str = "ursa.io/outbound";
@@ -26,7 +26,7 @@ pub const PORT_PROTOCOLS: &str = "ursa.io/port-protocols";
 pub const BY_NAME: &str = "by-name";
 /// The labels that a new Mesh gets if it is written without them, with their values.
 pub const INITIAL_LABELS: [(&str, &str); 4] = [
-    (DESTINATIONS, Destinations::ON_DEMAND),
+    (DESTINATIONS, DestinationsMode::ON_DEMAND),
     (GUARDS, "closed"),
     (PORT_PROTOCOLS, BY_NAME),
     (TOKEN_BINDING, "strict"),
@@ -80,15 +80,15 @@ pub struct Mesh {
     pub skip_creating_initial_policies: Vec<String>,
 }
 
-impl Spec for Mesh {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for Mesh {
+    fn validate(&self, out: &mut FieldViolations) {
         validate_len("skipCreatingInitialPolicies", &self.skip_creating_initial_policies, 64, out);
     }
 }
 
 /// How proxies treat the services of an offline zone. A zone is offline when none of its ingresses responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OfflineZones {
+pub enum OfflineZonesMode {
     /// Keep calling the offline zone's services.
     Keep,
     /// Call the offline zone's services only if no other endpoint is available.
@@ -101,34 +101,34 @@ pub enum OfflineZones {
 /// The label [`OFFLINE_ZONES`] has an unknown value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("must be keep, deprioritize or withdraw")]
-pub struct UnknownOfflineZones;
+pub struct UnknownOfflineZonesMode;
 
-impl FromStr for OfflineZones {
-    type Err = UnknownOfflineZones;
+impl FromStr for OfflineZonesMode {
+    type Err = UnknownOfflineZonesMode;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "keep" => Ok(Self::Keep),
             "deprioritize" => Ok(Self::Deprioritize),
             "withdraw" => Ok(Self::Withdraw),
-            _ => Err(UnknownOfflineZones),
+            _ => Err(UnknownOfflineZonesMode),
         }
     }
 }
 
-impl OfflineZones {
+impl OfflineZonesMode {
     /// Reads the setting from a Mesh's labels. Returns the default if the label is absent.
     ///
     /// # Errors
     /// The label has an unknown value.
-    pub fn of(labels: &Labels) -> Result<Self, UnknownOfflineZones> {
+    pub fn of(labels: &Labels) -> Result<Self, UnknownOfflineZonesMode> {
         labels.get(OFFLINE_ZONES).map_or(Ok(Self::default()), |text| text.parse())
     }
 }
 
 /// Which services a sidecar with transparent proxying gets in its configuration, if its Dataplane has no list of reachable services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Destinations {
+pub enum DestinationsMode {
     /// The sidecar gets every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this setting.
     #[default]
     All,
@@ -139,9 +139,9 @@ pub enum Destinations {
 /// The label [`DESTINATIONS`] has an unknown value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("must be on-demand or all")]
-pub struct UnknownDestinations;
+pub struct UnknownDestinationsMode;
 
-impl Destinations {
+impl DestinationsMode {
     /// The value of the label [`DESTINATIONS`] for [`Self::OnDemand`].
     pub const ON_DEMAND: &str = "on-demand";
 
@@ -149,11 +149,11 @@ impl Destinations {
     ///
     /// # Errors
     /// The label has an unknown value.
-    pub fn of(labels: &Labels) -> Result<Self, UnknownDestinations> {
+    pub fn of(labels: &Labels) -> Result<Self, UnknownDestinationsMode> {
         match labels.get(DESTINATIONS).map(String::as_str) {
             None | Some("all") => Ok(Self::All),
             Some(Self::ON_DEMAND) => Ok(Self::OnDemand),
-            Some(_) => Err(UnknownDestinations),
+            Some(_) => Err(UnknownDestinationsMode),
         }
     }
 }

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
-    caller::{Rule, validate_rules, warn_of_rules},
+    ResourceSpec,
+    caller::{PerCallerRule, validate_rules, warn_of_rules},
     common::{DESTINATIONS_AND_ROUTES, TargetItem, TargetKind, TargetRef, validate_items, validate_len, validate_target_ref},
-    telemetry::{BackendRef, host_and_port},
+    telemetry::{OtelBackendRef, host_and_port},
 };
-use crate::{log_format, validate::Violations};
+use crate::{log_format, validate::FieldViolations};
 
 /// Maximum number of backends, fields or attributes in one list.
 const MAX_LIST: usize = 256;
@@ -24,22 +24,22 @@ pub struct MeshAccessLog {
     pub target_ref: Option<TargetRef>,
     /// The logs of outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<AccessLogConf>>,
     /// The logging rules for inbound traffic. Each rule logs independently: traffic that matches several rules is logged several times.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule<Conf>>,
+    pub rules: Vec<PerCallerRule<AccessLogConf>>,
 }
 
 /// The log backends. An empty list disables logging.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct AccessLogConf {
     /// Where the proxy writes its log. An empty list disables logging.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backends: Option<Vec<Backend>>,
+    pub backends: Option<Vec<LogBackend>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackendType {
+pub enum LogBackendType {
     Tcp,
     File,
     OpenTelemetry,
@@ -48,70 +48,70 @@ pub enum BackendType {
 /// A destination for access logs. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Backend {
+pub struct LogBackend {
     /// The type of destination.
     #[serde(rename = "type")]
-    pub kind: BackendType,
+    pub kind: LogBackendType,
     /// In Kuma, sends the log to a TCP server. Ursa does not support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tcp: Option<TcpBackend>,
+    pub tcp: Option<TcpLogBackend>,
     /// Writes the log to a file, such as `/dev/stdout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub file: Option<FileBackend>,
+    pub file: Option<FileLogBackend>,
     /// Sends the log to an OpenTelemetry collector, over gRPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub open_telemetry: Option<OtelBackend>,
+    pub open_telemetry: Option<OtelLogBackend>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TcpBackend {
+pub struct TcpLogBackend {
     /// Host and port.
     pub address: String,
     /// The format of an entry. Default: a line in Kuma's format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
+    pub format: Option<LogLineFormat>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileBackend {
+pub struct FileLogBackend {
     /// A path on the proxy's machine.
     pub path: String,
     /// The format of an entry. Default: a line in Kuma's format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
+    pub format: Option<LogLineFormat>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct OtelBackend {
+pub struct OtelLogBackend {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backend_ref: Option<BackendRef>,
+    pub backend_ref: Option<OtelBackendRef>,
     /// The attributes of each log record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attributes: Option<Vec<Field>>,
+    pub attributes: Option<Vec<LogField>>,
     /// The body of the log record: a string, or an OpenTelemetry `AnyValue` in JSON form.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<Value>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FormatType {
+pub enum LogFormatType {
     Plain,
     Json,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Format {
+pub struct LogLineFormat {
     /// Whether an entry is a line of text or a JSON object.
     #[serde(rename = "type")]
-    pub kind: FormatType,
+    pub kind: LogFormatType,
     /// The template of a line, with command operators such as `%START_TIME%`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plain: Option<String>,
     /// The fields of the JSON object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub json: Option<Vec<Field>>,
+    pub json: Option<Vec<LogField>>,
     /// Omits empty values, instead of writing `-` for them.
     #[serde(default)]
     pub omit_empty_values: bool,
@@ -119,7 +119,7 @@ pub struct Format {
 
 /// A field of a JSON log line, or an OpenTelemetry attribute. The value may contain command operators such as `%START_TIME%`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Field {
+pub struct LogField {
     /// The name of the field or attribute.
     pub key: String,
     /// The value, which may contain command operators such as `%RESPONSE_CODE%`.
@@ -145,15 +145,15 @@ fn check_attribute(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-impl Format {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl LogLineFormat {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         match self.kind {
-            FormatType::Plain => match self.plain.as_deref() {
+            LogFormatType::Plain => match self.plain.as_deref() {
                 None => out.add(format!("{at}.plain"), "must be defined"),
                 Some("") => out.add(format!("{at}.plain"), "must not be empty"),
                 Some(_) => {}
             },
-            FormatType::Json => match self.json.as_deref() {
+            LogFormatType::Json => match self.json.as_deref() {
                 None => out.add(format!("{at}.json"), "must be defined"),
                 Some([]) => out.add(format!("{at}.json"), "must not be empty"),
                 Some(fields) => {
@@ -170,23 +170,23 @@ impl Format {
         }
     }
 
-    fn validate_commands(&self, at: &str, out: &mut Violations) {
+    fn validate_commands(&self, at: &str, out: &mut FieldViolations) {
         log_format::validate(&format!("{at}.plain"), self.plain.as_deref().unwrap_or_default(), out);
         validate_fields(&format!("{at}.json"), self.json.as_deref(), out);
     }
 }
 
-fn validate_fields(at: &str, fields: Option<&[Field]>, out: &mut Violations) {
+fn validate_fields(at: &str, fields: Option<&[LogField]>, out: &mut FieldViolations) {
     for (i, field) in fields.into_iter().flatten().enumerate() {
         log_format::validate(&format!("{at}[{i}].value"), &field.value, out);
     }
 }
 
-impl Backend {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl LogBackend {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let mut undefined = |field: &str| out.add(format!("{at}.{field}"), "must be defined");
         match self.kind {
-            BackendType::File => {
+            LogBackendType::File => {
                 let Some(file) = &self.file else { return undefined("file") };
                 // Envoy rejects a listener if it cannot open the log file, so directories are not allowed.
                 if !file.path.starts_with('/') || file.path.ends_with('/') || file.path.contains('\0') {
@@ -196,7 +196,7 @@ impl Backend {
                     format.validate(&format!("{at}.file.format"), out);
                 }
             }
-            BackendType::Tcp => {
+            LogBackendType::Tcp => {
                 let Some(tcp) = &self.tcp else { return undefined("tcp") };
                 if host_and_port(&tcp.address).is_none() {
                     out.add(format!("{at}.tcp.address"), "tcp backend requires valid address");
@@ -205,11 +205,11 @@ impl Backend {
                     format.validate(&format!("{at}.tcp.format"), out);
                 }
             }
-            BackendType::OpenTelemetry => {
+            LogBackendType::OpenTelemetry => {
                 let Some(otel) = &self.open_telemetry else {
                     return undefined("openTelemetry");
                 };
-                BackendRef::validate(otel.backend_ref.as_ref(), &format!("{at}.openTelemetry.backendRef"), out);
+                OtelBackendRef::validate(otel.backend_ref.as_ref(), &format!("{at}.openTelemetry.backendRef"), out);
                 let attributes = otel.attributes.as_deref().unwrap_or_default();
                 validate_len(&format!("{at}.openTelemetry.attributes"), attributes, MAX_LIST, out);
                 for (i, attribute) in attributes.iter().enumerate() {
@@ -221,7 +221,7 @@ impl Backend {
         }
     }
 
-    fn validate_commands(&self, at: &str, out: &mut Violations) {
+    fn validate_commands(&self, at: &str, out: &mut FieldViolations) {
         let formats = [
             ("file", self.file.as_ref().and_then(|file| file.format.as_ref())),
             ("tcp", self.tcp.as_ref().and_then(|tcp| tcp.format.as_ref())),
@@ -240,8 +240,8 @@ impl Backend {
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl AccessLogConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let at = format!("{at}.backends");
         let Some(backends) = &self.backends else {
             out.add(at, "must be defined");
@@ -254,8 +254,8 @@ impl Conf {
     }
 }
 
-impl Spec for MeshAccessLog {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshAccessLog {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             let kinds = [TargetKind::Mesh, TargetKind::Dataplane];
             validate_target_ref("targetRef", target, &kinds, !self.rules.is_empty(), out);
@@ -274,7 +274,7 @@ impl Spec for MeshAccessLog {
 
     /// Rejects unknown command operators (placeholders such as `%START_TIME%`) in resources that users write. Resources from another
     /// control plane are not checked, because that control plane may support more operators. Ursa logs an unknown operator as literal text.
-    fn validate_written(&self, _written: &Value, out: &mut Violations) {
+    fn validate_written(&self, _written: &Value, out: &mut FieldViolations) {
         let to = self
             .to
             .iter()

@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{DESTINATIONS, MAX_ITEMS, TargetItem, TargetKind, TargetRef, validate_items, validate_len, validate_target_ref},
     mesh_http_route::IntOrString,
 };
-use crate::{duration::GoDuration, validate::Violations};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// Limits concurrent connections and requests, and ejects failing endpoints for a while.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,26 +19,26 @@ pub struct MeshCircuitBreaker {
     pub target_ref: Option<TargetRef>,
     /// The settings for outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<CircuitBreakerConf>>,
     /// The settings for inbound traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule>,
+    pub rules: Vec<CircuitBreakerRule>,
     /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub from: Vec<TargetItem<Conf>>,
+    pub from: Vec<TargetItem<CircuitBreakerConf>>,
 }
 
 /// A rule that applies to all inbound traffic. Unlike the rules of some other policies, it has no `matches` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct CircuitBreakerRule {
     /// The settings, for all callers of an instance together.
     #[serde(default)]
-    pub default: Conf,
+    pub default: CircuitBreakerConf,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct CircuitBreakerConf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_limits: Option<ConnectionLimits>,
     /// Ejects endpoints whose calls fail: they get no calls for a while.
@@ -86,7 +86,7 @@ pub struct OutlierDetection {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_external_and_local_errors: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub detectors: Option<Detectors>,
+    pub detectors: Option<OutlierDetectors>,
     /// If a smaller percentage of endpoints is healthy, Envoy sends requests to all endpoints (panic mode). 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy_panic_threshold: Option<IntOrString>,
@@ -95,26 +95,26 @@ pub struct OutlierDetection {
 /// The outlier detectors. A detector that is absent is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Detectors {
+pub struct OutlierDetectors {
     /// Ejects an endpoint after consecutive failures, such as 5xx responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub total_failures: Option<Consecutive>,
+    pub total_failures: Option<ConsecutiveFailures>,
     /// Ejects an endpoint after consecutive responses with status 502, 503 or 504.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gateway_failures: Option<Consecutive>,
+    pub gateway_failures: Option<ConsecutiveFailures>,
     /// Ejects an endpoint after consecutive failed connections, resets or timeouts. It needs `splitExternalAndLocalErrors`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub local_origin_failures: Option<Consecutive>,
+    pub local_origin_failures: Option<ConsecutiveFailures>,
     /// Ejects an endpoint whose success rate is far below that of the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub success_rate: Option<SuccessRate>,
+    pub success_rate: Option<SuccessRateDetector>,
     /// Ejects an endpoint whose share of failed requests reaches a threshold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure_percentage: Option<FailurePercentage>,
+    pub failure_percentage: Option<FailurePercentageDetector>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Consecutive {
+pub struct ConsecutiveFailures {
     /// The number of consecutive failures that ejects an endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consecutive: Option<u32>,
@@ -122,7 +122,7 @@ pub struct Consecutive {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct SuccessRate {
+pub struct SuccessRateDetector {
     /// The detector works only if this many endpoints reach `requestVolume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_hosts: Option<u32>,
@@ -136,7 +136,7 @@ pub struct SuccessRate {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct FailurePercentage {
+pub struct FailurePercentageDetector {
     /// The detector works only if this many endpoints reach `requestVolume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_hosts: Option<u32>,
@@ -148,26 +148,26 @@ pub struct FailurePercentage {
     pub threshold: Option<u32>,
 }
 
-fn greater_than_zero(at: String, value: Option<u32>, out: &mut Violations) {
+fn greater_than_zero(at: String, value: Option<u32>, out: &mut FieldViolations) {
     if value == Some(0) {
         out.add(at, "must be greater than 0");
     }
 }
 
-fn duration_greater_than_zero(at: String, value: Option<GoDuration>, out: &mut Violations) {
+fn duration_greater_than_zero(at: String, value: Option<GoDuration>, out: &mut FieldViolations) {
     if value.is_some_and(|d| d.0.is_zero()) {
         out.add(at, "must be greater than zero when defined");
     }
 }
 
-fn percentage(at: String, value: Option<u32>, out: &mut Violations) {
+fn percentage(at: String, value: Option<u32>, out: &mut FieldViolations) {
     if value.is_some_and(|p| p > 100) {
         out.add(at, "must be in inclusive range [0, 100]");
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl CircuitBreakerConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.connection_limits.is_none() && self.outlier_detection.is_none() {
             out.add(at, "at least one of: 'connectionLimits' or 'outlierDetection' should be configured");
         }
@@ -189,7 +189,7 @@ impl Conf {
 }
 
 impl OutlierDetection {
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         duration_greater_than_zero(format!("{at}.interval"), self.interval, out);
         duration_greater_than_zero(format!("{at}.baseEjectionTime"), self.base_ejection_time, out);
         percentage(format!("{at}.maxEjectionPercent"), self.max_ejection_percent, out);
@@ -201,7 +201,7 @@ impl OutlierDetection {
             out.add(at, "must be defined");
             return;
         };
-        if *d == Detectors::default() {
+        if *d == OutlierDetectors::default() {
             out.add(
                 at,
                 "must have at least one defined: totalFailures, gatewayFailures, localOriginFailures, successRate, failurePercentage",
@@ -237,8 +237,8 @@ impl OutlierDetection {
     }
 }
 
-impl Spec for MeshCircuitBreaker {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshCircuitBreaker {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref(
                 "targetRef",

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
-    common::{DataSourceKind, Extension, SecureDataSource, validate_len, validate_port},
-    function::Function,
-    mesh_service::Port,
+    ResourceSpec,
+    common::{DataSourceKind, KumaExtension, SecureDataSource, validate_len, validate_port},
+    function::CloudFunction,
+    mesh_service::MeshServicePort,
 };
-use crate::validate::{Violations, one_of};
+use crate::validate::{FieldViolations, one_of};
 
 /// Maximum number of endpoints of one service. The same limit applies to its subject alternative names.
 const MAX_LIST: usize = 256;
@@ -30,23 +30,23 @@ pub const EGRESS_ZONE: &str = "ursa.io/egress-zone";
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MeshExternalService {
     #[serde(rename = "match")]
-    pub matching: Match,
+    pub matching: ExternalServiceMatch,
     /// Calls a cloud function. `type` is `AWSLambda`, `GoogleCloudRun` or `AzureFunctions`. `config` has its `url` and `credentials`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extension: Option<Extension>,
+    pub extension: Option<KumaExtension>,
     /// The addresses of the server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<ExternalEndpoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<ExternalServiceTls>,
 }
 
 /// The port and protocol that applications call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Match {
+pub struct ExternalServiceMatch {
     /// How the service gets its names.
     #[serde(rename = "type", default)]
-    pub kind: MatchType,
+    pub kind: ExternalServiceMatchType,
     /// The port that applications call.
     pub port: u32,
     /// The protocol that applications use: `tcp`, `http`, `http2` or `grpc`.
@@ -59,7 +59,7 @@ fn tcp() -> String {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MatchType {
+pub enum ExternalServiceMatchType {
     /// The service is called by the names that HostnameGenerators give it. Kuma may store this value as an empty string.
     #[default]
     #[serde(alias = "")]
@@ -67,7 +67,7 @@ pub enum MatchType {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endpoint {
+pub struct ExternalEndpoint {
     /// IP address or DNS name.
     pub address: String,
     /// The server's port.
@@ -81,23 +81,23 @@ pub struct Endpoint {
 /// unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Tls {
+pub struct ExternalServiceTls {
     /// Whether the egress connects to the server with TLS.
     #[serde(default)]
     pub enabled: bool,
     /// The allowed TLS versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<Version>,
+    pub version: Option<TlsVersionRange>,
     /// Allows the server to renegotiate the TLS session.
     #[serde(default)]
     pub allow_renegotiation: bool,
     /// How the egress and the server authenticate each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verification: Option<Verification>,
+    pub verification: Option<TlsVerification>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version {
+pub struct TlsVersionRange {
     /// The oldest allowed TLS version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<TlsVersion>,
@@ -106,8 +106,8 @@ pub struct Version {
     pub max: Option<TlsVersion>,
 }
 
-impl Version {
-    pub(super) fn validate(&self, at: &str, out: &mut Violations) {
+impl TlsVersionRange {
+    pub(super) fn validate(&self, at: &str, out: &mut FieldViolations) {
         let named = |version: Option<TlsVersion>| version.filter(|version| *version != TlsVersion::Auto);
         if let (Some(min), Some(max)) = (named(self.min), named(self.max))
             && min > max
@@ -134,7 +134,7 @@ pub enum TlsVersion {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Verification {
+pub struct TlsVerification {
     /// What the egress checks in the server's certificate. By default it checks the CA and the name. `SkipSAN` does not check the name.
     /// `SkipCA` and `SkipAll` check nothing.
     #[serde(default)]
@@ -186,8 +186,8 @@ pub enum SanMatchType {
 
 impl MeshExternalService {
     /// Returns the service's only port, which applications call. The port has no name, so a `sectionName` refers to it by its number.
-    pub fn port(&self) -> Port {
-        Port {
+    pub fn port(&self) -> MeshServicePort {
+        MeshServicePort {
             name: String::new(),
             port: self.matching.port,
             target_port: None,
@@ -197,11 +197,11 @@ impl MeshExternalService {
 
     /// Returns the settings of the cloud function that this service calls, or the validation errors in those settings. Returns `None` if
     /// the service is not a cloud function.
-    pub fn function(&self) -> Option<Result<Function, Violations>> {
-        Function::of(self.extension.as_ref()?)
+    pub fn function(&self) -> Option<Result<CloudFunction, FieldViolations>> {
+        CloudFunction::of(self.extension.as_ref()?)
     }
 
-    fn validate_function(&self, out: &mut Violations) {
+    fn validate_function(&self, out: &mut FieldViolations) {
         let Some(function) = self.function() else { return };
         out.0.extend(function.err().into_iter().flat_map(|found| found.0));
         if self.matching.protocol == "tcp" {
@@ -216,12 +216,12 @@ impl MeshExternalService {
     }
 
     /// The TLS settings, if the egress originates TLS.
-    pub fn enabled_tls(&self) -> Option<&Tls> {
+    pub fn enabled_tls(&self) -> Option<&ExternalServiceTls> {
         self.tls.as_ref().filter(|tls| tls.enabled)
     }
 }
 
-impl Verification {
+impl TlsVerification {
     /// Returns the certificates and the key that are set, each with the name of its field.
     fn sources(&self) -> impl Iterator<Item = (&'static str, &SecureDataSource)> {
         let all = [
@@ -234,7 +234,7 @@ impl Verification {
 
     /// Allows only inline values and Secrets as data sources. A file or environment variable is rejected, because it would be read from the
     /// control plane's machine.
-    fn validate_sources(&self, out: &mut Violations) {
+    fn validate_sources(&self, out: &mut FieldViolations) {
         for (field, source) in self.sources() {
             let at = format!("tls.verification.{field}");
             match source.kind {
@@ -244,7 +244,7 @@ impl Verification {
         }
     }
 
-    fn validate(&self, out: &mut Violations) {
+    fn validate(&self, out: &mut FieldViolations) {
         let at = "tls.verification";
         if self.server_name.as_deref().is_some_and(|name| !is_dns_name(name)) {
             out.add(format!("{at}.serverName"), "must be a valid DNS name");
@@ -259,8 +259,8 @@ impl Verification {
     }
 }
 
-impl Spec for MeshExternalService {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshExternalService {
+    fn validate(&self, out: &mut FieldViolations) {
         validate_port("match.port", self.matching.port, out);
         if !PROTOCOLS.contains(&self.matching.protocol.as_str()) {
             out.add("match.protocol", one_of(PROTOCOLS));
@@ -291,7 +291,7 @@ impl Spec for MeshExternalService {
         }
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         self.validate_function(out);
         for (i, endpoint) in self.endpoints.iter().enumerate() {
             if endpoint.address.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {

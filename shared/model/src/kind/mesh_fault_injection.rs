@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
-    caller::{Rule, validate_rules, warn_of_rules},
+    ResourceSpec,
+    caller::{PerCallerRule, validate_rules, warn_of_rules},
     common::{TargetItem, TargetKind, TargetRef, validate_items, validate_len, validate_target_ref},
     mesh_http_route::IntOrString,
 };
-use crate::{duration::GoDuration, validate::Violations};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// Maximum number of faults in one list. Each fault adds a filter to the proxy.
 pub const MAX_FAULTS: usize = 4;
@@ -24,26 +24,26 @@ pub struct MeshFaultInjection {
     pub target_ref: Option<TargetRef>,
     /// Has no effect, because the called proxies inject the faults. Use `rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<FaultInjectionConf>>,
     /// The faults of inbound requests, by caller.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule<Conf>>,
+    pub rules: Vec<PerCallerRule<FaultInjectionConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct FaultInjectionConf {
     /// Faults are applied in this order, until one of them aborts the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<Vec<Fault>>,
+    pub http: Option<Vec<HttpFaultConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fault {
+pub struct HttpFaultConf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub abort: Option<Abort>,
+    pub abort: Option<AbortFault>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub delay: Option<Delay>,
+    pub delay: Option<DelayFault>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub response_bandwidth: Option<ResponseBandwidth>,
 }
@@ -51,7 +51,7 @@ pub struct Fault {
 /// Aborts the request: the proxy responds, and the application does not receive the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Abort {
+pub struct AbortFault {
     /// The status of the response, 200 to 599.
     pub http_status: u32,
     /// Percentage of requests to abort, 0 to 100. Quote a decimal: "0.5".
@@ -60,7 +60,7 @@ pub struct Abort {
 
 /// Delays the request before the application receives it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Delay {
+pub struct DelayFault {
     /// How long the request waits.
     pub value: GoDuration,
     /// Percentage of requests to delay, 0 to 100. Quote a decimal: "0.5".
@@ -90,8 +90,8 @@ impl ResponseBandwidth {
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl FaultInjectionConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         for (i, fault) in self.http.iter().flatten().enumerate() {
             if let Some(abort) = &fault.abort {
                 let at = format!("{at}.http[{i}].abort");
@@ -119,13 +119,13 @@ impl Conf {
         }
     }
 
-    fn validate_written(&self, at: &str, out: &mut Violations) {
+    fn validate_written(&self, at: &str, out: &mut FieldViolations) {
         validate_len(&format!("{at}.http"), self.http.as_deref().unwrap_or_default(), MAX_FAULTS, out);
     }
 }
 
-impl Spec for MeshFaultInjection {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshFaultInjection {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             let kinds = [TargetKind::Mesh, TargetKind::Dataplane];
             validate_target_ref("targetRef", target, &kinds, !self.rules.is_empty(), out);
@@ -139,7 +139,7 @@ impl Spec for MeshFaultInjection {
         validate_items("to", &self.to, &[TargetKind::Mesh], out, |to, at, out| to.default.validate(at, out));
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         for (i, rule) in self.rules.iter().enumerate() {
             rule.default.validate_written(&format!("rules[{i}].default"), out);
         }

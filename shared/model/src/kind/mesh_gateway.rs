@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Kind, Spec,
+    Kind, ResourceSpec,
     common::{SecureDataSource, TargetKind, TargetRef, validate_len, validate_port, validate_target_ref},
 };
 use crate::{
     hostname, labels,
     name::{check_stored_name, is_address, is_dns1123_subdomain},
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Maximum number of listeners: twice the Gateway API's limit.
@@ -44,10 +44,10 @@ pub struct MeshGateway {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_addresses: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<HttpOptions>,
+    pub http: Option<GatewayHttpOptions>,
     /// The ports and host names at which the gateway accepts clients.
     #[serde(default)]
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<GatewayListener>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<GatewayBackend>,
 }
@@ -55,7 +55,7 @@ pub struct MeshGateway {
 /// How the gateway handles unusual HTTP requests: encoded or double slashes, headers with underscores, and protocol upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct HttpOptions {
+pub struct GatewayHttpOptions {
     /// Whether the listener normalizes `%2F` and `//` in request paths. Default: `Normalized` if a route matches or rewrites paths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paths: Option<PathHandling>,
@@ -77,8 +77,8 @@ pub enum PathHandling {
     Unchanged,
 }
 
-impl HttpOptions {
-    pub fn validate(&self, at: &str, out: &mut Violations) {
+impl GatewayHttpOptions {
+    pub fn validate(&self, at: &str, out: &mut FieldViolations) {
         validate_len(&format!("{at}.upgrades"), &self.upgrades, MAX_UPGRADES, out);
         for (i, name) in self.upgrades.iter().enumerate() {
             let is_protocol = (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_./+".contains(&c));
@@ -117,19 +117,19 @@ pub enum AddressSource {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listener {
+pub struct GatewayListener {
     /// Routes and policies select the listener by this name, as `sectionName`.
     pub name: String,
     /// The port to listen on.
     pub port: u32,
     /// The protocol that clients use.
-    pub protocol: Protocol,
+    pub protocol: GatewayProtocol,
     /// The listener's host name, or a wildcard such as `*.example.com`. If absent, the listener serves all hosts that no other listener on the port serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// The settings with which the gateway terminates TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<GatewayTls>,
     /// Also accept HTTP/3, at the UDP port of the same number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http3: bool,
@@ -137,7 +137,7 @@ pub struct Listener {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Protocol {
+pub enum GatewayProtocol {
     Http,
     Https,
     /// Routes connections by SNI. With certificates the gateway terminates TLS; without them it passes TLS through.
@@ -145,7 +145,7 @@ pub enum Protocol {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tls {
+pub struct GatewayTls {
     /// The listener's certificates. Each Secret contains a certificate, its chain and its private key, in PEM.
     #[serde(default)]
     pub certificates: Vec<SecureDataSource>,
@@ -162,11 +162,11 @@ pub struct GatewayBackend {
     pub http2: bool,
     /// The servers of the group.
     #[serde(default)]
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<GatewayEndpoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Endpoint {
+pub struct GatewayEndpoint {
     /// IP address or DNS name.
     pub address: String,
     /// The server's port.
@@ -193,7 +193,7 @@ impl ClientAddress {
         }
     }
 
-    pub fn validate(self, at: &str, out: &mut Violations) {
+    pub fn validate(self, at: &str, out: &mut FieldViolations) {
         match self.trusted_hops {
             Some(_) if self.from != AddressSource::XForwardedFor => {
                 out.add(format!("{at}.trustedHops"), "is only for from: XForwardedFor");
@@ -206,7 +206,7 @@ impl ClientAddress {
     }
 }
 
-impl Listener {
+impl GatewayListener {
     /// Returns the listener's host name as a [`hostname`] pattern. Without a host name, the pattern matches every host.
     pub fn host(&self) -> &str {
         self.hostname.as_deref().unwrap_or(hostname::ANY)
@@ -218,7 +218,7 @@ impl Listener {
         sources.filter_map(SecureDataSource::secret_name)
     }
 
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if !is_dns1123_subdomain(&self.name) {
             out.add(
                 format!("{at}.name"),
@@ -232,41 +232,41 @@ impl Listener {
         let certificates = self.tls.as_ref().map_or(&[][..], |tls| &tls.certificates);
         let list = format!("{at}.tls.certificates");
         match self.protocol {
-            Protocol::Http if self.tls.is_some() => out.add(format!("{at}.tls"), "is not for protocol HTTP: write protocol HTTPS"),
-            Protocol::Https if certificates.is_empty() => out.add(&list, "must name a Secret with the certificate and its key"),
+            GatewayProtocol::Http if self.tls.is_some() => out.add(format!("{at}.tls"), "is not for protocol HTTP: write protocol HTTPS"),
+            GatewayProtocol::Https if certificates.is_empty() => out.add(&list, "must name a Secret with the certificate and its key"),
             _ => {}
         }
         validate_len(&list, certificates, MAX_CERTIFICATES, out);
         for (i, certificate) in certificates.iter().enumerate() {
             certificate.validate_secret(&format!("{list}[{i}]"), out);
         }
-        if self.http3 && self.protocol != Protocol::Https {
+        if self.http3 && self.protocol != GatewayProtocol::Https {
             out.add(format!("{at}.http3"), "is only for protocol HTTPS");
         }
     }
 
     /// Returns the reason why this listener cannot share its port with `other`, or `None` if it can.
-    pub fn conflict(&self, other: &Self) -> Option<Conflict> {
+    pub fn conflict(&self, other: &Self) -> Option<ListenerConflict> {
         if self.port != other.port {
             None
-        } else if (self.protocol == Protocol::Http) != (other.protocol == Protocol::Http) {
-            Some(Conflict::Protocol)
+        } else if (self.protocol == GatewayProtocol::Http) != (other.protocol == GatewayProtocol::Http) {
+            Some(ListenerConflict::Protocol)
         } else {
-            (self.hostname == other.hostname).then_some(Conflict::Hostname)
+            (self.hostname == other.hostname).then_some(ListenerConflict::Hostname)
         }
     }
 }
 
 /// Why two listeners cannot share a port. In each case the gateway could not tell which listener a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Conflict {
+pub enum ListenerConflict {
     /// One listener expects TLS, and the other does not.
     Protocol,
     Hostname,
 }
 
 impl GatewayBackend {
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         // Dots are not allowed, because they separate the parts of a name in the proxy's statistics.
         if !is_dns1123_subdomain(&self.name) || self.name.contains('.') {
             out.add(format!("{at}.name"), "must be lower case letters, digits and '-'");
@@ -287,8 +287,8 @@ impl GatewayBackend {
     }
 }
 
-impl Spec for MeshGateway {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshGateway {
+    fn validate(&self, out: &mut FieldViolations) {
         validate_target_ref("targetRef", &self.target_ref, &[TargetKind::Dataplane], false, out);
         if self.target_ref.kind == TargetKind::Dataplane && self.workload().is_none_or(str::is_empty) {
             let why = "must have kuma.io/workload: only proxies with a token for that workload get the private keys";
@@ -309,13 +309,13 @@ impl Spec for MeshGateway {
                 out.add(format!("{at}.name"), "is the name of another listener");
             }
             match earlier().find_map(|other| Some((listener.conflict(other)?, &other.name))) {
-                Some((Conflict::Protocol, other)) => {
+                Some((ListenerConflict::Protocol, other)) => {
                     out.add(
                         format!("{at}.port"),
                         format!("is the port of listener {other}: HTTP and TLS need different ports"),
                     );
                 }
-                Some((Conflict::Hostname, other)) => {
+                Some((ListenerConflict::Hostname, other)) => {
                     out.add(
                         format!("{at}.hostname"),
                         format!("must differ from that of listener {other}, which has the same port"),

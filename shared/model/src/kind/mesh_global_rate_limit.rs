@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
-    caller::{Rule, validate_rules, warn_of_rules},
+    ResourceSpec,
+    caller::{PerCallerRule, validate_rules, warn_of_rules},
     common::{TargetKind, TargetRef, validate_target_ref},
-    mesh_rate_limit::{AddedHeaders, Rate},
+    mesh_rate_limit::{AddedHeaders, RatePerInterval},
 };
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 /// Minimum interval of a rate limit. With a shorter interval, the request counts from other zones would arrive too late.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,35 +29,35 @@ pub struct MeshGlobalRateLimit {
     pub target_ref: Option<TargetRef>,
     /// The limits of inbound requests. A caller that a rule names has a separate count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule<Conf>>,
+    pub rules: Vec<PerCallerRule<GlobalRateLimitConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct GlobalRateLimitConf {
     /// The limit of HTTP and gRPC requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<Http>,
+    pub http: Option<GlobalHttpLimit>,
     /// Whether requests above the rate are rejected or only counted. Default: `Limit`, which rejects them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mode: Option<Mode>,
+    pub mode: Option<RateLimitMode>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Http {
+pub struct GlobalHttpLimit {
     /// Exempts the selected proxies from the limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// The allowed rate of requests. The interval can be 1 s to 31 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request_rate: Option<Rate>,
+    pub request_rate: Option<RatePerInterval>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_rate_limit: Option<OnRateLimit>,
+    pub on_rate_limit: Option<OnGlobalRateLimit>,
 }
 
 /// The response to a request that exceeds the limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OnRateLimit {
+pub struct OnGlobalRateLimit {
     /// The status of the response. Default 429.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u32>,
@@ -66,7 +66,7 @@ pub struct OnRateLimit {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
+pub enum RateLimitMode {
     /// Requests above the rate are refused.
     #[default]
     Limit,
@@ -74,8 +74,8 @@ pub enum Mode {
     Shadow,
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl GlobalRateLimitConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.http.is_none() && self.mode.is_none() {
             out.add(at, "must have at least one defined: http, mode");
         }
@@ -105,8 +105,8 @@ impl Conf {
     }
 }
 
-impl Spec for MeshGlobalRateLimit {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshGlobalRateLimit {
+    fn validate(&self, out: &mut FieldViolations) {
         match &self.target_ref {
             Some(target) => validate_target_ref("targetRef", target, &[TargetKind::Dataplane], true, out),
             None => out.add(

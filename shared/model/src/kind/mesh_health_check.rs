@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{DESTINATIONS, TargetItem, TargetKind, TargetRef, validate_items, validate_len, validate_target_ref},
     mesh_rate_limit::AddedHeaders,
 };
-use crate::{duration::GoDuration, validate::Violations};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// Maximum number of items in each list of the configuration.
 const MAX_LIST: usize = 64;
@@ -26,12 +26,12 @@ pub struct MeshHealthCheck {
     pub target_ref: Option<TargetRef>,
     /// The checks, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<HealthCheckConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct HealthCheckConf {
     /// The interval between checks. Default 1 min.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval: Option<GoDuration>,
@@ -67,13 +67,13 @@ pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_traffic_interval: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tcp: Option<Tcp>,
+    pub tcp: Option<TcpHealthCheck>,
     /// The check of an HTTP port. A MeshTrafficPermission must allow the caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<Http>,
+    pub http: Option<HttpHealthCheck>,
     /// The check of a gRPC port, by gRPC's health checking protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grpc: Option<Grpc>,
+    pub grpc: Option<GrpcHealthCheck>,
     /// Whether checks reuse their connection. Default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reuse_connection: Option<bool>,
@@ -81,7 +81,7 @@ pub struct Conf {
 
 /// A TCP health check. If `receive` is not set, the check passes as soon as the connection succeeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tcp {
+pub struct TcpHealthCheck {
     /// Turns the TCP check off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
@@ -95,7 +95,7 @@ pub struct Tcp {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Http {
+pub struct HttpHealthCheck {
     /// Checks the port by `tcp` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
@@ -112,7 +112,7 @@ pub struct Http {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Grpc {
+pub struct GrpcHealthCheck {
     /// Checks the port by `tcp` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
@@ -131,14 +131,14 @@ pub fn payload(text: &str) -> Vec<u8> {
 }
 
 /// Validates a value that goes into the request line or a request header.
-fn validate_line(at: String, text: Option<&String>, out: &mut Violations) {
+fn validate_line(at: String, text: Option<&String>, out: &mut FieldViolations) {
     if text.is_some_and(|text| text.len() > MAX_TEXT || text.contains(['\0', '\r', '\n'])) {
         out.add(at, format!("must have at most {MAX_TEXT} bytes, without line breaks or NUL"));
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl HealthCheckConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let positive = "must be greater than zero when defined";
         for (field, duration) in [
             ("interval", self.interval),
@@ -177,7 +177,7 @@ impl Conf {
         }
     }
 
-    fn validate_written(&self, at: &str, out: &mut Violations) {
+    fn validate_written(&self, at: &str, out: &mut FieldViolations) {
         let Some(tcp) = &self.tcp else { return };
         let receive = tcp.receive.as_deref().unwrap_or_default();
         validate_len(&format!("{at}.tcp.receive"), receive, MAX_LIST, out);
@@ -190,8 +190,8 @@ impl Conf {
     }
 }
 
-impl Http {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl HttpHealthCheck {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let path = format!("{at}.path");
         if self.path.as_ref().is_some_and(String::is_empty) {
             out.add(path, "must be defined");
@@ -211,15 +211,15 @@ impl Http {
     }
 }
 
-impl Spec for MeshHealthCheck {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshHealthCheck {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
         validate_items("to", &self.to, &DESTINATIONS, out, |to, at, out| to.default.validate(at, out));
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         for (i, to) in self.to.iter().enumerate() {
             to.default.validate_written(&format!("to[{i}].default"), out);
         }

@@ -14,7 +14,7 @@ use super::{
     common::{TargetKind, TargetRef},
     external_auth::ExternalAuth,
 };
-use crate::{duration::GoDuration, labels::Labels, validate::Violations};
+use crate::{duration::GoDuration, labels::Labels, validate::FieldViolations};
 
 pub mod cors;
 pub mod validate;
@@ -36,12 +36,12 @@ pub struct MeshHTTPRoute {
     pub target_ref: Option<TargetRef>,
     /// The routes, by the destination that was called.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<To>,
+    pub to: Vec<HttpRouteTo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct To {
+pub struct HttpRouteTo {
     /// The services to which the routed requests are addressed, or the gateway at which the requests arrive.
     pub target_ref: TargetRef,
     /// The host names that the rules apply to. Only for gateways. Empty means all hosts of the gateway's listeners.
@@ -49,23 +49,23 @@ pub struct To {
     pub hostnames: Vec<String>,
     /// The routing rules.
     #[serde(default)]
-    pub rules: Vec<Rule>,
+    pub rules: Vec<HttpRouteRule>,
 }
 
 /// A routing rule: `default` applies to each request that meets one of the matches. If rules of several policies have equal `matches`, they are merged into
 /// one rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct HttpRouteRule {
     /// The conditions, of which a request must meet at least one. The list must not be empty.
     #[serde(default)]
-    pub matches: Vec<Match>,
+    pub matches: Vec<HttpRouteMatch>,
     #[serde(default)]
-    pub default: RuleConf,
+    pub default: HttpRouteConf,
 }
 
 /// Computes the hash by which Kuma identifies a rule's matches: the SHA-256 of their JSON, in base64. Source: Kuma, `HashMatches` in
 /// `pkg/plugins/policies/meshhttproute/api/v1alpha1/meshhttproute.go`, `pkg/xds/cache/sha256`.
-pub fn hash_matches(matches: &[Match]) -> String {
+pub fn hash_matches(matches: &[HttpRouteMatch]) -> String {
     // Characters that Go's encoder escapes and serde_json does not. In JSON they occur only inside strings.
     const ESCAPED: [(char, &str); 5] = [
         ('&', "\\u0026"),
@@ -82,13 +82,13 @@ pub fn hash_matches(matches: &[Match]) -> String {
 /// A condition on a request. All fields that are set must match. If no field is set, every request matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Match {
+pub struct HttpRouteMatch {
     /// Matches the path of the request, without its query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathMatch>,
     /// Matches the method of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub method: Option<Method>,
+    pub method: Option<HttpMethod>,
     /// Conditions on query parameters. All must match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query_params: Option<Vec<QueryParamMatch>>,
@@ -117,7 +117,7 @@ pub enum PathMatchType {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Method {
+pub enum HttpMethod {
     Connect,
     Delete,
     Get,
@@ -129,7 +129,7 @@ pub enum Method {
     Trace,
 }
 
-impl Method {
+impl HttpMethod {
     /// Returns the method's name as it appears in an HTTP request, such as `GET`.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -190,10 +190,10 @@ pub enum HeaderMatchType {
 /// The action of a rule. Absent fields are taken from policies of lower precedence.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RuleConf {
+pub struct HttpRouteConf {
     /// Changes to the matching requests and their responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub filters: Option<Vec<Filter>>,
+    pub filters: Option<Vec<HttpRouteFilter>>,
     /// Where the requests go. If absent or empty, they go to the service that was called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_refs: Option<Vec<BackendRef>>,
@@ -205,7 +205,7 @@ pub struct RuleConf {
     pub request_timeout: Option<GoDuration>,
 }
 
-impl RuleConf {
+impl HttpRouteConf {
     /// Returns the rule's external authorization filters, in order. Each filter calls a service that must allow the request.
     pub fn external_auth(&self) -> impl Iterator<Item = &ExternalAuth> {
         self.filters.iter().flatten().filter_map(|filter| filter.external_auth.as_ref())
@@ -215,7 +215,7 @@ impl RuleConf {
 /// A filter that changes requests or responses. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Filter {
+pub struct HttpRouteFilter {
     /// The type of filter.
     #[serde(rename = "type")]
     pub kind: FilterType,
@@ -236,7 +236,7 @@ pub struct Filter {
     pub request_mirror: Option<RequestMirror>,
     /// Allows browsers to call from other origins (CORS). Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cors: Option<cors::Cors>,
+    pub cors: Option<cors::CorsConf>,
     /// Asks a service whether each request may pass. Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_auth: Option<ExternalAuth>,
@@ -284,7 +284,7 @@ pub struct HeaderValue {
 pub struct RequestRedirect {
     /// The scheme of the new URL. Default: that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scheme: Option<Scheme>,
+    pub scheme: Option<RedirectScheme>,
     /// The host of the new URL. Default: that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
@@ -305,12 +305,12 @@ fn found() -> u32 {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Scheme {
+pub enum RedirectScheme {
     Http,
     Https,
 }
 
-impl Scheme {
+impl RedirectScheme {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -444,7 +444,7 @@ impl IntOrString {
     }
 
     /// Checks that the value is a percentage from 0 to 100.
-    pub fn validate_percentage(&self, at: &str, out: &mut Violations) {
+    pub fn validate_percentage(&self, at: &str, out: &mut FieldViolations) {
         match self.millionths() {
             None => out.add(at, "string must be a valid number"),
             Some(0..=100_000_000) => {}

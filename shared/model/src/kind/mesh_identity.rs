@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
+    ResourceSpec,
     caller::check_spiffe_id,
     common::{DataSourceKind, SecureDataSource},
     mesh_service::LabelSelector,
-    signed_ca::SignedCa,
+    signed_ca::SignedCaConfig,
 };
-use crate::{duration::GoDuration, kuma_tags, template, validate::Violations};
+use crate::{duration::GoDuration, kuma_tags, template, validate::FieldViolations};
 
 /// Lifetime of a certificate, unless the MeshIdentity sets one.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
@@ -29,7 +29,7 @@ pub struct MeshIdentity {
     pub spiffe_id: Option<SpiffeTemplate>,
     /// The issuer of the certificates. Without it, workloads get SPIFFE IDs but no certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub provider: Option<Provider>,
+    pub provider: Option<IdentityProvider>,
 }
 
 /// Selects the proxies that get the identity. An absent selector selects no proxy. Empty `matchLabels` select all proxies.
@@ -59,23 +59,23 @@ pub struct SpiffeTemplate {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Provider {
+pub struct IdentityProvider {
     /// The type of issuer. Set the corresponding field too.
     #[serde(rename = "type")]
     pub kind: ProviderType,
     /// The zone control plane issues the certificates, with a generated CA or with yours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bundled: Option<Bundled>,
+    pub bundled: Option<BundledProvider>,
     /// Each proxy gets its certificate from the SPIRE agent on its machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spire: Option<Spire>,
+    pub spire: Option<SpireProvider>,
     /// Vault or cert-manager signs a CA for each zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extension: Option<Extension>,
+    pub extension: Option<ProviderExtension>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spire {
+pub struct SpireProvider {
     /// The connection to the SPIRE agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<SpireAgent>,
@@ -89,7 +89,7 @@ pub struct SpireAgent {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Extension {
+pub struct ProviderExtension {
     /// `vault` or `certmanager`.
     #[serde(default)]
     pub name: String,
@@ -107,7 +107,7 @@ pub enum ProviderType {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Bundled {
+pub struct BundledProvider {
     /// Whether the zone creates a MeshTrust with the CA's root. Default: `Enabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_trust_creation: Option<TrustCreation>,
@@ -116,9 +116,9 @@ pub struct Bundled {
     pub insecure_allow_self_signed: Option<bool>,
     /// Lets each zone generate its own CA. Set either this or `ca`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub autogenerate: Option<Autogenerate>,
+    pub autogenerate: Option<CaAutogenerate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca: Option<Ca>,
+    pub ca: Option<ProvidedCa>,
     /// The settings of the proxies' certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_parameters: Option<CertificateParameters>,
@@ -131,7 +131,7 @@ pub enum TrustCreation {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Autogenerate {
+pub struct CaAutogenerate {
     /// Whether the zone generates the CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
@@ -140,7 +140,7 @@ pub struct Autogenerate {
 /// A CA that the operator provides. The certificate may include its chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Ca {
+pub struct ProvidedCa {
     /// The CA's certificate and its chain, in PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<SecureDataSource>,
@@ -159,11 +159,11 @@ pub struct CertificateParameters {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshIdentityStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<StatusCondition>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Condition {
+pub struct StatusCondition {
     #[serde(rename = "type")]
     pub kind: String,
     /// `True`, `False` or `Unknown`.
@@ -191,11 +191,11 @@ impl MeshIdentity {
         self.spiffe_id.as_ref().and_then(|id| id.path.as_deref()) == Some(kuma_tags::PATH)
     }
 
-    fn provider_of(&self, kind: ProviderType) -> Option<&Provider> {
+    fn provider_of(&self, kind: ProviderType) -> Option<&IdentityProvider> {
         self.provider.as_ref().filter(|provider| provider.kind == kind)
     }
 
-    fn bundled(&self) -> Option<&Bundled> {
+    fn bundled(&self) -> Option<&BundledProvider> {
         self.provider_of(ProviderType::Bundled)?.bundled.as_ref()
     }
 
@@ -211,8 +211,8 @@ impl MeshIdentity {
 
     /// Returns the configuration of the `vault` or `certmanager` extension, which signs each zone's CA. Returns `None` if the identity has
     /// neither extension. Returns the validation errors if the configuration is invalid.
-    pub fn signed_ca(&self) -> Option<Result<SignedCa, Violations>> {
-        SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
+    pub fn signed_ca(&self) -> Option<Result<SignedCaConfig, FieldViolations>> {
+        SignedCaConfig::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
     }
 
     /// Returns `true` if the zone creates the MeshTrust for the identity's CA, and `false` if the operator must create it. Returns `None` if the identity has
@@ -249,8 +249,8 @@ impl MeshIdentity {
     }
 }
 
-impl Spec for MeshIdentity {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshIdentity {
+    fn validate(&self, out: &mut FieldViolations) {
         let Some(provider) = &self.provider else { return };
         match (provider.kind, &provider.bundled) {
             (ProviderType::Bundled, Some(bundled)) => bundled.validate(out),
@@ -260,7 +260,7 @@ impl Spec for MeshIdentity {
         }
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         let Some(provider) = &self.provider else { return };
         if provider.kind == ProviderType::Spire && provider.spire.is_none() {
             out.add("provider.spire", "must be defined");
@@ -271,7 +271,7 @@ impl Spec for MeshIdentity {
     }
 
     /// Rejects an invalid CA or SPIFFE ID template, because the selected proxies would accept no calls.
-    fn validate_new(&self, out: &mut Violations) {
+    fn validate_new(&self, out: &mut FieldViolations) {
         if let Some(Err(found)) = self.signed_ca() {
             out.0.extend(found.0);
         }
@@ -312,8 +312,8 @@ impl Spec for MeshIdentity {
     }
 }
 
-impl Bundled {
-    fn validate(&self, out: &mut Violations) {
+impl BundledProvider {
+    fn validate(&self, out: &mut FieldViolations) {
         let generates = self.autogenerate.as_ref().is_some_and(|a| a.enabled == Some(true));
         match &self.ca {
             Some(_) if generates => out.add("provider.bundled.ca", "must not be defined together with autogenerate"),

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
-    caller::{Rule, validate_rules},
+    ResourceSpec,
+    caller::{PerCallerRule, validate_rules},
     common::{SecureDataSource, TargetKind, TargetRef, validate_len, validate_target_ref},
     literal::Patterns,
-    mesh_http_route::{Match, validate::validate_header_name},
+    mesh_http_route::{HttpRouteMatch, validate::validate_header_name},
 };
-use crate::{url::HttpsUrl, validate::Violations};
+use crate::{url::HttpsUrl, validate::FieldViolations};
 
 /// Maximum number of providers, and of requirements.
 pub const MAX_ITEMS: usize = 32;
@@ -34,24 +34,24 @@ pub struct MeshJwt {
     pub target_ref: Option<TargetRef>,
     /// The settings for inbound requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule<Conf>>,
+    pub rules: Vec<PerCallerRule<JwtConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct JwtConf {
     /// The issuers whose tokens are accepted. An empty list turns authentication off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub providers: Option<Vec<Provider>>,
+    pub providers: Option<Vec<JwtProviderConf>>,
     /// Which requests need a token. The first requirement that matches a request applies. If no requirement matches, the request needs a
     /// valid token from one of the providers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub requirements: Option<Vec<Requirement>>,
+    pub requirements: Option<Vec<JwtRequirement>>,
 }
 
 /// A token issuer, and the places in a request where the proxy looks for its tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Provider {
+pub struct JwtProviderConf {
     /// The name by which requirements refer to the provider.
     pub name: String,
     /// The value of the tokens' `iss` claim.
@@ -60,10 +60,10 @@ pub struct Provider {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audiences: Vec<String>,
     /// The keys that tokens are signed with.
-    pub jwks: Keys,
+    pub jwks: JwksSource,
     /// Where to find the token. Default: the `authorization` header, after `Bearer `.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<Sources>,
+    pub from: Option<JwtSources>,
     /// Claims that are passed to the application as headers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub claims_to_headers: Vec<ClaimToHeader>,
@@ -75,13 +75,13 @@ pub struct Provider {
     pub claims: BTreeMap<String, Vec<String>>,
     /// If set, a gateway redirects a browser without a token to this provider, to log in with OpenID Connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub login: Option<Login>,
+    pub login: Option<OidcLogin>,
 }
 
 /// The OpenID Connect client settings with which the gateway logs users in at a provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Login {
+pub struct OidcLogin {
     /// The gateway's client ID at the provider.
     pub client_id: String,
     /// The gateway's client secret at the provider.
@@ -155,8 +155,8 @@ impl LoginEndpoints {
     }
 }
 
-impl Login {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl OidcLogin {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let is_word = |text: &str| (1..=512).contains(&text.len()) && text.bytes().all(|c| c.is_ascii_graphic());
         if !is_word(&self.client_id) {
             out.add(format!("{at}.clientId"), "must be the id that the provider gave the client");
@@ -184,7 +184,7 @@ impl Login {
 
 /// The provider's signing keys. Set either `uri` or `inline`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keys {
+pub struct JwksSource {
     /// URL of a JSON Web Key Set. The zone control plane fetches it, and keeps the last copy while the issuer is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uri: Option<String>,
@@ -194,7 +194,7 @@ pub struct Keys {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sources {
+pub struct JwtSources {
     /// The headers that may contain the token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<HeaderSource>,
@@ -225,20 +225,20 @@ pub struct ClaimToHeader {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Requirement {
+pub struct JwtRequirement {
     /// The requirement applies to requests that match any of these. Absent means all requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub matches: Vec<Match>,
+    pub matches: Vec<HttpRouteMatch>,
     /// Whether the matching requests need a token.
     #[serde(default)]
-    pub token: TokenNeed,
+    pub token: JwtPresence,
     /// The names of the providers whose tokens are accepted. Absent means all providers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub providers: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TokenNeed {
+pub enum JwtPresence {
     #[default]
     Required,
     /// A request may have no token, but an invalid token is rejected.
@@ -247,7 +247,7 @@ pub enum TokenNeed {
     Ignored,
 }
 
-impl Conf {
+impl JwtConf {
     /// Returns the URLs of the key sets and discovery documents that the zone must fetch.
     pub fn uris(&self) -> impl Iterator<Item = String> {
         let providers = self.providers.iter().flatten();
@@ -255,12 +255,12 @@ impl Conf {
     }
 
     /// The providers at which browsers log in. A valid policy has at most one.
-    pub fn logins(&self) -> impl Iterator<Item = (&Provider, &Login)> {
+    pub fn logins(&self) -> impl Iterator<Item = (&JwtProviderConf, &OidcLogin)> {
         let providers = self.providers.iter().flatten();
         providers.filter_map(|provider| Some((provider, provider.login.as_ref()?)))
     }
 
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let providers = self.providers.as_deref().unwrap_or_default();
         validate_len(&format!("{at}.providers"), providers, MAX_ITEMS, out);
         for (i, provider) in providers.iter().enumerate() {
@@ -280,21 +280,21 @@ impl Conf {
             for (j, request) in requirement.matches.iter().enumerate() {
                 request.validate(&format!("{at}.matches[{j}]"), out);
             }
-            if requirement.token == TokenNeed::Ignored && !requirement.providers.is_empty() {
+            if requirement.token == JwtPresence::Ignored && !requirement.providers.is_empty() {
                 out.add(format!("{at}.providers"), "must be left out where tokens are ignored");
             }
         }
     }
 }
 
-impl Provider {
+impl JwtProviderConf {
     /// The URL of the discovery document, if `login` needs it.
     pub fn discovery(&self) -> Option<String> {
         let login = self.login.as_ref().filter(|login| login.endpoints.is_none());
         login.map(|_| format!("{}{DISCOVERY}", self.issuer.trim_end_matches('/')))
     }
 
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if let Some(login) = &self.login {
             login.validate(&format!("{at}.login"), out);
         }
@@ -403,8 +403,8 @@ impl MeshJwt {
     }
 }
 
-impl Spec for MeshJwt {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshJwt {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], true, out);
         }
@@ -420,7 +420,7 @@ impl Spec for MeshJwt {
         }
     }
 
-    fn validate_new(&self, out: &mut Violations) {
+    fn validate_new(&self, out: &mut FieldViolations) {
         out.0.extend(self.patterns().refused.0);
     }
 
@@ -428,7 +428,7 @@ impl Spec for MeshJwt {
         out.extend(self.patterns().warnings);
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         // Skip rules that define no providers. Their requirements may refer to providers from another policy.
         for (i, rule) in self.rules.iter().enumerate() {
             let Some(providers) = &rule.default.providers else { continue };

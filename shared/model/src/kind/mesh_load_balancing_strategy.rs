@@ -20,12 +20,12 @@ pub struct MeshLoadBalancingStrategy {
     pub target_ref: Option<TargetRef>,
     /// The settings for outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<LoadBalancingConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct LoadBalancingConf {
     /// How callers prefer endpoints that are near them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locality_awareness: Option<LocalityAwareness>,
@@ -44,15 +44,15 @@ pub struct LocalityAwareness {
     pub disabled: Option<bool>,
     /// Which endpoints are preferred within the caller's zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub local_zone: Option<LocalZone>,
+    pub local_zone: Option<LocalZoneAffinity>,
     /// Which other zones get the requests when the caller's zone cannot serve them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cross_zone: Option<CrossZone>,
+    pub cross_zone: Option<CrossZoneFailover>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LocalZone {
+pub struct LocalZoneAffinity {
     /// Tags that define the preferred endpoints. Each tag defines a group: the endpoints that have the same value for that tag as the
     /// caller. An endpoint that matches several tags belongs to the first tag's group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,42 +71,42 @@ pub struct AffinityTag {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct CrossZone {
+pub struct CrossZoneFailover {
     /// Failover rules in order of priority. If the caller's own zone cannot serve a request, the zones of the first rule are tried next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failover: Option<Vec<Failover>>,
+    pub failover: Option<Vec<ZoneFailover>>,
     /// When other zones take over. Default: when fewer than 50 % of the endpoints are healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_threshold: Option<FailoverThreshold>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failover {
+pub struct ZoneFailover {
     /// The rule applies to callers in these zones. If absent, it applies to all callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<FromZone>,
+    pub from: Option<FailoverFrom>,
     /// The zones that take over. Zones that no rule names are never called.
-    pub to: ToZone,
+    pub to: FailoverTo,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FromZone {
+pub struct FailoverFrom {
     /// The names of the callers' zones.
     pub zones: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ToZone {
+pub struct FailoverTo {
     /// Which zones take over: none, only those in `zones`, all, or all except those in `zones`.
     #[serde(rename = "type")]
-    pub kind: ToZoneType,
+    pub kind: FailoverToType,
     /// The names of the zones, for `Only` and `AnyExcept`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<Vec<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ToZoneType {
+pub enum FailoverToType {
     None,
     Only,
     Any,
@@ -129,7 +129,7 @@ pub struct LoadBalancer {
     pub kind: LoadBalancerType,
     /// Calls the endpoints in turn. It has no settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub round_robin: Option<Nothing>,
+    pub round_robin: Option<EmptyBalancerConf>,
     /// Prefers the endpoints with the fewest active requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least_request: Option<LeastRequest>,
@@ -138,10 +138,10 @@ pub struct LoadBalancer {
     pub ring_hash: Option<RingHash>,
     /// Calls a random endpoint. It has no settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub random: Option<Nothing>,
+    pub random: Option<EmptyBalancerConf>,
     /// Sends requests with the same hash to the same endpoint, by a lookup table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub maglev: Option<Maglev>,
+    pub maglev: Option<MaglevConf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,7 +155,7 @@ pub enum LoadBalancerType {
 
 /// The empty settings of a load balancing algorithm that has no options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Nothing {}
+pub struct EmptyBalancerConf {}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -190,7 +190,7 @@ pub enum HashFunction {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Maglev {
+pub struct MaglevConf {
     /// The size of the lookup table. It must be a prime number. Default 65537.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_size: Option<u32>,
@@ -208,19 +208,19 @@ pub struct HashPolicy {
     pub terminal: Option<bool>,
     /// Hashes the value of a header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub header: Option<Named>,
+    pub header: Option<HashByName>,
     /// Hashes the value of a cookie.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cookie: Option<Cookie>,
+    pub cookie: Option<HashByCookie>,
     /// Hashes a property of the connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub connection: Option<Connection>,
+    pub connection: Option<HashByConnection>,
     /// Hashes the value of a query parameter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub query_parameter: Option<Named>,
+    pub query_parameter: Option<HashByName>,
     /// Hashes an object in Envoy's filter state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub filter_state: Option<FilterState>,
+    pub filter_state: Option<HashByFilterState>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,13 +233,13 @@ pub enum HashPolicyType {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Named {
+pub struct HashByName {
     /// The name of the header or query parameter.
     pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cookie {
+pub struct HashByCookie {
     /// The name of the cookie.
     pub name: String,
     /// If set, a caller without the cookie gets one with this lifetime.
@@ -251,14 +251,14 @@ pub struct Cookie {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Connection {
+pub struct HashByConnection {
     /// Hashes the source IP address.
     #[serde(rename = "sourceIP", default, skip_serializing_if = "Option::is_none")]
     pub source_ip: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FilterState {
+pub struct HashByFilterState {
     /// The key of a hashable object in Envoy's filter state.
     pub key: String,
 }

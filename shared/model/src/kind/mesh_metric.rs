@@ -5,11 +5,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
-    telemetry::BackendRef,
+    telemetry::OtelBackendRef,
 };
-use crate::{duration::GoDuration, name::is_address, re2, validate::Violations};
+use crate::{duration::GoDuration, name::is_address, re2, validate::FieldViolations};
 
 /// Maximum number of applications that one proxy scrapes.
 const MAX_APPLICATIONS: usize = 64;
@@ -27,27 +27,27 @@ pub struct MeshMetric {
     pub target_ref: Option<TargetRef>,
     /// The settings of the selected proxies.
     #[serde(default)]
-    pub default: Conf,
+    pub default: MetricConf,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct MetricConf {
     /// Which of the proxy's own metrics are exported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sidecar: Option<Sidecar>,
+    pub sidecar: Option<SidecarMetrics>,
     /// The applications that run beside the proxy. The proxy scrapes their metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub applications: Option<Vec<Application>>,
+    pub applications: Option<Vec<ApplicationMetrics>>,
     /// Where the metrics go. Without a backend, none are exported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backends: Option<Vec<Backend>>,
+    pub backends: Option<Vec<MetricBackend>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Sidecar {
+pub struct SidecarMetrics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub profiles: Option<Profiles>,
+    pub profiles: Option<MetricProfiles>,
     /// Also export metrics that never changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub include_unused: Option<bool>,
@@ -56,20 +56,20 @@ pub struct Sidecar {
 /// Selects the metrics to export: the metrics of the listed profiles, minus the excluded metrics, plus the included metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Profiles {
+pub struct MetricProfiles {
     /// The profiles to export. Absent or empty means `Basic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub append_profiles: Option<Vec<Profile>>,
+    pub append_profiles: Option<Vec<MetricProfile>>,
     /// Metrics to remove from the profiles.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub exclude: Option<Vec<Selector>>,
+    pub exclude: Option<Vec<MetricSelector>>,
     /// Metrics to add to the profiles. It wins over `exclude`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub include: Option<Vec<Selector>>,
+    pub include: Option<Vec<MetricSelector>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Profile {
+pub struct MetricProfile {
     /// The set of Envoy's metrics.
     pub name: ProfileName,
 }
@@ -84,17 +84,17 @@ pub enum ProfileName {
 
 /// Selects metrics by their names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Selector {
+pub struct MetricSelector {
     /// How `match` is compared with a metric's name.
     #[serde(rename = "type")]
-    pub kind: SelectorType,
+    pub kind: MetricSelectorType,
     /// The name, a part of it, or a regular expression.
     #[serde(rename = "match", default)]
     pub matching: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SelectorType {
+pub enum MetricSelectorType {
     Prefix,
     /// Matches anywhere in the name, unless the expression is anchored.
     Regex,
@@ -103,7 +103,7 @@ pub enum SelectorType {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Application {
+pub struct ApplicationMetrics {
     /// The value of the label `application` in its series. Default: its address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -132,7 +132,7 @@ fn path<'de, D: Deserializer<'de>>(written: D) -> Result<String, D::Error> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackendType {
+pub enum MetricBackendType {
     Prometheus,
     OpenTelemetry,
 }
@@ -140,20 +140,20 @@ pub enum BackendType {
 /// A destination for metrics. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Backend {
+pub struct MetricBackend {
     /// The type of destination.
     #[serde(rename = "type")]
-    pub kind: BackendType,
+    pub kind: MetricBackendType,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub prometheus: Option<Prometheus>,
+    pub prometheus: Option<PrometheusBackend>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub open_telemetry: Option<OpenTelemetry>,
+    pub open_telemetry: Option<OtelMetricBackend>,
 }
 
 /// An endpoint of the proxy that Prometheus scrapes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Prometheus {
+pub struct PrometheusBackend {
     /// Identifies the Prometheus server that discovers these proxies through the control plane.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
@@ -165,7 +165,7 @@ pub struct Prometheus {
     pub path: String,
     /// The TLS settings of the port. Without them, everybody who reaches the port can read the metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<PrometheusTls>,
 }
 
 /// Kuma's default port.
@@ -174,7 +174,7 @@ fn port() -> u32 {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tls {
+pub struct PrometheusTls {
     /// Which certificate the port uses. Default: `Disabled`, which is plain text.
     #[serde(default)]
     pub mode: TlsMode,
@@ -193,9 +193,9 @@ pub enum TlsMode {
 /// A collector to which the proxy pushes its metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct OpenTelemetry {
+pub struct OtelMetricBackend {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backend_ref: Option<BackendRef>,
+    pub backend_ref: Option<OtelBackendRef>,
     /// The interval between pushes. Default 1 min.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_interval: Option<GoDuration>,
@@ -212,8 +212,8 @@ fn is_path(path: &str) -> bool {
     path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte))
 }
 
-impl Spec for MeshMetric {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshMetric {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
@@ -226,7 +226,7 @@ impl Spec for MeshMetric {
             let selectors = selectors.as_deref().unwrap_or_default();
             validate_len(&at, selectors, MAX_SELECTORS, out);
             for (i, selector) in selectors.iter().enumerate() {
-                if selector.kind == SelectorType::Regex && re2::check(&selector.matching).is_err() {
+                if selector.kind == MetricSelectorType::Regex && re2::check(&selector.matching).is_err() {
                     out.add(format!("{at}[{i}].match"), "invalid regex");
                 }
             }
@@ -243,19 +243,21 @@ impl Spec for MeshMetric {
         for (i, backend) in backends.iter().enumerate() {
             let at = format!("default.backends.backend[{i}]");
             match (backend.kind, &backend.prometheus, &backend.open_telemetry) {
-                (BackendType::Prometheus, None, _) => out.add(format!("{at}.prometheus"), "must be defined"),
-                (BackendType::Prometheus, Some(prometheus), _) if !is_port(prometheus.port) => out.add(format!("{at}.port"), BAD_PORT),
-                (BackendType::Prometheus, Some(_), _) => {}
-                (BackendType::OpenTelemetry, _, None) => out.add(format!("{at}.openTelemetry"), "must be defined"),
-                (BackendType::OpenTelemetry, _, Some(otel)) => {
-                    BackendRef::validate(otel.backend_ref.as_ref(), &format!("{at}.openTelemetry.backendRef"), out);
+                (MetricBackendType::Prometheus, None, _) => out.add(format!("{at}.prometheus"), "must be defined"),
+                (MetricBackendType::Prometheus, Some(prometheus), _) if !is_port(prometheus.port) => {
+                    out.add(format!("{at}.port"), BAD_PORT)
+                }
+                (MetricBackendType::Prometheus, Some(_), _) => {}
+                (MetricBackendType::OpenTelemetry, _, None) => out.add(format!("{at}.openTelemetry"), "must be defined"),
+                (MetricBackendType::OpenTelemetry, _, Some(otel)) => {
+                    OtelBackendRef::validate(otel.backend_ref.as_ref(), &format!("{at}.openTelemetry.backendRef"), out);
                 }
             }
         }
     }
 
     /// Rejects paths and addresses that Kuma accepts but that cannot work.
-    fn validate_written(&self, _written: &Value, out: &mut Violations) {
+    fn validate_written(&self, _written: &Value, out: &mut FieldViolations) {
         let mut path = |at: String, path: &str| {
             if !is_path(path) {
                 out.add(at, "must not contain a query, a fragment or spaces");
@@ -284,9 +286,9 @@ impl Spec for MeshMetric {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::{Kind, validate::Violations};
+    use crate::{Kind, validate::FieldViolations};
 
-    fn fields(found: Violations) -> Vec<String> {
+    fn fields(found: FieldViolations) -> Vec<String> {
         found.0.into_iter().map(|violation| violation.field).collect()
     }
 

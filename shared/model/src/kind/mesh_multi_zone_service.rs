@@ -4,31 +4,31 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{validate_len, validate_port},
-    mesh_service::{LabelSelector, MAX_PORTS, PROTOCOLS, Port as ServicePort},
+    mesh_service::{LabelSelector, MAX_PORTS, MeshServicePort, PROTOCOLS},
 };
-use crate::validate::{Violations, one_of};
+use crate::validate::{FieldViolations, one_of};
 
 /// Combines the MeshServices of several zones under one name. Callers prefer their own zone, and fail over to the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshMultiZoneService {
     /// Selects the services that get the calls.
-    pub selector: Selector,
+    pub selector: MultiZoneSelector,
     /// The ports of this service. Each one leads to the port with the same number in the selected MeshServices.
-    pub ports: Vec<Port>,
+    pub ports: Vec<MultiZonePort>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Selector {
+pub struct MultiZoneSelector {
     /// Selects MeshServices of all zones by their labels.
     pub mesh_service: LabelSelector,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Port {
+pub struct MultiZonePort {
     /// The name of the port. Policies select it as `sectionName`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -43,8 +43,8 @@ fn tcp() -> String {
     "tcp".into()
 }
 
-impl From<&Port> for ServicePort {
-    fn from(port: &Port) -> Self {
+impl From<&MultiZonePort> for MeshServicePort {
+    fn from(port: &MultiZonePort) -> Self {
         Self {
             name: port.name.clone().unwrap_or_default(),
             port: port.port,
@@ -54,8 +54,8 @@ impl From<&Port> for ServicePort {
     }
 }
 
-impl Spec for MeshMultiZoneService {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshMultiZoneService {
+    fn validate(&self, out: &mut FieldViolations) {
         if self.selector.mesh_service.match_labels.is_empty() {
             out.add("selector.meshService.matchLabels", "cannot be empty");
         }

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spec, common::validate_port};
-use crate::{name::is_address, validate::Violations};
+use super::{ResourceSpec, common::validate_port};
+use crate::{name::is_address, validate::FieldViolations};
 
 /// The default port, for gRPC.
 pub const PORT: u32 = 4317;
@@ -14,25 +14,25 @@ pub const PORT: u32 = 4317;
 pub struct MeshOpenTelemetryBackend {
     /// Where the collector listens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<Endpoint>,
+    pub endpoint: Option<OtlpEndpoint>,
     /// The transport of OTLP. Default: `grpc`, which access logs need.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protocol: Option<Protocol>,
+    pub protocol: Option<OtlpProtocol>,
     /// How the proxy uses its `OTEL_EXPORTER_OTLP_…` environment variables. Only Kuma's `kuma-dp` reads them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub env: Option<EnvPolicy>,
+    pub env: Option<OtelEnvPolicy>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Protocol {
+pub enum OtlpProtocol {
     #[default]
     Grpc,
     Http,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endpoint {
+pub struct OtlpEndpoint {
     /// The collector's address. If absent, the collector is on the proxy's own machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
@@ -46,20 +46,20 @@ pub struct Endpoint {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct EnvPolicy {
+pub struct OtelEnvPolicy {
     /// Whether the variables are ignored, optional or required.
     #[serde(default)]
-    pub mode: EnvMode,
+    pub mode: OtelEnvMode,
     /// Whether this resource or the variables win.
     #[serde(default)]
-    pub precedence: EnvPrecedence,
+    pub precedence: OtelEnvPrecedence,
     /// Allows separate variables for logs, traces and metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_signal_overrides: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EnvMode {
+pub enum OtelEnvMode {
     Disabled,
     #[default]
     Optional,
@@ -67,14 +67,14 @@ pub enum EnvMode {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EnvPrecedence {
+pub enum OtelEnvPrecedence {
     ExplicitFirst,
     #[default]
     EnvFirst,
 }
 
-impl Spec for MeshOpenTelemetryBackend {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshOpenTelemetryBackend {
+    fn validate(&self, out: &mut FieldViolations) {
         let endpoint = self.endpoint.clone().unwrap_or_default();
         match endpoint.address.as_deref() {
             Some("") => out.add("endpoint.address", "must not be empty"),
@@ -88,7 +88,7 @@ impl Spec for MeshOpenTelemetryBackend {
         if path.is_empty() {
             return;
         }
-        if self.protocol.unwrap_or_default() == Protocol::Grpc {
+        if self.protocol.unwrap_or_default() == OtlpProtocol::Grpc {
             out.add("endpoint.path", "must not be set when protocol is grpc");
         } else if !path.starts_with('/') {
             out.add("endpoint.path", "must start with /");

@@ -9,10 +9,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
 };
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 /// Maximum items of `appendMatch`. Each is a cluster in every selected proxy.
 const MAX_MATCHES: usize = 1024;
@@ -26,29 +26,29 @@ pub struct MeshPassthrough {
     pub target_ref: Option<TargetRef>,
     /// The settings of the selected proxies.
     #[serde(default)]
-    pub default: Conf,
+    pub default: PassthroughConf,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct PassthroughConf {
     /// Which connections are allowed. Absent means `Matched`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub passthrough_mode: Option<Mode>,
+    pub passthrough_mode: Option<PassthroughMode>,
     /// The allowed destinations in the mode `Matched`. The lists of several policies are concatenated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub append_match: Option<Vec<Match>>,
+    pub append_match: Option<Vec<PassthroughMatch>>,
 }
 
-impl Conf {
-    pub fn mode(&self) -> Mode {
+impl PassthroughConf {
+    pub fn mode(&self) -> PassthroughMode {
         self.passthrough_mode.unwrap_or_default()
     }
 }
 
 /// Which connections to addresses outside the mesh are allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
+pub enum PassthroughMode {
     All,
     #[default]
     Matched,
@@ -57,10 +57,10 @@ pub enum Mode {
 
 /// A destination outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Match {
+pub struct PassthroughMatch {
     /// The type of `value`. A `Domain` is compared with the SNI, or with the host of a request.
     #[serde(rename = "type")]
-    pub kind: MatchType,
+    pub kind: PassthroughMatchType,
     /// The destination: an IP address, a network in CIDR notation, or a DNS name. A DNS name may begin with `*.`.
     pub value: String,
     /// The destination port. Absent means every port.
@@ -68,11 +68,11 @@ pub struct Match {
     pub port: Option<u32>,
     /// The protocol of the connections. Default: `tcp`, which allows any traffic.
     #[serde(default)]
-    pub protocol: Protocol,
+    pub protocol: PassthroughProtocol,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum MatchType {
+pub enum PassthroughMatchType {
     Domain,
     IP,
     CIDR,
@@ -81,7 +81,7 @@ pub enum MatchType {
 /// The protocol of a destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Protocol {
+pub enum PassthroughProtocol {
     #[default]
     Tcp,
     Tls,
@@ -91,7 +91,7 @@ pub enum Protocol {
     Mysql,
 }
 
-impl Protocol {
+impl PassthroughProtocol {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -129,25 +129,25 @@ fn is_dns_name(text: &str) -> bool {
     name.len() <= 253 && name.split('.').all(is_label) && text.parse::<IpAddr>().is_err()
 }
 
-impl Match {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl PassthroughMatch {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let protocol = self.protocol.as_str();
-        if self.protocol == Protocol::Mysql && self.port.is_none() {
+        if self.protocol == PassthroughProtocol::Mysql && self.port.is_none() {
             out.add(format!("{at}.port"), "port must be defined for Mysql protocol");
         }
         if self.port.is_some_and(|port| port == 0 || port > 65_535) {
             out.add(format!("{at}.port"), "port must be a valid (1-65535)");
         }
         match self.kind {
-            MatchType::CIDR if parse_network(&self.value).is_none() => {
+            PassthroughMatchType::CIDR if parse_network(&self.value).is_none() => {
                 out.add(format!("{at}.value"), "provided CIDR has incorrect value");
             }
-            MatchType::IP if self.value.parse::<IpAddr>().is_err() => {
+            PassthroughMatchType::IP if self.value.parse::<IpAddr>().is_err() => {
                 out.add(format!("{at}.value"), "provided IP has incorrect value");
             }
-            MatchType::CIDR | MatchType::IP => {}
-            MatchType::Domain => {
-                if matches!(self.protocol, Protocol::Tcp | Protocol::Mysql) {
+            PassthroughMatchType::CIDR | PassthroughMatchType::IP => {}
+            PassthroughMatchType::Domain => {
+                if matches!(self.protocol, PassthroughProtocol::Tcp | PassthroughProtocol::Mysql) {
                     out.add(
                         format!("{at}.protocol"),
                         format!("protocol {protocol} is not supported for a domain"),
@@ -171,14 +171,14 @@ impl Match {
     }
 }
 
-impl Spec for MeshPassthrough {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshPassthrough {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
         let matches = self.default.append_match.as_deref().unwrap_or_default();
         validate_len("default.appendMatch", matches, MAX_MATCHES, out);
-        let mut protocols: BTreeMap<u32, Protocol> = BTreeMap::new();
+        let mut protocols: BTreeMap<u32, PassthroughProtocol> = BTreeMap::new();
         let mut seen = BTreeSet::new();
         for (i, one) in matches.iter().enumerate() {
             let at = format!("default.appendMatch[{i}]");
@@ -230,7 +230,7 @@ mod tests {
         let plain = canonical(matched(json!([{"type": "IP", "value": "10.0.0.1"}]))).unwrap();
         assert_eq!(plain["default"]["appendMatch"][0]["protocol"], "tcp");
         assert_eq!(canonical(json!({})), Ok(json!({"default": {}})));
-        assert_eq!(Conf::default().mode(), Mode::Matched);
+        assert_eq!(PassthroughConf::default().mode(), PassthroughMode::Matched);
     }
 
     #[test]

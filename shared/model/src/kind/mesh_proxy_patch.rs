@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
 };
-use crate::{envoy, labels::Labels, validate::Violations};
+use crate::{envoy, labels::Labels, validate::FieldViolations};
 
 /// Maximum number of modifications of a policy, and of JSON patches of one modification.
 const MAX_ITEMS: usize = 256;
@@ -24,47 +24,47 @@ pub struct MeshProxyPatch {
     pub target_ref: Option<TargetRef>,
     /// The settings of the selected proxies.
     #[serde(default)]
-    pub default: Conf,
+    pub default: ProxyPatchConf,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct ProxyPatchConf {
     /// The changes to the Envoy configuration. If several policies apply, their lists are concatenated, and the policy with the highest
     /// precedence comes last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub append_modifications: Option<Vec<Modification>>,
+    pub append_modifications: Option<Vec<EnvoyModification>>,
 }
 
 /// One change to the Envoy configuration. Exactly one of the fields is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Modification {
+pub struct EnvoyModification {
     /// Adds, removes or patches clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<Change<ClusterMatch>>,
+    pub cluster: Option<EnvoyPatch<ClusterMatch>>,
     /// Adds, removes or patches listeners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub listener: Option<Change<ListenerMatch>>,
+    pub listener: Option<EnvoyPatch<ListenerMatch>>,
     /// Adds, removes or patches network filters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub network_filter: Option<Change<FilterMatch>>,
+    pub network_filter: Option<EnvoyPatch<FilterMatch>>,
     /// Adds, removes or patches HTTP filters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http_filter: Option<Change<FilterMatch>>,
+    pub http_filter: Option<EnvoyPatch<FilterMatch>>,
     /// Adds, removes or patches virtual hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub virtual_host: Option<Change<VirtualHostMatch>>,
+    pub virtual_host: Option<EnvoyPatch<VirtualHostMatch>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Change<M> {
+pub struct EnvoyPatch<M> {
     /// Selects what to change. Absent means everything.
     #[serde(rename = "match", default = "Option::default", skip_serializing_if = "Option::is_none")]
     pub matching: Option<M>,
     /// The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
-    pub operation: Operation,
+    pub operation: PatchOperation,
     /// An Envoy message, or a part of one, as YAML.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
@@ -76,7 +76,7 @@ pub struct Change<M> {
 /// How a patch changes an Envoy resource. An operation that adds a filter also gives its position in the filter list. Other resources have
 /// no order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Operation {
+pub enum PatchOperation {
     Add,
     Remove,
     Patch,
@@ -167,7 +167,7 @@ pub enum JsonOperation {
 }
 
 impl JsonPatch {
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         use JsonOperation::{Add, Copy, Move, Remove, Replace};
         match (self.op, &self.from) {
             (Move | Copy, None) => out.add(format!("{at}.from"), "must not be empty when \"op\" is one of: move, copy"),
@@ -187,11 +187,11 @@ impl JsonPatch {
     }
 }
 
-impl<M> Change<M> {
+impl<M> EnvoyPatch<M> {
     /// Validates one modification. `names_it` is true if its `match` includes a name. `is_filter` is true if it modifies a filter, whose
     /// position in the list matters.
-    fn validate(&self, at: &str, names_it: bool, is_filter: bool, out: &mut Violations) {
-        use Operation::{Add, AddAfter, AddBefore, AddFirst, AddLast, Patch, Remove};
+    fn validate(&self, at: &str, names_it: bool, is_filter: bool, out: &mut FieldViolations) {
+        use PatchOperation::{Add, AddAfter, AddBefore, AddFirst, AddLast, Patch, Remove};
         let available = if is_filter {
             "AddFirst, AddLast, AddBefore, AddAfter, Patch, Remove"
         } else {
@@ -227,15 +227,15 @@ impl<M> Change<M> {
         }
     }
 
-    fn validate_value(&self, at: &str, message: &str, out: &mut Violations) {
+    fn validate_value(&self, at: &str, message: &str, out: &mut FieldViolations) {
         if let Some(Err(why)) = self.value.as_ref().map(|value| envoy::from_yaml(message, value, true)) {
             out.add(format!("{at}.value"), format!("native Envoy resource is not valid: {why}"));
         }
     }
 }
 
-impl Modification {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl EnvoyModification {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let Self {
             cluster,
             listener,
@@ -256,22 +256,32 @@ impl Modification {
             out.add(at, why);
             return;
         }
-        let not_with_add = |field: &str, is_add: bool, is_set: bool, out: &mut Violations| {
+        let not_with_add = |field: &str, is_add: bool, is_set: bool, out: &mut FieldViolations| {
             if is_add && is_set {
                 out.add(format!("{at}.{field}"), "must not be defined");
             }
         };
         if let Some(change) = cluster {
-            not_with_add("cluster.match", change.operation == Operation::Add, change.matching.is_some(), out);
+            not_with_add(
+                "cluster.match",
+                change.operation == PatchOperation::Add,
+                change.matching.is_some(),
+                out,
+            );
             change.validate(&format!("{at}.cluster"), true, false, out);
         }
         if let Some(change) = listener {
-            not_with_add("listener.match", change.operation == Operation::Add, change.matching.is_some(), out);
+            not_with_add(
+                "listener.match",
+                change.operation == PatchOperation::Add,
+                change.matching.is_some(),
+                out,
+            );
             change.validate(&format!("{at}.listener"), true, false, out);
         }
         if let Some(change) = virtual_host {
             let has_name = change.matching.as_ref().is_some_and(|matching| matching.name.is_some());
-            not_with_add("virtualHost.match.name", change.operation == Operation::Add, has_name, out);
+            not_with_add("virtualHost.match.name", change.operation == PatchOperation::Add, has_name, out);
             change.validate(&format!("{at}.virtualHost"), has_name, false, out);
         }
         for (field, change) in [("networkFilter", network_filter), ("httpFilter", http_filter)] {
@@ -282,7 +292,7 @@ impl Modification {
         }
     }
 
-    fn validate_value(&self, at: &str, out: &mut Violations) {
+    fn validate_value(&self, at: &str, out: &mut FieldViolations) {
         if let Some(change) = &self.cluster {
             change.validate_value(&format!("{at}.cluster"), envoy::CLUSTER, out);
         }
@@ -302,14 +312,14 @@ impl Modification {
 }
 
 impl MeshProxyPatch {
-    fn modifications(&self) -> impl Iterator<Item = (String, &Modification)> {
+    fn modifications(&self) -> impl Iterator<Item = (String, &EnvoyModification)> {
         let all = self.default.append_modifications.iter().flatten().enumerate();
         all.map(|(i, modification)| (format!("default.appendModifications[{i}]"), modification))
     }
 }
 
-impl Spec for MeshProxyPatch {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshProxyPatch {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
@@ -325,7 +335,7 @@ impl Spec for MeshProxyPatch {
 
     /// Checks the patches against Envoy's schema. This is done only for resources that users write, because another control plane may use a
     /// different Envoy version.
-    fn validate_written(&self, _written: &Value, out: &mut Violations) {
+    fn validate_written(&self, _written: &Value, out: &mut FieldViolations) {
         for (at, modification) in self.modifications() {
             modification.validate_value(&at, out);
         }

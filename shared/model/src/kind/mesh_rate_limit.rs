@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
-    caller::{Rule, validate_rules, warn_of_rules},
+    ResourceSpec,
+    caller::{PerCallerRule, validate_rules, warn_of_rules},
     common::{TargetItem, TargetKind, TargetRef, validate_items, validate_target_ref},
     mesh_http_route::{HeaderModifier, HeaderValue},
 };
-use crate::{duration::GoDuration, validate::Violations};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// Envoy's minimum interval for refilling a token bucket.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,38 +25,38 @@ pub struct MeshRateLimit {
     pub target_ref: Option<TargetRef>,
     /// Has no effect, because the called proxies enforce the limit. Use `rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<RateLimitConf>>,
     /// The limits of inbound traffic. A caller that a rule names has a separate count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule<Conf>>,
+    pub rules: Vec<PerCallerRule<RateLimitConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct RateLimitConf {
     /// The limits. Each proxy has its own count, so three proxies accept three times as much.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub local: Option<Local>,
+    pub local: Option<LocalRateLimit>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Local {
+pub struct LocalRateLimit {
     /// The limit of HTTP and gRPC requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<LocalHttp>,
+    pub http: Option<LocalHttpLimit>,
     /// The limit of new connections. A connection above it is closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tcp: Option<LocalTcp>,
+    pub tcp: Option<LocalTcpLimit>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LocalHttp {
+pub struct LocalHttpLimit {
     /// Turns the limit off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// The allowed rate of requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request_rate: Option<Rate>,
+    pub request_rate: Option<RatePerInterval>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_rate_limit: Option<OnRateLimit>,
     /// Applies the limit to each client address separately. Only for gateways.
@@ -66,18 +66,18 @@ pub struct LocalHttp {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LocalTcp {
+pub struct LocalTcpLimit {
     /// Turns the limit off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// The allowed rate of new connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub connection_rate: Option<Rate>,
+    pub connection_rate: Option<RatePerInterval>,
 }
 
 /// `num` requests or connections in each `interval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rate {
+pub struct RatePerInterval {
     /// The number of requests or connections in each interval.
     pub num: u32,
     /// The length of the interval. It must be above 50ms.
@@ -106,7 +106,7 @@ pub struct AddedHeaders {
 }
 
 impl AddedHeaders {
-    pub(super) fn validate(&self, at: &str, out: &mut Violations) {
+    pub(super) fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.set.is_some() || self.add.is_some() {
             let modifier = HeaderModifier {
                 set: self.set.clone(),
@@ -118,8 +118,8 @@ impl AddedHeaders {
     }
 }
 
-impl Rate {
-    fn validate(self, at: &str, out: &mut Violations) {
+impl RatePerInterval {
+    fn validate(self, at: &str, out: &mut FieldViolations) {
         if self.num == 0 {
             out.add(format!("{at}.num"), "must be greater than 0");
         }
@@ -129,8 +129,8 @@ impl Rate {
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl RateLimitConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let at = format!("{at}.local");
         let Some(local) = &self.local else {
             out.add(at, "must be defined");
@@ -159,8 +159,8 @@ pub fn is_status(code: u32) -> bool {
     matches!(code, 100 | 200..=208 | 226 | 300..=305 | 307 | 308 | 400..=417 | 421..=424 | 426 | 428 | 429 | 431 | 500..=508 | 510 | 511)
 }
 
-impl LocalHttp {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl LocalHttpLimit {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.disabled.is_none() && self.request_rate.is_none() && self.on_rate_limit.is_none() && self.per_client.is_none() {
             out.add(at, "must have at least one defined: disabled, requestRate, onRateLimit");
         }
@@ -179,8 +179,8 @@ impl LocalHttp {
     }
 }
 
-impl Spec for MeshRateLimit {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshRateLimit {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             let kinds = [TargetKind::Mesh, TargetKind::Dataplane];
             validate_target_ref("targetRef", target, &kinds, !self.rules.is_empty(), out);

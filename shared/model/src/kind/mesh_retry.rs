@@ -4,14 +4,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{DESTINATIONS_AND_ROUTES, TargetItem, TargetKind, TargetRef, validate_items, validate_len, validate_target_ref},
     mesh_http_route::{HeaderMatch, validate::validate_header_name},
 };
 use crate::{
     duration::GoDuration,
     labels::Labels,
-    validate::{Violations, one_of},
+    validate::{FieldViolations, one_of},
 };
 
 /// Maximum number of items in each list of the configuration.
@@ -26,25 +26,25 @@ pub struct MeshRetry {
     pub target_ref: Option<TargetRef>,
     /// The retries, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<RetryConf>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct RetryConf {
     /// The retries of TCP connection attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tcp: Option<Tcp>,
+    pub tcp: Option<TcpRetry>,
     /// The retries of HTTP requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<Http>,
+    pub http: Option<HttpRetry>,
     /// The retries of gRPC calls. With this section, a call can reach the application more than once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grpc: Option<Grpc>,
+    pub grpc: Option<GrpcRetry>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Tcp {
+pub struct TcpRetry {
     /// Maximum number of connection attempts, including the first. At least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_connect_attempt: Option<u32>,
@@ -52,7 +52,7 @@ pub struct Tcp {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Http {
+pub struct HttpRetry {
     /// Maximum number of retries. 0 disables retries. If absent, Envoy's default of 1 applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_retries: Option<u32>,
@@ -60,7 +60,7 @@ pub struct Http {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_try_timeout: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub back_off: Option<BackOff>,
+    pub back_off: Option<RetryBackOff>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
     /// The conditions for a retry: `5xx`, `GatewayError`, `Reset`, `Retriable4xx`, `ConnectFailure`, `EnvoyRatelimited`, `RefusedStream`,
@@ -76,7 +76,7 @@ pub struct Http {
     pub retriable_request_headers: Option<Vec<HeaderMatch>>,
     /// Which endpoints a retry avoids. By default it goes to another instance, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host_selection: Option<Vec<Predicate>>,
+    pub host_selection: Option<Vec<RetryHostPredicate>>,
     /// Maximum number of attempts to find an endpoint that `hostSelection` accepts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_selection_max_attempts: Option<i64>,
@@ -84,7 +84,7 @@ pub struct Http {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Grpc {
+pub struct GrpcRetry {
     /// Maximum number of retries. 0 disables retries. If absent, Envoy's default of 1 applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_retries: Option<u32>,
@@ -92,7 +92,7 @@ pub struct Grpc {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_try_timeout: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub back_off: Option<BackOff>,
+    pub back_off: Option<RetryBackOff>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
     /// The conditions for a retry: `Canceled`, `DeadlineExceeded`, `Internal`, `ResourceExhausted` or `Unavailable`.
@@ -103,7 +103,7 @@ pub struct Grpc {
 /// Exponential back-off between tries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct BackOff {
+pub struct RetryBackOff {
     /// The base interval of the back-off. Default 25 ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_interval: Option<GoDuration>,
@@ -143,10 +143,10 @@ pub enum ResetFormat {
 /// A rule for choosing the upstream host to which a retry is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Predicate {
+pub struct RetryHostPredicate {
     /// Which endpoints to avoid.
     #[serde(rename = "predicate")]
-    pub kind: PredicateType,
+    pub kind: RetryPredicateType,
     /// For `OmitHostsWithTags`: the tags of the endpoints to avoid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Labels>,
@@ -161,7 +161,7 @@ fn two() -> i32 {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PredicateType {
+pub enum RetryPredicateType {
     OmitPreviousHosts,
     OmitHostsWithTags,
     OmitPreviousPriorities,
@@ -232,8 +232,8 @@ pub fn grpc_retry_on(text: &str) -> Option<&'static str> {
     named(&GRPC_RETRY_ON, text)
 }
 
-impl BackOff {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl RetryBackOff {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.base_interval.is_none() && self.max_interval.is_none() {
             out.add(at, "must not be empty");
         }
@@ -247,7 +247,7 @@ impl BackOff {
 }
 
 impl RateLimitedBackOff {
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.max_interval.is_some_and(|d| d.0.is_zero()) {
             out.add(format!("{at}.maxInterval"), "must be defined and greater than zero");
         }
@@ -262,8 +262,8 @@ impl RateLimitedBackOff {
     }
 }
 
-impl Http {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl HttpRetry {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         // As in Kuma, a section with only hostSelectionMaxAttempts counts as empty.
         if *self
             == (Self {
@@ -303,13 +303,13 @@ impl Http {
         for (i, predicate) in predicates.iter().enumerate() {
             let at = format!("{at}.hostSelection[{i}]");
             match predicate.kind {
-                PredicateType::OmitPreviousHosts => {}
-                PredicateType::OmitHostsWithTags => match &predicate.tags {
+                RetryPredicateType::OmitPreviousHosts => {}
+                RetryPredicateType::OmitHostsWithTags => match &predicate.tags {
                     None => out.add(format!("{at}.tags"), "must be defined"),
                     Some(tags) if tags.len() > MAX_LIST => out.add(format!("{at}.tags"), format!("must have at most {MAX_LIST} items")),
                     Some(_) => {}
                 },
-                PredicateType::OmitPreviousPriorities => {
+                RetryPredicateType::OmitPreviousPriorities => {
                     if std::mem::replace(&mut priorities, true) {
                         out.add(format!("{at}.predicate"), "OmitPreviousPriorities must only be specified once");
                     }
@@ -325,8 +325,8 @@ impl Http {
     }
 }
 
-impl Grpc {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl GrpcRetry {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if *self == Self::default() {
             out.add(at, "must not be empty");
         }
@@ -346,8 +346,8 @@ impl Grpc {
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl RetryConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if *self == Self::default() {
             out.add(at, "at least one of the 'tcp', 'http', 'grpc' must be specified");
         }
@@ -365,8 +365,8 @@ impl Conf {
     }
 }
 
-impl Spec for MeshRetry {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshRetry {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, net::IpAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{validate_len, validate_port},
 };
 use crate::{
     Resource,
     labels::{DISPLAY_NAME, K8S_CONTROLLER, Labels, MANAGED_BY},
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Maximum number of ports of a service.
@@ -27,13 +27,13 @@ pub struct MeshService {
     pub state: ServiceState,
     /// Selects the proxies that get the calls.
     #[serde(default)]
-    pub selector: Selector,
+    pub selector: ServiceSelector,
     /// The ports of the service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ports: Vec<Port>,
+    pub ports: Vec<MeshServicePort>,
     /// The identities of the service's proxies, which callers verify. The zone sets the SPIFFE IDs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub identities: Vec<Identity>,
+    pub identities: Vec<ServiceIdentity>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub enum ServiceState {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Selector {
+pub struct ServiceSelector {
     /// Selects one proxy by its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dataplane_ref: Option<DataplaneRef>,
@@ -55,7 +55,7 @@ pub struct Selector {
 }
 
 /// Whether a proxy belongs to a service: it is in the service's zone and matches the selector.
-pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) -> bool {
+pub fn is_behind(service: &Resource, selector: &ServiceSelector, dataplane: &Resource) -> bool {
     if service.zone() != dataplane.zone() {
         return false;
     }
@@ -76,7 +76,7 @@ impl DataplaneRef {
     }
 }
 
-impl Selector {
+impl ServiceSelector {
     /// Returns the first label that the selector of `service` requires, with its value. Use it to look up candidates in an index of Dataplanes.
     pub fn first_label(&self, service: &Resource) -> Option<(&str, &str)> {
         match (&self.dataplane_ref, &self.dataplane_labels) {
@@ -106,7 +106,7 @@ pub struct LabelSelector {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Port {
+pub struct MeshServicePort {
     /// The name of the port. Policies select it as `sectionName`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
@@ -133,7 +133,7 @@ pub enum TargetPort {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Identity {
+pub struct ServiceIdentity {
     /// The type of `value`.
     #[serde(rename = "type")]
     pub kind: IdentityType,
@@ -155,21 +155,21 @@ pub struct MeshServiceStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<serde_json::Value>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub vips: Vec<Vip>,
+    pub vips: Vec<VirtualIp>,
     #[serde(default)]
     pub tls: TlsStatus,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostname_generators: Vec<serde_json::Value>,
     #[serde(default)]
     pub dataplane_proxies: ProxyCounts,
-    #[serde(default, skip_serializing_if = "WithoutSidecar::is_empty")]
-    pub without_sidecar: WithoutSidecar,
+    #[serde(default, skip_serializing_if = "UnmeshedEndpoints::is_empty")]
+    pub without_sidecar: UnmeshedEndpoints,
 }
 
 /// The ready endpoints of a Kubernetes Service that have no sidecar. This field of the status is an extension of Ursa.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct WithoutSidecar {
+pub struct UnmeshedEndpoints {
     /// The endpoints that proxies of the service's zone call in plain text.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub called: Vec<PlainEndpoint>,
@@ -188,13 +188,13 @@ pub struct PlainEndpoint {
     pub labels: Labels,
 }
 
-impl WithoutSidecar {
+impl UnmeshedEndpoints {
     /// Reads the field from a MeshService's status. It is empty unless the service was generated from a Kubernetes Service.
     pub fn of(service: &Resource) -> Self {
         #[derive(Default, Deserialize)]
         #[serde(default, rename_all = "camelCase")]
         struct Status {
-            without_sidecar: WithoutSidecar,
+            without_sidecar: UnmeshedEndpoints,
         }
         if service.label(MANAGED_BY) != Some(K8S_CONTROLLER) {
             return Self::default();
@@ -213,7 +213,7 @@ impl WithoutSidecar {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vip {
+pub struct VirtualIp {
     pub ip: String,
 }
 
@@ -240,7 +240,7 @@ pub struct ProxyCounts {
     pub total: Option<u32>,
 }
 
-impl Port {
+impl MeshServicePort {
     /// Returns the port's section name: its name or, if it has none, its number.
     pub fn section(&self) -> String {
         if self.name.is_empty() {
@@ -261,8 +261,8 @@ impl Port {
     }
 }
 
-impl Spec for MeshService {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshService {
+    fn validate(&self, out: &mut FieldViolations) {
         if self.selector.dataplane_ref.is_some() && self.selector.dataplane_labels.is_some() {
             out.add("selector", "must have only one of dataplaneRef, dataplaneLabels defined");
         }

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{MAX_ITEMS, TargetKind, TargetRef, validate_len, validate_target_ref},
     mesh_http_route::{BackendRef, validate::validate_route_target},
 };
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 /// Maximum number of backends of a rule.
 const MAX_BACKENDS: usize = 256;
@@ -21,38 +21,38 @@ pub struct MeshTCPRoute {
     pub target_ref: Option<TargetRef>,
     /// The routes, by the destination that was called.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<To>,
+    pub to: Vec<TcpRouteTo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct To {
+pub struct TcpRouteTo {
     /// The services to which the routed connections are addressed, or the gateway at which the connections arrive.
     pub target_ref: TargetRef,
     /// The TLS server names (SNI) that the rule applies to. Only for gateways. Empty means all names of the gateway's listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
     /// At most one rule, because connections have no attributes to match on.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<TcpRouteRule>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct TcpRouteRule {
     /// The action of the rule.
     #[serde(default)]
-    pub default: RuleConf,
+    pub default: TcpRouteConf,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RuleConf {
+pub struct TcpRouteConf {
     /// Where new connections go, by weight.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_refs: Option<Vec<BackendRef>>,
 }
 
-impl Spec for MeshTCPRoute {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshTCPRoute {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }

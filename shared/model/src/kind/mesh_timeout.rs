@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
-    caller::{Rule, validate_rules, warn_of_rules},
+    ResourceSpec,
+    caller::{PerCallerRule, validate_rules, warn_of_rules},
     common::{DESTINATIONS_AND_ROUTES, TargetItem, TargetKind, TargetRef, validate_items, validate_target_ref},
 };
-use crate::{duration::GoDuration, validate::Violations};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// Limits how long connections, requests and idle streams last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,19 +19,19 @@ pub struct MeshTimeout {
     pub target_ref: Option<TargetRef>,
     /// The timeouts of outbound traffic, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub to: Vec<TargetItem<Conf>>,
+    pub to: Vec<TargetItem<MeshTimeoutConf>>,
     /// The timeouts of inbound traffic, by caller. A policy has either `rules` or `to`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule<Conf>>,
+    pub rules: Vec<PerCallerRule<MeshTimeoutConf>>,
     /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub from: Vec<TargetItem<Conf>>,
+    pub from: Vec<TargetItem<MeshTimeoutConf>>,
 }
 
 /// The timeouts. Zero disables a timeout, but `connectionTimeout` must not be zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct MeshTimeoutConf {
     /// Maximum time to open a connection. It must not be zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_timeout: Option<GoDuration>,
@@ -40,12 +40,12 @@ pub struct Conf {
     pub idle_timeout: Option<GoDuration>,
     /// The timeouts of HTTP and gRPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<Http>,
+    pub http: Option<HttpTimeouts>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Http {
+pub struct HttpTimeouts {
     /// Maximum time from the end of the request to the end of the response, including retries. `0s` means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<GoDuration>,
@@ -63,8 +63,8 @@ pub struct Http {
     pub request_headers_timeout: Option<GoDuration>,
 }
 
-impl Conf {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl MeshTimeoutConf {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.connection_timeout.is_none() && self.idle_timeout.is_none() && self.http.is_none() {
             out.add(at, "at least one timeout should be configured");
             return;
@@ -85,7 +85,7 @@ impl Conf {
 
     /// Validates a rule that applies only to specific callers. Such a rule must not set connection or listener timeouts, because these
     /// cannot depend on the caller.
-    fn validate_for_callers(&self, at: &str, out: &mut Violations) {
+    fn validate_for_callers(&self, at: &str, out: &mut FieldViolations) {
         let http = self.http.clone().unwrap_or_default();
         for (field, set) in [
             ("connectionTimeout", self.connection_timeout.is_some()),
@@ -104,8 +104,8 @@ impl Conf {
     }
 }
 
-impl Spec for MeshTimeout {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshTimeout {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref(
                 "targetRef",

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{MAX_ITEMS, TargetKind, TargetRef, validate_len, validate_target_ref},
-    mesh_external_service::{TlsVersion, Version},
+    mesh_external_service::{TlsVersion, TlsVersionRange},
 };
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 /// Sets whether proxies accept callers without mutual TLS, and which TLS versions they use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,40 +19,40 @@ pub struct MeshTls {
     pub target_ref: Option<TargetRef>,
     /// The settings for inbound traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule>,
+    pub rules: Vec<TlsRule>,
 }
 
 /// A rule that applies to all inbound traffic. Unlike the rules of some other policies, it has no `matches` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct TlsRule {
     #[serde(default)]
-    pub default: Conf,
+    pub default: TlsConf,
 }
 
 /// TLS settings. Versions and ciphers can be set only for the whole mesh, because both ends of a connection must agree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Conf {
+pub struct TlsConf {
     /// The allowed TLS versions. Default: TLS 1.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls_version: Option<Version>,
+    pub tls_version: Option<TlsVersionRange>,
     /// Ciphers for TLS 1.2. The ciphers of TLS 1.3 are not configurable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls_ciphers: Option<Vec<Cipher>>,
+    pub tls_ciphers: Option<Vec<TlsCipher>>,
     /// Whether callers need mutual TLS. Default: `Strict`, which accepts only callers of the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mode: Option<Mode>,
+    pub mode: Option<MtlsMode>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
+pub enum MtlsMode {
     /// The inbound also accepts callers that do not use the mesh's mTLS.
     Permissive,
     Strict,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cipher {
+pub enum TlsCipher {
     #[serde(rename = "ECDHE-ECDSA-AES128-GCM-SHA256")]
     EcdsaAes128,
     #[serde(rename = "ECDHE-ECDSA-AES256-GCM-SHA384")]
@@ -67,7 +67,7 @@ pub enum Cipher {
     RsaChacha20,
 }
 
-impl Cipher {
+impl TlsCipher {
     /// Returns the cipher's OpenSSL name, which Envoy uses too.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -85,8 +85,8 @@ impl Cipher {
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, is_of_mesh: bool, out: &mut Violations) {
+impl TlsConf {
+    fn validate(&self, at: &str, is_of_mesh: bool, out: &mut FieldViolations) {
         let ciphers = self.tls_ciphers.as_deref().unwrap_or_default();
         validate_len(&format!("{at}.tlsCiphers"), ciphers, MAX_ITEMS, out);
         if !is_of_mesh && !ciphers.is_empty() {
@@ -104,7 +104,7 @@ impl Conf {
     }
 
     /// Rejects settings under which proxies could not connect to each other.
-    fn validate_written(&self, at: &str, out: &mut Violations) {
+    fn validate_written(&self, at: &str, out: &mut FieldViolations) {
         let newest = self.tls_version.and_then(|version| version.max);
         match newest {
             Some(TlsVersion::V10 | TlsVersion::V11) => {
@@ -123,8 +123,8 @@ impl Conf {
     }
 }
 
-impl Spec for MeshTls {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshTls {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             let kinds = [TargetKind::Mesh, TargetKind::Dataplane];
             validate_target_ref("targetRef", target, &kinds, !self.rules.is_empty(), out);
@@ -136,7 +136,7 @@ impl Spec for MeshTls {
         }
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         for (i, rule) in self.rules.iter().enumerate() {
             rule.default.validate_written(&format!("rules[{i}].default"), out);
         }

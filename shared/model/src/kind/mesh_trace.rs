@@ -3,12 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Spec,
+    ResourceSpec,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
     mesh_http_route::{IntOrString, validate::validate_header_name},
-    telemetry::{Address, BackendRef},
+    telemetry::{CollectorAddress, OtelBackendRef},
 };
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 /// Maximum number of tags.
 const MAX_TAGS: usize = 256;
@@ -22,23 +22,23 @@ pub struct MeshTrace {
     pub target_ref: Option<TargetRef>,
     /// The settings of the selected proxies.
     #[serde(default)]
-    pub default: Conf,
+    pub default: TraceConf,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conf {
+pub struct TraceConf {
     /// The tracing backend. The list has at most one item. An empty list disables tracing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backends: Option<Vec<Backend>>,
+    pub backends: Option<Vec<TraceBackend>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sampling: Option<Sampling>,
+    pub sampling: Option<TraceSampling>,
     /// Tags for each span, in addition to `kuma.mesh`, `kuma.zone` and `kuma.workload`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tags: Option<Vec<Tag>>,
+    pub tags: Option<Vec<SpanTag>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackendType {
+pub enum TraceBackendType {
     Zipkin,
     Datadog,
     OpenTelemetry,
@@ -47,24 +47,24 @@ pub enum BackendType {
 /// A destination for traces. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Backend {
+pub struct TraceBackend {
     /// The type of destination.
     #[serde(rename = "type")]
-    pub kind: BackendType,
+    pub kind: TraceBackendType,
     /// Sends spans to a collector with Zipkin's API, such as Jaeger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub zipkin: Option<Zipkin>,
+    pub zipkin: Option<ZipkinBackend>,
     /// Sends spans to a Datadog agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub datadog: Option<Datadog>,
+    pub datadog: Option<DatadogBackend>,
     /// Sends spans to an OpenTelemetry collector.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub open_telemetry: Option<OpenTelemetry>,
+    pub open_telemetry: Option<OtelTraceBackend>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Zipkin {
+pub struct ZipkinBackend {
     /// The collector's URL, such as `http://jaeger.example.com:9411/api/v2/spans`.
     pub url: String,
     /// Generates trace IDs of 128 bits instead of 64.
@@ -72,7 +72,7 @@ pub struct Zipkin {
     pub trace_id_128bit: bool,
     /// The encoding of spans. Default: `httpJson`.
     #[serde(default)]
-    pub api_version: ApiVersion,
+    pub api_version: ZipkinApiVersion,
     /// Whether the client and the server of a call share one span ID.
     #[serde(default = "yes")]
     pub shared_span_context: bool,
@@ -84,7 +84,7 @@ fn yes() -> bool {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum ApiVersion {
+pub enum ZipkinApiVersion {
     #[default]
     HttpJson,
     HttpProto,
@@ -92,7 +92,7 @@ pub enum ApiVersion {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Datadog {
+pub struct DatadogBackend {
     /// The URL of the Datadog agent, in the form `http://HOST:PORT`.
     pub url: String,
     /// Add the traffic direction and the destination to the service name.
@@ -102,14 +102,14 @@ pub struct Datadog {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct OpenTelemetry {
+pub struct OtelTraceBackend {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backend_ref: Option<BackendRef>,
+    pub backend_ref: Option<OtelBackendRef>,
 }
 
 /// The sampling rates, as percentages. An absent rate means 100.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sampling {
+pub struct TraceSampling {
     /// Upper limit on the percentage of traced requests, applied after the other sampling rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overall: Option<IntOrString>,
@@ -123,7 +123,7 @@ pub struct Sampling {
 
 /// A custom tag for spans. Either `literal` or `header` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tag {
+pub struct SpanTag {
     /// The name of the tag.
     pub name: String,
     /// A fixed value.
@@ -143,14 +143,14 @@ pub struct HeaderTag {
     pub default: Option<String>,
 }
 
-impl Backend {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl TraceBackend {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let mut undefined = |field: &str| out.add(format!("{at}.{field}"), "must be defined");
         match self.kind {
-            BackendType::Zipkin => {
+            TraceBackendType::Zipkin => {
                 let Some(zipkin) = &self.zipkin else { return undefined("zipkin") };
                 let at = format!("{at}.zipkin.url");
-                match Address::parse(&zipkin.url) {
+                match CollectorAddress::parse(&zipkin.url) {
                     _ if zipkin.url.is_empty() => out.add(at, "must not be empty"),
                     None => out.add(at, "must be a valid url"),
                     // Envoy rejects an empty path.
@@ -158,12 +158,12 @@ impl Backend {
                     Some(_) => {}
                 }
             }
-            BackendType::Datadog => {
+            TraceBackendType::Datadog => {
                 let Some(datadog) = &self.datadog else {
                     return undefined("datadog");
                 };
                 let at = format!("{at}.datadog.url");
-                match Address::parse(&datadog.url) {
+                match CollectorAddress::parse(&datadog.url) {
                     None => out.add(at, "must be a valid url, with a port of 1-65535"),
                     Some(address) if address.is_https => out.add(at, "scheme must be http"),
                     Some(address) if !address.path.is_empty() => out.add(at, "path must not be defined"),
@@ -173,22 +173,22 @@ impl Backend {
                     Some(_) => {}
                 }
             }
-            BackendType::OpenTelemetry => {
+            TraceBackendType::OpenTelemetry => {
                 let Some(otel) = &self.open_telemetry else {
                     return undefined("openTelemetry");
                 };
-                BackendRef::validate(otel.backend_ref.as_ref(), &format!("{at}.openTelemetry.backendRef"), out);
+                OtelBackendRef::validate(otel.backend_ref.as_ref(), &format!("{at}.openTelemetry.backendRef"), out);
             }
         }
     }
 }
 
-impl Spec for MeshTrace {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshTrace {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
-        let Conf { backends, sampling, tags } = &self.default;
+        let TraceConf { backends, sampling, tags } = &self.default;
         match backends.as_deref() {
             None => out.add("default.backends", "must be defined"),
             Some([]) => {}
@@ -213,7 +213,7 @@ impl Spec for MeshTrace {
                 validate_header_name(&format!("{at}.header.name"), &header.name.to_ascii_lowercase(), out);
             }
         }
-        let Some(Sampling { overall, client, random }) = sampling else {
+        let Some(TraceSampling { overall, client, random }) = sampling else {
             return;
         };
         for (field, percentage) in [("client", client), ("random", random), ("overall", overall)] {

@@ -3,16 +3,18 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use self::access::{Access, GrpcCall, RequestPath, RequestPathType};
-pub use super::caller::{MAX_MATCHES, MAX_SPIFFE_ID, Match, SniMatch, SniMatchType, SpiffeIdMatch, SpiffeIdMatchType, check_spiffe_id};
+pub use self::access::{GrpcCallMatch, PermissionMatch, RequestPathMatch, RequestPathType};
+pub use super::caller::{
+    CallerMatch, MAX_MATCHES, MAX_SPIFFE_ID, SniMatch, SniMatchType, SpiffeIdMatch, SpiffeIdMatchType, check_spiffe_id,
+};
 use super::{
-    Spec,
+    ResourceSpec,
     caller::warn_of_callers,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
     external_auth::ExternalAuth,
     literal::Patterns,
 };
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 mod access;
 
@@ -32,42 +34,42 @@ pub struct MeshTrafficPermission {
     pub target_ref: Option<TargetRef>,
     /// The permissions for inbound traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rules: Vec<Rule>,
+    pub rules: Vec<PermissionRule>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct PermissionRule {
     #[serde(default)]
-    pub default: RuleConf,
+    pub default: PermissionConf,
 }
 
 /// The callers that a rule allows or denies. A request matches a list if it matches any entry of that list. If a request is both allowed
 /// and denied, it is denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RuleConf {
+pub struct PermissionConf {
     /// The callers and requests that are denied. A `deny` wins over every `allow`, even in another policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub deny: Vec<Access>,
+    pub deny: Vec<PermissionMatch>,
     /// Callers that are allowed, but logged as if they were denied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub allow_with_shadow_deny: Vec<Access>,
+    pub allow_with_shadow_deny: Vec<PermissionMatch>,
     /// The callers and requests that are allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub allow: Vec<Access>,
+    pub allow: Vec<PermissionMatch>,
     /// An external authorization service. An HTTP request passes only if this service allows it too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_auth: Option<ExternalAuth>,
 }
 
-impl RuleConf {
+impl PermissionConf {
     /// Whether the rule authorizes individual requests, and not only callers.
     pub fn decides_requests(&self) -> bool {
-        self.external_auth.is_some() || self.lists().iter().flat_map(|(_, list)| *list).any(Access::names_requests)
+        self.external_auth.is_some() || self.lists().iter().flat_map(|(_, list)| *list).any(PermissionMatch::names_requests)
     }
 
     /// Returns the lists `allow`, `allowWithShadowDeny` and `deny`, each with its field name.
-    fn lists(&self) -> [(&'static str, &[Access]); 3] {
+    fn lists(&self) -> [(&'static str, &[PermissionMatch]); 3] {
         [
             ("allow", &self.allow),
             ("allowWithShadowDeny", &self.allow_with_shadow_deny),
@@ -80,7 +82,7 @@ impl MeshTrafficPermission {
     /// Finds the paths and header names that are written as patterns.
     fn patterns(&self) -> Patterns {
         let mut found = Patterns::default();
-        for (i, Rule { default: conf }) in self.rules.iter().enumerate() {
+        for (i, PermissionRule { default: conf }) in self.rules.iter().enumerate() {
             for (field, list) in conf.lists() {
                 let paths = list.iter().enumerate().filter_map(|(j, entry)| Some((j, entry.path.as_ref()?)));
                 // Skip a path that `validate` refuses, so that it is reported once.
@@ -96,8 +98,8 @@ impl MeshTrafficPermission {
     }
 }
 
-impl Spec for MeshTrafficPermission {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshTrafficPermission {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref(
                 "targetRef",
@@ -129,15 +131,15 @@ impl Spec for MeshTrafficPermission {
         }
     }
 
-    fn validate_new(&self, out: &mut Violations) {
+    fn validate_new(&self, out: &mut FieldViolations) {
         out.0.extend(self.patterns().refused.0);
     }
 
     fn warn(&self, out: &mut Vec<String>) {
         out.extend(self.patterns().warnings);
-        for (i, Rule { default: conf }) in self.rules.iter().enumerate() {
+        for (i, PermissionRule { default: conf }) in self.rules.iter().enumerate() {
             for (field, list) in conf.lists() {
-                let callers: Vec<Match> = list.iter().map(Access::caller).collect();
+                let callers: Vec<CallerMatch> = list.iter().map(PermissionMatch::caller).collect();
                 warn_of_callers(&format!("rules[{i}].default.{field}"), &callers, out);
             }
         }

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spec, common::validate_len};
-use crate::validate::Violations;
+use super::{ResourceSpec, common::validate_len};
+use crate::validate::FieldViolations;
 
 /// The root certificates that proxies trust for one trust domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct CaBundle {
     pub kind: BundleType,
     /// The certificates, for the type `Pem`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pem: Option<Pem>,
+    pub pem: Option<PemBundle>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub enum BundleType {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pem {
+pub struct PemBundle {
     /// The certificates, as PEM text.
     #[serde(default)]
     pub value: String,
@@ -58,8 +58,8 @@ impl MeshTrust {
     }
 }
 
-impl Spec for MeshTrust {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshTrust {
+    fn validate(&self, out: &mut FieldViolations) {
         if self.trust_domain.is_empty() || self.trust_domain.len() > 253 {
             out.add("trustDomain", "must be 1 to 253 characters long");
         }

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spec, common::validate_port};
-use crate::{name::is_address, validate::Violations};
+use super::{ResourceSpec, common::validate_port};
+use crate::{name::is_address, validate::FieldViolations};
 
 /// Label that lists the workloads of the zone's egresses, separated by dots. Other zones use this list to identify the egresses.
 pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";
@@ -26,8 +26,8 @@ pub struct MeshZoneAddress {
     pub port: u32,
 }
 
-impl Spec for MeshZoneAddress {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshZoneAddress {
+    fn validate(&self, out: &mut FieldViolations) {
         if !is_address(&self.address) {
             out.add("address", "must be a valid IP address or domain name and must not be 0.0.0.0 or ::");
         }

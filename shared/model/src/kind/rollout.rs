@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Kind, Spec, common::validate_len};
-use crate::{Labels, Resource, ResourceKey, Timestamp, duration::GoDuration, validate::Violations};
+use super::{Kind, ResourceSpec, common::validate_len};
+use crate::{Labels, Resource, ResourceKey, Timestamp, duration::GoDuration, validate::FieldViolations};
 
 /// The percentage that means all proxies of a zone.
 pub const WHOLE: u8 = 100;
@@ -24,16 +24,16 @@ pub const MAX_WAVES: usize = 32;
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
     /// The resources that the rollout writes or deletes.
-    pub changes: Vec<Change>,
+    pub changes: Vec<RolloutChange>,
     /// The waves in order. The last one covers all zones.
-    pub waves: Vec<Wave>,
+    pub waves: Vec<RolloutWave>,
     /// The bake time: how long the rollout monitors each wave before it continues.
     pub bake: GoDuration,
     /// Minimum number of calls that the rollout must observe during a wave. With fewer calls, the wave cannot pass.
     pub min_calls: u64,
     /// The health checks ("gates") to ignore. The rollout continues even if these checks fail.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub ignore: BTreeSet<Gate>,
+    pub ignore: BTreeSet<RolloutGate>,
     /// Set by `ursactl upgrade proxies`: for each zone, the machines and Kubernetes workloads whose proxies get a new version, each with
     /// the number of its wave. Such a rollout changes no resources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -43,7 +43,8 @@ pub struct Rollout {
 /// The desired state of one resource in the rollout's mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Change {
+#[schemars(rename = "Change")]
+pub struct RolloutChange {
     /// The kind of the resource.
     #[serde(rename = "type")]
     #[schemars(with = "String")]
@@ -63,7 +64,7 @@ pub struct Change {
 
 /// One step of a rollout: the zones that get the changes at the same time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wave {
+pub struct RolloutWave {
     /// The zones of the wave. Empty means all zones, including those that join later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub zones: BTreeSet<String>,
@@ -76,7 +77,8 @@ pub struct Wave {
 /// A check that stops a rollout if it fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Gate {
+#[schemars(rename = "Gate")]
+pub enum RolloutGate {
     /// Fails if more calls end with a 5xx status, or without a response, than before the wave began.
     Failed,
     /// Fails if more calls end with a 4xx status than before the wave began.
@@ -92,8 +94,7 @@ pub enum Gate {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "RolloutPhase")]
-pub enum Phase {
+pub enum RolloutPhase {
     Running,
     /// The rollout does not start the next wave. If a health check (gate) fails, the changes are still rolled back.
     Paused,
@@ -105,7 +106,7 @@ pub enum Phase {
     Aborted,
 }
 
-impl Phase {
+impl RolloutPhase {
     /// Whether the rollout is running or paused. In these phases, zones get the rollout's changes instead of the stored resources.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
@@ -116,7 +117,7 @@ impl Phase {
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "RolloutState")]
 pub struct RolloutStatus {
-    pub phase: Phase,
+    pub phase: RolloutPhase,
     /// The number of the current wave, counted from 1.
     pub wave: usize,
     /// A message for users that describes the rollout's latest event and its reason.
@@ -134,7 +135,7 @@ pub struct RolloutStatus {
     /// The proxies whose Envoy had already rejected a configuration when the current wave began. The key is the proxy's stored name. At
     /// most 200 are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub refusing: BTreeMap<String, Refusals>,
+    pub refusing: BTreeMap<String, NackCount>,
     /// Whether an upgrade of proxies has been stopped, and the machines of its last wave are still returning to their previous version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub going_back: bool,
@@ -143,7 +144,8 @@ pub struct RolloutStatus {
 /// How many configurations an Envoy has rejected on one connection to its control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct Refusals {
+#[schemars(rename = "Refusals")]
+pub struct NackCount {
     /// When the connection began, in RFC 3339.
     pub connected: String,
     pub count: u64,
@@ -177,7 +179,7 @@ pub fn can_change(kind: Kind) -> bool {
 }
 
 /// Returns the percentage of the zone's proxies that have the changes after `waves` have begun.
-pub fn percent_in(waves: &[Wave], zone: &str) -> u8 {
+pub fn percent_in(waves: &[RolloutWave], zone: &str) -> u8 {
     let own = waves.iter().filter(|wave| wave.zones.is_empty() || wave.zones.contains(zone));
     own.map(|wave| wave.percent).max().unwrap_or(0)
 }
@@ -199,12 +201,12 @@ impl Rollout {
     }
 
     /// The first `count` waves.
-    pub fn first_waves(&self, count: usize) -> &[Wave] {
+    pub fn first_waves(&self, count: usize) -> &[RolloutWave] {
         self.waves.get(..count).unwrap_or(&self.waves)
     }
 }
 
-impl Change {
+impl RolloutChange {
     pub fn key(&self, mesh: &str) -> Option<ResourceKey> {
         ResourceKey::new(self.kind, mesh, &self.name).ok()
     }
@@ -215,8 +217,8 @@ impl Change {
     }
 }
 
-impl Spec for Rollout {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for Rollout {
+    fn validate(&self, out: &mut FieldViolations) {
         validate_len("changes", &self.changes, MAX_CHANGES, out);
         validate_len("waves", &self.waves, MAX_WAVES, out);
         if self.waves.last().is_none_or(|last| !last.zones.is_empty() || last.percent != WHOLE) {

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, fmt};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::Spec;
-use crate::{labels::Labels, validate::Violations};
+use super::ResourceSpec;
+use crate::{labels::Labels, validate::FieldViolations};
 
 /// Label of a secret: the zones that get it, separated by commas. Without the label, or with `*`, every zone gets it.
 pub const ZONES: &str = "ursa.io/zones";
@@ -101,8 +101,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Spec for Secret {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for Secret {
+    fn validate(&self, out: &mut FieldViolations) {
         match &self.data {
             None => out.add("data", "cannot be empty"),
             Some(d) if d.is_empty() => out.add("data", "cannot be empty"),

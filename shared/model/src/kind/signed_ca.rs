@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::mesh_identity::{CertificateParameters, Extension, TrustCreation};
-use crate::{duration::GoDuration, validate::Violations};
+use super::mesh_identity::{CertificateParameters, ProviderExtension, TrustCreation};
+use crate::{duration::GoDuration, validate::FieldViolations};
 
 /// Default lifetime of a zone's CA. The zone renews it after half of its lifetime, so the signer may be unreachable for 15 days.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -20,8 +20,8 @@ const CONFIG: &str = "provider.extension.config";
 
 /// The validated configuration of the `vault` or `certmanager` extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignedCa {
-    pub signer: Signer,
+pub struct SignedCaConfig {
+    pub signer: CaSigner,
     pub lifetime: Duration,
     /// Lifetime of a workload certificate.
     pub expiry: Option<GoDuration>,
@@ -29,7 +29,7 @@ pub struct SignedCa {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Signer {
+pub enum CaSigner {
     Vault(VaultIssuer),
     CertManager(IssuerRef),
 }
@@ -72,9 +72,9 @@ struct Config {
     mesh_trust_creation: Option<TrustCreation>,
 }
 
-impl SignedCa {
+impl SignedCaConfig {
     /// Parses and validates the extension. Returns `None` if it is neither `vault` nor `certmanager`.
-    pub fn of(extension: &Extension) -> Option<Result<Self, Violations>> {
+    pub fn of(extension: &ProviderExtension) -> Option<Result<Self, FieldViolations>> {
         let is_vault = match extension.name.as_str() {
             "vault" => true,
             "certmanager" => false,
@@ -82,7 +82,7 @@ impl SignedCa {
         };
         let read = Self::read(is_vault, extension.config.clone().unwrap_or_else(|| json!({})));
         Some(read.map_err(|(field, reason)| {
-            let mut found = Violations::default();
+            let mut found = FieldViolations::default();
             found.add(format!("{CONFIG}{field}"), reason);
             found
         }))
@@ -100,15 +100,15 @@ impl SignedCa {
         let signer = match (is_vault, config.pki, config.issuer_ref) {
             (true, _, Some(_)) => return refuse(".issuerRef", "is for certmanager; vault takes pki"),
             (false, Some(_), _) => return refuse(".pki", "is for vault; certmanager takes issuerRef"),
-            (true, pki, None) => Signer::Vault(pki.unwrap_or_default()),
-            (false, None, Some(issuer)) if is_name(&issuer.name) => Signer::CertManager(issuer),
+            (true, pki, None) => CaSigner::Vault(pki.unwrap_or_default()),
+            (false, None, Some(issuer)) if is_name(&issuer.name) => CaSigner::CertManager(issuer),
             (false, None, _) => return refuse(".issuerRef.name", "must be the name of an Issuer or a ClusterIssuer"),
         };
         match &signer {
-            Signer::Vault(pki) if !is_vault_path(&pki.mount) => {
+            CaSigner::Vault(pki) if !is_vault_path(&pki.mount) => {
                 return refuse(".pki.mount", "must be a path of Vault, such as pki or mesh/pki");
             }
-            Signer::Vault(pki) if !is_name(&pki.issuer) => return refuse(".pki.issuer", "must be the name or the ID of an issuer"),
+            CaSigner::Vault(pki) if !is_name(&pki.issuer) => return refuse(".pki.issuer", "must be the name or the ID of an issuer"),
             _ => {}
         }
         let lifetime = config.ca_lifetime.map_or(LIFETIME, |lifetime| lifetime.0);
@@ -139,18 +139,18 @@ fn is_name(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn read(name: &str, config: Value) -> Result<SignedCa, String> {
-        let extension = Extension {
+    fn read(name: &str, config: Value) -> Result<SignedCaConfig, String> {
+        let extension = ProviderExtension {
             name: name.to_owned(),
             config: Some(config),
         };
-        SignedCa::of(&extension).unwrap().map_err(|found| found.to_string())
+        SignedCaConfig::of(&extension).unwrap().map_err(|found| found.to_string())
     }
 
     #[test]
     fn vault_issuer_has_no_required_fields() {
         let read = read("vault", json!({})).unwrap();
-        assert_eq!(read.signer, Signer::Vault(VaultIssuer::default()));
+        assert_eq!(read.signer, CaSigner::Vault(VaultIssuer::default()));
         assert!(read.creates_trust && read.lifetime == LIFETIME);
     }
 

@@ -4,14 +4,14 @@
 use serde::{Deserialize, Serialize};
 
 use crate::name::is_address;
-use crate::{labels::Labels, validate::Violations};
+use crate::{labels::Labels, validate::FieldViolations};
 
 /// The only kind that a reference may name.
 const KIND: &str = "MeshOpenTelemetryBackend";
 
 /// Selects a MeshOpenTelemetryBackend by labels. If several match, the oldest is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct BackendRef {
+pub struct OtelBackendRef {
     /// Must be `MeshOpenTelemetryBackend`.
     #[serde(default)]
     pub kind: String,
@@ -20,9 +20,9 @@ pub struct BackendRef {
     pub labels: Labels,
 }
 
-impl BackendRef {
+impl OtelBackendRef {
     /// Validates a required reference.
-    pub fn validate(given: Option<&Self>, at: &str, out: &mut Violations) {
+    pub fn validate(given: Option<&Self>, at: &str, out: &mut FieldViolations) {
         let Some(given) = given else {
             out.add(at, "must be defined");
             return;
@@ -38,7 +38,7 @@ impl BackendRef {
 
 /// The parsed URL of a collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address<'a> {
+pub struct CollectorAddress<'a> {
     pub is_https: bool,
     /// Host and port as they are written.
     pub authority: &'a str,
@@ -48,7 +48,7 @@ pub struct Address<'a> {
     pub path: &'a str,
 }
 
-impl<'a> Address<'a> {
+impl<'a> CollectorAddress<'a> {
     /// Parses an `http://` or `https://` URL. The port and the path are optional.
     pub fn parse(url: &'a str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn collector_url_parses_into_scheme_host_port_and_path() {
-        let read = |url| Address::parse(url).map(|a| (a.is_https, a.host, a.port, a.path));
+        let read = |url| CollectorAddress::parse(url).map(|a| (a.is_https, a.host, a.port, a.path));
         for (url, want) in [
             (
                 "http://zipkin.test:9411/api/v2/spans",

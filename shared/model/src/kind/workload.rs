@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Spec;
-use crate::validate::Violations;
+use super::ResourceSpec;
+use crate::validate::FieldViolations;
 
 /// The proxies of a zone that have the same label `kuma.io/workload`. The zone creates it, and counts them in its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,6 @@ pub struct DataplaneProxies {
     pub total: u32,
 }
 
-impl Spec for Workload {
-    fn validate(&self, _: &mut Violations) {}
+impl ResourceSpec for Workload {
+    fn validate(&self, _: &mut FieldViolations) {}
 }

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Spec;
-use crate::validate::Violations;
+use super::ResourceSpec;
+use crate::validate::FieldViolations;
 
 /// A part of the deployment with its own control plane, such as a Kubernetes cluster or a group of machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +19,6 @@ impl Zone {
     }
 }
 
-impl Spec for Zone {
-    fn validate(&self, _: &mut Violations) {}
+impl ResourceSpec for Zone {
+    fn validate(&self, _: &mut FieldViolations) {}
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spec, common::validate_len};
-use crate::{release::Release, validate::Violations};
+use super::{ResourceSpec, common::validate_len};
+use crate::{release::UrsaRelease, validate::FieldViolations};
 
 /// The state of a zone's connection to the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,12 +16,12 @@ pub struct ZoneInsight {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subscriptions: Vec<KdsSubscription>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub health_check: Option<HealthCheck>,
+    pub health_check: Option<ZoneHealthCheck>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kds_streams: Option<KdsStreams>,
     /// The zone's sync progress. This is an Ursa extension, which Kuma's clients ignore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ursa_progress: Option<UrsaProgress>,
+    pub ursa_progress: Option<ZoneSyncProgress>,
     /// The round-trip time between the zone and the global control plane node that it is connected to, as measured by the zone. An Ursa
     /// extension.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ pub struct ZoneInsight {
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct UrsaProgress {
+pub struct ZoneSyncProgress {
     /// Identifies the sequence of revisions (the "history") of the global control plane's store. Two revisions can be compared only if they
     /// have the same history id.
     #[serde(default)]
@@ -150,7 +150,7 @@ pub struct KumaCpVersion {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthCheck {
+pub struct ZoneHealthCheck {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
 }
@@ -188,20 +188,20 @@ impl ZoneInsight {
     }
 
     /// Returns the release that the zone ran at its last connection. 0.3 stands for the older ones too. Returns `None` for Kuma.
-    pub fn release(&self) -> Option<Release> {
+    pub fn release(&self) -> Option<UrsaRelease> {
         let version = self.subscriptions.last().and_then(|last| last.version.as_ref()?.kuma_cp.as_ref());
         let by_features = match (self.ursa_closed_guards, self.ursa_request_rules) {
-            (true, _) => Release::V0_5,
-            (false, true) => Release::V0_4,
-            (false, false) => Release::V0_3,
+            (true, _) => UrsaRelease::V0_5,
+            (false, true) => UrsaRelease::V0_4,
+            (false, false) => UrsaRelease::V0_3,
         };
-        let reported = version.and_then(|version| Release::of_control_plane(&version.version));
+        let reported = version.and_then(|version| UrsaRelease::of_control_plane(&version.version));
         self.ursa_progress.as_ref().map(|_| reported.unwrap_or(by_features))
     }
 }
 
-impl Spec for ZoneInsight {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for ZoneInsight {
+    fn validate(&self, out: &mut FieldViolations) {
         validate_len("subscriptions", &self.subscriptions, 64, out);
     }
 }

@@ -1,7 +1,7 @@
 //! The table of all labels and annotations, `table.txt`. Validation, `ursactl explain`, the list of computed labels and the manual's
 //! reference page are derived from it.
 //!
-//! A line has the fields of a [`Key`], separated by `|`. A fence fails if the code names a key that has no line.
+//! A line has the fields of a [`LabelDefinition`], separated by `|`. A fence fails if the code names a key that has no line.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -13,12 +13,12 @@ const DOMAINS: [&str; 2] = ["ursa.io", "kuma.io"];
 
 /// Whether a key belongs into an object's labels or into its annotations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum LabelOrAnnotation {
     Label,
     Annotation,
 }
 
-impl Form {
+impl LabelOrAnnotation {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Label => "label",
@@ -29,7 +29,7 @@ impl Form {
 
 /// Who sets a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writer {
+pub enum LabelWriter {
     User,
     /// A control plane computes the label at each write, so a client may leave it out.
     Computed,
@@ -39,12 +39,12 @@ pub enum Writer {
 
 /// A rule about the writes of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub enum LabelWriteRule {
     /// A protection is lost if the key is misspelt, so a similar key is refused.
     Protects,
     /// An unknown value is refused.
     Strict,
-    /// An unknown value is a [`Severity::Defect`].
+    /// An unknown value is a [`LabelMistakeSeverity::Defect`].
     Defect,
     /// The stored value stays if a write by the REST API omits the label.
     Stays,
@@ -54,42 +54,44 @@ pub enum Rule {
 
 /// One label or annotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Key {
+pub struct LabelDefinition {
     /// The key. A `*` stands for any text.
     pub name: &'static str,
-    pub form: Form,
+    pub form: LabelOrAnnotation,
     /// The objects that can have the key: kinds of Ursa or Kubernetes, every `policy`, or every `resource`.
     pub on: Vec<&'static str>,
     /// The valid values. Empty if they cannot be listed.
     pub values: Vec<&'static str>,
-    pub writer: Writer,
+    pub writer: LabelWriter,
     /// The first release that knows the key.
     pub since: &'static str,
-    pub rules: Vec<Rule>,
+    pub rules: Vec<LabelWriteRule>,
     pub meaning: &'static str,
 }
 
-impl Key {
+impl LabelDefinition {
     fn parse(line: &'static str) -> Option<Self> {
         let cells: [&'static str; 8] = Vec::from_iter(line.split('|').map(str::trim)).try_into().ok()?;
         let [name, form, on, values, writer, since, rules, meaning] = cells;
         let rule = |word: &str| match word {
-            "protects" => Some(Rule::Protects),
-            "strict" => Some(Rule::Strict),
-            "defect" => Some(Rule::Defect),
-            "stays" => Some(Rule::Stays),
-            "warns-if-removed" => Some(Rule::WarnsIfRemoved),
+            "protects" => Some(LabelWriteRule::Protects),
+            "strict" => Some(LabelWriteRule::Strict),
+            "defect" => Some(LabelWriteRule::Defect),
+            "stays" => Some(LabelWriteRule::Stays),
+            "warns-if-removed" => Some(LabelWriteRule::WarnsIfRemoved),
             _ => None,
         };
         Some(Self {
             name,
-            form: [Form::Label, Form::Annotation].into_iter().find(|one| one.as_str() == form)?,
+            form: [LabelOrAnnotation::Label, LabelOrAnnotation::Annotation]
+                .into_iter()
+                .find(|one| one.as_str() == form)?,
             on: on.split_terminator(", ").collect(),
             values: values.split_terminator(", ").collect(),
             writer: match writer {
-                "user" => Writer::User,
-                "computed" => Writer::Computed,
-                "ursa" => Writer::Ursa,
+                "user" => LabelWriter::User,
+                "computed" => LabelWriter::Computed,
+                "ursa" => LabelWriter::Ursa,
                 _ => return None,
             },
             since,
@@ -98,7 +100,7 @@ impl Key {
         })
     }
 
-    pub fn has(&self, rule: Rule) -> bool {
+    pub fn has(&self, rule: LabelWriteRule) -> bool {
         self.rules.contains(&rule)
     }
 
@@ -116,7 +118,7 @@ impl Key {
         if !self.values.is_empty() {
             text += &format!(" Values: {}.", self.values.join(", "));
         }
-        if self.has(Rule::Stays) {
+        if self.has(LabelWriteRule::Stays) {
             text += " It stays if a write by the REST API omits it.";
         }
         text
@@ -134,14 +136,14 @@ fn lines() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns all labels and annotations, in the order of the table.
-pub fn all() -> &'static [Key] {
-    static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| lines().filter_map(Key::parse).collect());
+pub fn all() -> &'static [LabelDefinition] {
+    static KEYS: LazyLock<Vec<LabelDefinition>> = LazyLock::new(|| lines().filter_map(LabelDefinition::parse).collect());
     &KEYS
 }
 
 /// Returns the label or annotation with this key.
-pub fn find(key: &str) -> Option<&'static Key> {
-    static BY_NAME: LazyLock<HashMap<&str, &Key>> = LazyLock::new(|| all().iter().map(|one| (one.name, one)).collect());
+pub fn find(key: &str) -> Option<&'static LabelDefinition> {
+    static BY_NAME: LazyLock<HashMap<&str, &LabelDefinition>> = LazyLock::new(|| all().iter().map(|one| (one.name, one)).collect());
     let fits = |(start, end): (&str, &str)| key.starts_with(start) && key.ends_with(end);
     let by_pattern = || all().iter().find(|one| one.name.split_once('*').is_some_and(fits));
     BY_NAME.get(key).copied().or_else(by_pattern)
@@ -149,7 +151,7 @@ pub fn find(key: &str) -> Option<&'static Key> {
 
 /// Whether a control plane computes this label at each write.
 pub fn is_computed(key: &str) -> bool {
-    find(key).is_some_and(|known| known.writer == Writer::Computed)
+    find(key).is_some_and(|known| known.writer == LabelWriter::Computed)
 }
 
 /// Whether a key is in the domain of Ursa or Kuma, or in a subdomain.
@@ -159,9 +161,9 @@ pub fn is_reserved(key: &str) -> bool {
     subdomains.any(|subdomain| subdomain.is_empty() || subdomain.ends_with('.'))
 }
 
-/// The effect of a [`Mistake`] on a write.
+/// The effect of a [`LabelMistake`] on a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Severity {
+pub enum LabelMistakeSeverity {
     /// The key is unknown or misplaced, and resembles no key of this kind. A write gets a warning.
     Unused,
     /// A setting is misspelt, but no protection is lost. A write gets a warning.
@@ -174,21 +176,21 @@ pub enum Severity {
 
 /// A label or annotation that does not do what its author meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mistake {
+pub struct LabelMistake {
     /// The path of the key, such as `labels["ursa.io/outbond"]`.
     pub field: String,
     pub reason: String,
-    pub severity: Severity,
+    pub severity: LabelMistakeSeverity,
 }
 
-impl Mistake {
+impl LabelMistake {
     /// Whether a new write with this mistake is accepted.
     pub fn is_warning(&self) -> bool {
-        matches!(self.severity, Severity::Unused | Severity::Misspelt)
+        matches!(self.severity, LabelMistakeSeverity::Unused | LabelMistakeSeverity::Misspelt)
     }
 }
 
-impl std::fmt::Display for Mistake {
+impl std::fmt::Display for LabelMistake {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.field, self.reason)
     }
@@ -196,22 +198,22 @@ impl std::fmt::Display for Mistake {
 
 /// Checks the labels of a resource, or the annotations of its Kubernetes object. Skips the keys of other programs, and stops after
 /// [`MAX_LABELS`](super::MAX_LABELS) keys.
-pub fn mistakes(kind: Kind, form: Form, written: &Labels) -> Vec<Mistake> {
+pub fn mistakes(kind: Kind, form: LabelOrAnnotation, written: &Labels) -> Vec<LabelMistake> {
     let mistake = |(key, value): (&String, &String)| {
         let (severity, reason) = judge(kind, form, key, value)?;
         let field = format!("{}s[\"{key}\"]", form.as_str());
-        Some(Mistake { field, reason, severity })
+        Some(LabelMistake { field, reason, severity })
     };
     written.iter().take(super::MAX_LABELS).filter_map(mistake).collect()
 }
 
-fn judge(kind: Kind, form: Form, key: &str, value: &str) -> Option<(Severity, String)> {
-    let candidates = || all().iter().filter(|one| one.writer != Writer::Ursa && one.is_for(kind));
-    let suggest = |meant: &Key| {
-        let severity = if meant.has(Rule::Protects) {
-            Severity::Refused
+fn judge(kind: Kind, form: LabelOrAnnotation, key: &str, value: &str) -> Option<(LabelMistakeSeverity, String)> {
+    let candidates = || all().iter().filter(|one| one.writer != LabelWriter::Ursa && one.is_for(kind));
+    let suggest = |meant: &LabelDefinition| {
+        let severity = if meant.has(LabelWriteRule::Protects) {
+            LabelMistakeSeverity::Refused
         } else {
-            Severity::Misspelt
+            LabelMistakeSeverity::Misspelt
         };
         (
             severity,
@@ -221,7 +223,7 @@ fn judge(kind: Kind, form: Form, key: &str, value: &str) -> Option<(Severity, St
     if !is_reserved(key) {
         // Another domain may belong to another program, so only a single slip counts.
         let may_be_ours = key.len() <= 64 && (key.starts_with(['k', 'u']) || key.contains("a.io/"));
-        let is_slip = |one: &&Key| one.has(Rule::Protects) && strsim::osa_distance(key, one.name) == 1;
+        let is_slip = |one: &&LabelDefinition| one.has(LabelWriteRule::Protects) && strsim::osa_distance(key, one.name) == 1;
         return may_be_ours.then(|| candidates().find(is_slip))?.map(suggest);
     }
     let known = find(key);
@@ -230,38 +232,52 @@ fn judge(kind: Kind, form: Form, key: &str, value: &str) -> Option<(Severity, St
     }
     let name = key.split_once('/')?.1.to_lowercase();
     let similar = candidates().filter(|one| name.len() <= 63 && one.resembles(&name));
-    let rank = |one: &&Key| (one.name != key, !one.has(Rule::Protects), strsim::osa_distance(key, one.name));
+    let rank = |one: &&LabelDefinition| {
+        (
+            one.name != key,
+            !one.has(LabelWriteRule::Protects),
+            strsim::osa_distance(key, one.name),
+        )
+    };
     Some(match (similar.min_by_key(rank), known) {
         (Some(meant), _) => suggest(meant),
         (None, Some(known)) => misplaced(known),
         (None, None) => (
-            Severity::Unused,
+            LabelMistakeSeverity::Unused,
             "is unknown to Ursa: remove it, or use a domain of your own".to_owned(),
         ),
     })
 }
 
-fn misplaced(known: &Key) -> (Severity, String) {
+fn misplaced(known: &LabelDefinition) -> (LabelMistakeSeverity, String) {
     let (form, on) = (known.form.as_str(), alternatives(&known.on));
-    (Severity::Unused, format!("has an effect only among the {form}s of a {on}"))
+    (
+        LabelMistakeSeverity::Unused,
+        format!("has an effect only among the {form}s of a {on}"),
+    )
 }
 
-fn judge_known(kind: Kind, known: &Key, value: &str) -> Option<(Severity, String)> {
+fn judge_known(kind: Kind, known: &LabelDefinition, value: &str) -> Option<(LabelMistakeSeverity, String)> {
     // Generated resources inherit the labels of their Pod or Service.
     let is_inherited = matches!(kind, Kind::Dataplane | Kind::MeshService) && known.on.iter().any(|on| matches!(*on, "Pod" | "Service"));
     if !known.is_for(kind) {
-        return (known.writer == Writer::User && !is_inherited).then(|| misplaced(known));
+        return (known.writer == LabelWriter::User && !is_inherited).then(|| misplaced(known));
     }
     if known.values.is_empty() || known.values.contains(&value) {
         return None;
     }
     let wanted = format!("must be {}", alternatives(&known.values));
-    match (known.has(Rule::Defect), known.has(Rule::Strict)) {
-        (true, _) => Some((Severity::Defect, wanted)),
-        (_, true) => Some((Severity::Refused, wanted)),
+    match (known.has(LabelWriteRule::Defect), known.has(LabelWriteRule::Strict)) {
+        (true, _) => Some((LabelMistakeSeverity::Defect, wanted)),
+        (_, true) => Some((LabelMistakeSeverity::Refused, wanted)),
         _ if value.is_empty() => None,
-        _ if known.has(Rule::Protects) && nearest(&value.to_lowercase(), &known.values).is_some() => Some((Severity::Refused, wanted)),
-        _ => Some((Severity::Misspelt, format!("{value:?} has no effect: the value {wanted}"))),
+        _ if known.has(LabelWriteRule::Protects) && nearest(&value.to_lowercase(), &known.values).is_some() => {
+            Some((LabelMistakeSeverity::Refused, wanted))
+        }
+        _ => Some((
+            LabelMistakeSeverity::Misspelt,
+            format!("{value:?} has no effect: the value {wanted}"),
+        )),
     }
 }
 
@@ -273,11 +289,14 @@ fn alternatives(words: &[&str]) -> String {
     }
 }
 
-/// Copies the `stored` labels that [stay](Rule::Stays) on this very kind into a write that omits them, and returns their keys. The labels of
+/// Copies the `stored` labels that [stay](LabelWriteRule::Stays) on this very kind into a write that omits them, and returns their keys. The labels of
 /// a resource's owner have their own rule.
 pub fn keep_omitted(kind: Kind, stored: &Labels, written: &mut Labels) -> Vec<&'static str> {
     let mut kept = Vec::new();
-    for key in all().iter().filter(|key| key.has(Rule::Stays) && key.on.contains(&kind.name())) {
+    for key in all()
+        .iter()
+        .filter(|key| key.has(LabelWriteRule::Stays) && key.on.contains(&kind.name()))
+    {
         if let Some(value) = stored.get(key.name).filter(|_| !written.contains_key(key.name)) {
             written.insert(key.name.to_owned(), value.clone());
             kept.push(key.name);
@@ -288,14 +307,16 @@ pub fn keep_omitted(kind: Kind, stored: &Labels, written: &mut Labels) -> Vec<&'
 
 /// Returns a warning for each restriction in the `stored` labels that the `written` ones omit.
 pub fn removals(kind: Kind, stored: &Labels, written: &Labels) -> Vec<String> {
-    let warning = |key: &Key| {
+    let warning = |key: &LabelDefinition| {
         let value = stored.get(key.name).filter(|value| key.values.first() != Some(&value.as_str()))?;
         Some(format!(
             "this write removes the label {}: {value}. To keep that restriction, write the label again",
             key.name
         ))
     };
-    let watched = all().iter().filter(|key| key.has(Rule::WarnsIfRemoved) && key.is_for(kind));
+    let watched = all()
+        .iter()
+        .filter(|key| key.has(LabelWriteRule::WarnsIfRemoved) && key.is_for(kind));
     watched.filter(|key| !written.contains_key(key.name)).filter_map(warning).collect()
 }
 
@@ -308,12 +329,12 @@ mod tests {
     fn label_table_rows_are_valid_and_have_unique_keys() {
         let others = ["resource", "policy", "Pod", "Namespace", "Service", "ServiceImport", "Gateway"];
         for line in lines() {
-            let key = Key::parse(line).expect(line);
+            let key = LabelDefinition::parse(line).expect(line);
             assert_eq!(find(key.name), Some(&key));
             assert!(key.on.iter().all(|on| others.contains(on) || on.parse::<Kind>().is_ok()), "{line}");
         }
         for (name, _) in INITIAL_LABELS {
-            assert!(find(name).is_some_and(|key| key.has(Rule::Stays)), "{name}");
+            assert!(find(name).is_some_and(|key| key.has(LabelWriteRule::Stays)), "{name}");
         }
     }
 }

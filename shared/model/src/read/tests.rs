@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Kind, Labels,
-    kind::{ALL, Encoding},
+    kind::{ALL, SpecEncoding},
     wire,
 };
 
@@ -331,7 +331,7 @@ fn protobuf_json_forms_are_accepted() {
         (Kind::Mesh, json!({"skipCreatingInitialPolicies": null})),
         (Kind::Secret, json!({"data": "AAEC_f7_"})),
     ] {
-        let Encoding::Proto(message) = kind.descriptor().encoding else {
+        let SpecEncoding::Proto(message) = kind.descriptor().encoding else {
             panic!("{kind} is no protobuf message")
         };
         let by_protobuf = wire::proto_to_json(message, &wire::json_to_proto(message, &written).unwrap()).unwrap();

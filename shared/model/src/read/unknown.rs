@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::validate::Violations;
+use crate::validate::FieldViolations;
 
 /// Maximum length of a field name for which a correction is suggested.
 const MAX_NAME: usize = 64;
@@ -10,7 +10,7 @@ const MAX_NAME: usize = 64;
 /// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and a comparison of
 /// the CRDs of Kuma 2.14 and 3.0.
 pub(super) struct RemovedFields {
-    /// The name of the Ursa type that corresponds to the object in which Kuma 2 had these fields.
+    /// The names of the Ursa types that correspond to the object in which Kuma 2 had these fields, separated by spaces.
     of: &'static str,
     fields: &'static [&'static str],
     /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. It is false if ignoring the fields would make the
@@ -50,11 +50,19 @@ static FORMER: [RemovedFields; 30] = [
     ignored("Mesh", &["constraints"], "a proxy's token decides what may join the mesh"),
     ignored("Mesh", &["tracing", "logging", "metrics", "routing"], "policies took its place"),
     ignored("Dataplane", &["metrics", "probes"], "policies took its place"),
-    ignored("Networking", &["advertisedAddress"], "other proxies use networking.address"),
-    ignored("Inbound", &["tags"], "labels of the Dataplane took their place"),
-    ignored("Outbound", &["tags"], "backendRef took their place"),
+    ignored(
+        "DataplaneNetworking",
+        &["advertisedAddress"],
+        "other proxies use networking.address",
+    ),
+    ignored("DataplaneInbound", &["tags"], "labels of the Dataplane took their place"),
+    ignored("DataplaneOutbound", &["tags"], "backendRef took their place"),
     ignored("TransparentProxying", &["reachableServices"], "reachableBackends took its place"),
-    ignored("Selector", &["dataplaneTags"], "dataplaneLabels took their place"),
+    ignored(
+        "ServiceSelector MultiZoneSelector HostnameSelector MetricSelector",
+        &["dataplaneTags"],
+        "dataplaneLabels took their place",
+    ),
     ignored("MeshTrust", &["origin"], "it is in the status"),
     refused(
         "MeshTrafficPermission",
@@ -62,26 +70,30 @@ static FORMER: [RemovedFields; 30] = [
         "write rules instead, which name callers by their SPIFFE IDs",
     ),
     refused("Dataplane", &["envoy"], "leave it out"),
-    refused("Outbound", &["service"], "write backendRef"),
+    refused("DataplaneOutbound", &["service"], "write backendRef"),
     refused(
         "TransparentProxying",
         &["redirectPortInboundV6"],
         "IPv6 uses redirectPortInbound too",
     ),
     refused("TargetRef", SELECTORS, BY_LABELS),
-    refused("BackendRef", SELECTORS, BY_LABELS),
-    refused("BackendRef", &["proxyTypes"], "leave it out"),
+    refused("BackendRef OtelBackendRef", SELECTORS, BY_LABELS),
+    refused("BackendRef OtelBackendRef", &["proxyTypes"], "leave it out"),
     refused("MeshAccessLog", &["from"], "write rules instead"),
     refused("MeshFaultInjection", &["from"], "write rules instead"),
     refused("MeshRateLimit", &["from"], "write rules instead"),
     refused("MeshTls", &["from"], "write rules instead"),
     refused("MeshGateway", &["selectors", "conf", "tags"], "write targetRef and listeners"),
-    refused("OpenTelemetry", &["endpoint"], "name a MeshOpenTelemetryBackend in backendRef"),
-    refused("OtelBackend", &["endpoint"], "name a MeshOpenTelemetryBackend in backendRef"),
-    refused("RingHash", &["hashPolicies"], "move it beside loadBalancer"),
-    refused("Maglev", &["hashPolicies"], "move it beside loadBalancer"),
     refused(
-        "Conf",
+        "OtelMetricBackend OtelTraceBackend",
+        &["endpoint"],
+        "name a MeshOpenTelemetryBackend in backendRef",
+    ),
+    refused("OtelLogBackend", &["endpoint"], "name a MeshOpenTelemetryBackend in backendRef"),
+    refused("RingHash", &["hashPolicies"], "move it beside loadBalancer"),
+    refused("MaglevConf", &["hashPolicies"], "move it beside loadBalancer"),
+    refused(
+        "HealthCheckConf CircuitBreakerConf",
         &["healthyPanicThreshold"],
         "it is in outlierDetection of a MeshCircuitBreaker",
     ),
@@ -134,11 +146,13 @@ fn has_content(value: &Value, except: &str) -> bool {
 }
 
 pub(super) fn former(of: &str, field: &str) -> Option<&'static RemovedFields> {
-    FORMER.iter().find(|former| former.of == of && former.fields.contains(&field))
+    FORMER
+        .iter()
+        .find(|former| former.of.split(' ').any(|name| name == of) && former.fields.contains(&field))
 }
 
 /// Adds [`CONVERTER`] to each violation about a value that Kuma 2 allows in that place of `spec`.
-pub(super) fn name_converter(mut found: Violations, spec: &Value) -> Violations {
+pub(super) fn name_converter(mut found: FieldViolations, spec: &Value) -> FieldViolations {
     for violation in &mut found.0 {
         let field = violation.field.as_str();
         let pointer = format!("/{}", field.replace(['.', '['], "/").replace(']', ""));

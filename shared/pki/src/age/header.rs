@@ -15,7 +15,7 @@ use base64::Engine;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 
-use super::{Error, Identity, MAX_RECIPIENTS, Recipient, derive, random};
+use super::{AgeIdentity, AgeRecipient, Error, MAX_RECIPIENTS, derive, random};
 
 const VERSION: &str = "age-encryption.org/v1";
 const KIND: &str = "X25519";
@@ -41,7 +41,7 @@ pub(super) fn cipher(key: &[u8; 32]) -> Result<LessSafeKey, Error> {
 }
 
 /// Derives the key that wraps a file key. Each derived key is used once, so the nonce can be zero.
-fn wrapping(shared: &[u8; 32], share: &[u8; 32], recipient: &Recipient) -> Result<LessSafeKey, Error> {
+fn wrapping(shared: &[u8; 32], share: &[u8; 32], recipient: &AgeRecipient) -> Result<LessSafeKey, Error> {
     cipher(&derive(shared, &[&share[..], &recipient.0[..]].concat(), WRAP)?)
 }
 
@@ -50,14 +50,14 @@ fn sum_key(key: &FileKey) -> Result<hmac::Key, Error> {
 }
 
 /// Generates a file key. Returns it with the header that wraps it for each recipient.
-pub(super) fn write(recipients: &[Recipient]) -> Result<(FileKey, Vec<u8>), Error> {
+pub(super) fn write(recipients: &[AgeRecipient]) -> Result<(FileKey, Vec<u8>), Error> {
     if recipients.is_empty() || recipients.len() > MAX_RECIPIENTS {
         return Err(Error::Recipients(recipients.len()));
     }
     let key: FileKey = random()?;
     let mut text = format!("{VERSION}\n");
     for recipient in recipients {
-        let once = Identity::generate()?;
+        let once = AgeIdentity::generate()?;
         let share = once.recipient().0;
         let wrap = wrapping(&once.agree(&recipient.0)?, &share, recipient)?;
         let mut wrapped = key.to_vec();
@@ -102,7 +102,7 @@ fn bytes(text: &str, what: &str) -> Result<Vec<u8>, Error> {
 }
 
 /// Reads the header, verifies its MAC and returns the file key.
-pub(super) fn read(input: &mut impl BufRead, identities: &[Identity]) -> Result<FileKey, Error> {
+pub(super) fn read(input: &mut impl BufRead, identities: &[AgeIdentity]) -> Result<FileKey, Error> {
     let mut whole = Vec::new();
     let first = line(input, &mut whole)?;
     if first != VERSION {
@@ -145,7 +145,7 @@ pub(super) fn read(input: &mut impl BufRead, identities: &[Identity]) -> Result<
     }
 }
 
-fn unwrap(identity: &Identity, share: &[u8; 32], wrapped: &[u8]) -> Option<FileKey> {
+fn unwrap(identity: &AgeIdentity, share: &[u8; 32], wrapped: &[u8]) -> Option<FileKey> {
     let wrap = wrapping(&identity.agree(share).ok()?, share, &identity.recipient()).ok()?;
     let mut wrapped = wrapped.to_vec();
     let key = wrap

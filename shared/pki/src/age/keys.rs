@@ -15,12 +15,12 @@ const MAX_QUOTED: usize = 80;
 
 /// Recipient of a file: the public key to which it is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Recipient(pub(super) [u8; 32]);
+pub struct AgeRecipient(pub(super) [u8; 32]);
 
 /// The secret key that decrypts a file. `Debug` does not show it.
-pub struct Identity {
+pub struct AgeIdentity {
     seed: [u8; 32],
-    recipient: Recipient,
+    recipient: AgeRecipient,
 }
 
 fn decode(text: &str, prefix: &str) -> Result<[u8; 32], String> {
@@ -37,7 +37,7 @@ fn encode(bytes: &[u8; 32], prefix: &str) -> Result<String, fmt::Error> {
     bech32::encode::<Bech32>(hrp, bytes).map_err(|_| fmt::Error)
 }
 
-impl FromStr for Recipient {
+impl FromStr for AgeRecipient {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
@@ -53,28 +53,28 @@ impl FromStr for Recipient {
         let key = decode(text, PUBLIC).map_err(refused)?;
         let recipient = Self(key);
         // Reject an X25519 point that yields no shared secret. It is better to fail now than in the middle of a backup.
-        Identity::generate()?
+        AgeIdentity::generate()?
             .agree(&recipient.0)
             .map_err(|_| refused("no key can be agreed on with it".to_owned()))?;
         Ok(recipient)
     }
 }
 
-impl fmt::Display for Recipient {
+impl fmt::Display for AgeRecipient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&encode(&self.0, PUBLIC)?)
     }
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for AgeIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity")
+        f.debug_struct("AgeIdentity")
             .field("recipient", &self.recipient)
             .finish_non_exhaustive()
     }
 }
 
-impl Identity {
+impl AgeIdentity {
     /// Generates a random identity.
     ///
     /// # Errors
@@ -86,7 +86,7 @@ impl Identity {
     fn of_seed(seed: [u8; 32]) -> Result<Self, Error> {
         let key = PrivateKey::from_private_key(&X25519, &seed).map_err(|_| Error::Crypto)?;
         let public = key.compute_public_key().map_err(|_| Error::Crypto)?;
-        let recipient = Recipient(public.as_ref().try_into().map_err(|_| Error::Crypto)?);
+        let recipient = AgeRecipient(public.as_ref().try_into().map_err(|_| Error::Crypto)?);
         Ok(Self { seed, recipient })
     }
 
@@ -113,7 +113,7 @@ impl Identity {
     }
 
     /// Returns the public key that belongs to this identity.
-    pub fn recipient(&self) -> Recipient {
+    pub fn recipient(&self) -> AgeRecipient {
         self.recipient
     }
 

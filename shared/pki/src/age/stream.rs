@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Read, Write};
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
 
 use super::header::{self, FileKey};
-use super::{Error, Identity, Recipient, derive, random};
+use super::{AgeIdentity, AgeRecipient, Error, derive, random};
 
 const CHUNK: usize = 64 << 10;
 const TAG: usize = 16;
@@ -33,19 +33,19 @@ impl Sealing {
     }
 }
 
-/// Encrypts what is written to it. Without [`Writer::finish`] the file is incomplete, and readers detect that.
-pub struct Writer<W: Write> {
+/// Encrypts what is written to it. Without [`EncryptingWriter::finish`] the file is incomplete, and readers detect that.
+pub struct EncryptingWriter<W: Write> {
     out: W,
     sealing: Sealing,
     chunk: Vec<u8>,
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> EncryptingWriter<W> {
     /// Starts a file by writing its header to `out`.
     ///
     /// # Errors
     /// There are too few or too many recipients, the random number generator fails, or writing fails.
-    pub fn new(recipients: &[Recipient], mut out: W) -> Result<Self, Error> {
+    pub fn new(recipients: &[AgeRecipient], mut out: W) -> Result<Self, Error> {
         let (key, header) = header::write(recipients)?;
         let salt = random()?;
         out.write_all(&header)?;
@@ -77,7 +77,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-impl<W: Write> Write for Writer<W> {
+impl<W: Write> Write for EncryptingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // Seal a full chunk only when more data follows, because the last chunk may be full too.
         if self.chunk.len() == CHUNK && !bytes.is_empty() {
@@ -94,7 +94,7 @@ impl<W: Write> Write for Writer<W> {
 }
 
 /// Decrypts a file. Returns a chunk only after it is authenticated, and reports the end of the file only after the last chunk.
-pub struct Reader<R: BufRead> {
+pub struct DecryptingReader<R: BufRead> {
     input: R,
     sealing: Sealing,
     /// The current chunk. Its first `given` bytes have been returned.
@@ -103,12 +103,12 @@ pub struct Reader<R: BufRead> {
     ended: bool,
 }
 
-impl<R: BufRead> Reader<R> {
+impl<R: BufRead> DecryptingReader<R> {
     /// Opens a file.
     ///
     /// # Errors
     /// The input is not an age file, it is encrypted to other recipients, or its header was changed.
-    pub fn new(identities: &[Identity], mut input: R) -> Result<Self, Error> {
+    pub fn new(identities: &[AgeIdentity], mut input: R) -> Result<Self, Error> {
         let key = header::read(&mut input, identities)?;
         let mut salt = [0; SALT];
         input.read_exact(&mut salt).map_err(|error| match error.kind() {
@@ -164,7 +164,7 @@ impl<R: BufRead> Reader<R> {
     }
 }
 
-impl<R: BufRead> Read for Reader<R> {
+impl<R: BufRead> Read for DecryptingReader<R> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if buf.is_empty() {
             return Ok(0);

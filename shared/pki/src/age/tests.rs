@@ -4,21 +4,21 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn identity() -> Identity {
-    Identity::generate().unwrap()
+fn identity() -> AgeIdentity {
+    AgeIdentity::generate().unwrap()
 }
 
-fn sealed(recipients: &[Recipient], content: &[u8]) -> Vec<u8> {
-    let mut writer = Writer::new(recipients, Vec::new()).unwrap();
+fn sealed(recipients: &[AgeRecipient], content: &[u8]) -> Vec<u8> {
+    let mut writer = EncryptingWriter::new(recipients, Vec::new()).unwrap();
     writer.write_all(content).unwrap();
     writer.finish().unwrap()
 }
 
-fn opened(identity: &Identity, file: &[u8]) -> Result<Vec<u8>, Error> {
+fn opened(identity: &AgeIdentity, file: &[u8]) -> Result<Vec<u8>, Error> {
     let text = identity.secret_text();
-    let identities = Identity::read_all(&text)?;
+    let identities = AgeIdentity::read_all(&text)?;
     // Reads in sizes that do not divide the size of a chunk.
-    let mut reader = Reader::new(&identities, BufReader::with_capacity(777, file))?;
+    let mut reader = DecryptingReader::new(&identities, BufReader::with_capacity(777, file))?;
     let mut content = Vec::new();
     reader.read_to_end(&mut content)?;
     Ok(content)
@@ -37,9 +37,9 @@ fn only_recipients_can_decrypt_the_file() {
         assert_eq!(opened(&two, &file).unwrap(), pattern(len), "{len} bytes");
         assert!(matches!(opened(&other, &file), Err(Error::NotForUs(2))));
     }
-    assert!(matches!(Writer::new(&[], Vec::new()), Err(Error::Recipients(0))));
+    assert!(matches!(EncryptingWriter::new(&[], Vec::new()), Err(Error::Recipients(0))));
     assert!(matches!(
-        Writer::new(&[one.recipient(); 65], Vec::new()),
+        EncryptingWriter::new(&[one.recipient(); 65], Vec::new()),
         Err(Error::Recipients(65))
     ));
 }
@@ -59,7 +59,7 @@ fn file_that_was_cut_anywhere_is_refused() {
         file.len() - 1,
     ];
     for len in short.into_iter().chain(near).chain((0..file.len()).step_by(4099)) {
-        let mut reader = match Reader::new(std::slice::from_ref(&one), &file[..len]) {
+        let mut reader = match DecryptingReader::new(std::slice::from_ref(&one), &file[..len]) {
             Ok(reader) => reader,
             Err(Error::CutShort | Error::Format(_)) => continue,
             Err(error) => panic!("{len}: {error}"),
@@ -99,29 +99,29 @@ fn missing_swapped_or_appended_chunks_are_detected() {
 fn invalid_keys_are_rejected_and_secrets_are_not_printed() {
     let one = identity();
     let recipient = one.recipient().to_string();
-    assert!(recipient.starts_with("age1") && recipient.parse::<Recipient>().unwrap() == one.recipient());
+    assert!(recipient.starts_with("age1") && recipient.parse::<AgeRecipient>().unwrap() == one.recipient());
     let mut wrong = recipient.clone();
     let last = if wrong.pop() == Some('q') { 'p' } else { 'q' };
     wrong.push(last);
     for bad in ["", "age1", "ssh-ed25519 AAAA", &wrong, &recipient.to_uppercase()[..20]] {
-        let error = bad.parse::<Recipient>().unwrap_err();
+        let error = bad.parse::<AgeRecipient>().unwrap_err();
         assert!(
             matches!(&error, Error::NoRecipient { .. }) && error.to_string().contains("backup keys"),
             "{error}"
         );
     }
     let secret = one.secret_text();
-    let error = secret.parse::<Recipient>().unwrap_err();
+    let error = secret.parse::<AgeRecipient>().unwrap_err();
     assert!(!error.to_string().contains(&secret[16..]), "{error}");
     assert!(!format!("{one:?}").contains(&secret[16..]));
     let file = format!("# made now\n\n# public key: {recipient}\n{secret}\n");
-    assert_eq!(Identity::read_all(&file).unwrap()[0].recipient(), one.recipient());
+    assert_eq!(AgeIdentity::read_all(&file).unwrap()[0].recipient(), one.recipient());
     for bad in ["", "# nothing", &recipient, &secret[..40], &secret.replace('1', "2")] {
-        assert!(matches!(Identity::read_all(bad), Err(Error::NoIdentity { .. })), "{bad}");
+        assert!(matches!(AgeIdentity::read_all(bad), Err(Error::NoIdentity { .. })), "{bad}");
     }
     // The all-zero X25519 point yields no shared secret.
     let zero = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse("age").unwrap(), &[0; 32]).unwrap();
-    assert!(matches!(zero.parse::<Recipient>(), Err(Error::NoRecipient { .. })));
+    assert!(matches!(zero.parse::<AgeRecipient>(), Err(Error::NoRecipient { .. })));
 }
 
 #[test]
@@ -153,7 +153,7 @@ proptest! {
 /// The test files were encrypted with version 0.11 of the crate `age`.
 #[test]
 fn files_encrypted_by_the_age_crate_decrypt() {
-    let one = Identity::read_all(include_str!("tests/identity.txt")).unwrap();
+    let one = AgeIdentity::read_all(include_str!("tests/identity.txt")).unwrap();
     for (file, expected) in [
         (&include_bytes!("tests/short.age")[..], b"hello".to_vec()),
         (&include_bytes!("tests/empty.age")[..], Vec::new()),
@@ -161,7 +161,7 @@ fn files_encrypted_by_the_age_crate_decrypt() {
         (&include_bytes!("tests/two-parts.age")[..], pattern(66_000)),
     ] {
         let mut content = Vec::new();
-        Reader::new(&one, file).unwrap().read_to_end(&mut content).unwrap();
+        DecryptingReader::new(&one, file).unwrap().read_to_end(&mut content).unwrap();
         assert!(content == expected, "{} bytes", content.len());
     }
 }

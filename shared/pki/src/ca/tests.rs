@@ -228,7 +228,7 @@ fn ca_with_repeated_subject_attributes_issues_valid_svids() {
 #[test]
 fn intermediate_ca_serves_its_chain_and_verifies_against_the_root() {
     let company = Company::new();
-    let bundle = |pem: &str| Bundle::parse(pem).unwrap();
+    let bundle = |pem: &str| TrustBundle::parse(pem).unwrap();
     let in_another_order = format!(
         "{}{}{}{}",
         company.root, company.mesh.key_pem, company.issuing, company.mesh.cert_pem

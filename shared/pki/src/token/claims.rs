@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Error, Kind, LowercaseClaims};
+use super::{Error, LowercaseClaims, TokenHolderKind};
 
 /// Claims of one kind of token.
-pub trait Claims: Serialize + Sized {
+pub trait TokenClaims: Serialize + Sized {
     /// The kind of token that has these claims.
-    const KIND: Kind;
+    const KIND: TokenHolderKind;
 
     /// Reads the claims of a token whose signature was checked.
     ///
@@ -69,8 +69,8 @@ pub struct UserClaims {
     pub groups: Vec<String>,
 }
 
-impl Claims for DataplaneClaims {
-    const KIND: Kind = Kind::Dataplane;
+impl TokenClaims for DataplaneClaims {
+    const KIND: TokenHolderKind = TokenHolderKind::Dataplane;
 
     fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error> {
         if ["zone", "scope", "groups"].iter().any(|other| claims.has(other)) {
@@ -91,8 +91,8 @@ impl Claims for DataplaneClaims {
     }
 }
 
-impl Claims for ZoneClaims {
-    const KIND: Kind = Kind::Zone;
+impl TokenClaims for ZoneClaims {
+    const KIND: TokenHolderKind = TokenHolderKind::Zone;
 
     fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error> {
         let zone: String = claims.value("zone")?;
@@ -106,8 +106,8 @@ impl Claims for ZoneClaims {
     }
 }
 
-impl Claims for UserClaims {
-    const KIND: Kind = Kind::User;
+impl TokenClaims for UserClaims {
+    const KIND: TokenHolderKind = TokenHolderKind::User;
 
     fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error> {
         let name: String = claims.value("name")?;

@@ -15,7 +15,7 @@ const MAX_ENDORSEMENTS: usize = 64;
 /// The content of a ledger. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Ledger {
+pub struct RevocationLedger {
     /// The history id of the store that has written the ledger.
     pub history: String,
     pub written: u64,
@@ -78,7 +78,7 @@ impl SignedLedger {
     ///
     /// # Errors
     /// Signing fails.
-    pub fn new(ledger: &Ledger, key: &SigningKey, older: &[SigningKey], previous: Option<Self>) -> Result<Self, IssueError> {
+    pub fn new(ledger: &RevocationLedger, key: &SigningKey, older: &[SigningKey], previous: Option<Self>) -> Result<Self, IssueError> {
         let (mut endorsements, public) = (previous.map(|previous| previous.endorsements).unwrap_or_default(), key.public_pem());
         for old in older.iter().filter(|old| old.public_pem() != public) {
             let signer = old.verifying_key().fingerprint();
@@ -92,12 +92,12 @@ impl SignedLedger {
     }
 
     /// Returns the content without checking its signature.
-    pub fn unverified(&self) -> Option<Ledger> {
+    pub fn unverified(&self) -> Option<RevocationLedger> {
         serde_json::from_str(&self.ledger.text).ok()
     }
 
     /// Returns the content, if one of `keys` or a successor of one has signed it.
-    pub fn verify(&self, keys: &KeySet) -> Option<Ledger> {
+    pub fn verify(&self, keys: &KeySet) -> Option<RevocationLedger> {
         let mut trusted: BTreeMap<_, _> = keys.values().map(|key| (key.fingerprint(), key.clone())).collect();
         for endorsement in self.endorsements.iter().take(MAX_ENDORSEMENTS) {
             if endorsement.is_valid(&trusted) {
@@ -121,7 +121,7 @@ mod tests {
         let verifies = |signed: &SignedLedger| {
             [&first, &second, &third].map(|key| signed.verify(&KeySet::from_iter([("1", key.verifying_key())])).is_some())
         };
-        let ledger = Ledger::default();
+        let ledger = RevocationLedger::default();
         let older = SignedLedger::new(&ledger, &second, from_ref(&first), None).unwrap();
         let newer = SignedLedger::new(&ledger, &third, from_ref(&second), Some(older.clone())).unwrap();
         assert_eq!([verifies(&older), verifies(&newer)], [[true, true, false], [true; 3]]);

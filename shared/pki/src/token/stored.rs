@@ -2,7 +2,7 @@
 //! always reported, and does not affect the valid ones.
 //!
 //! Source: Kuma, `pkg/core/tokens/{signing_key,revocations}.go`.
-use super::{KeyError, KeyMark, KeySet, Kind, Revocations, SigningKey, VerifyingKey};
+use super::{KeyError, KeyMark, KeySet, Revocations, SigningKey, TokenHolderKind, VerifyingKey};
 
 /// Prefix of the names of GlobalSecrets that sign zone tokens.
 pub const ZONE_KEY_PREFIX: &str = "zone-token-signing-key";
@@ -14,15 +14,15 @@ const MAX_ID_BYTES: usize = 256;
 ///
 /// A key's secret is named `<prefix>-<number>`, where the number is the key id, or just `<prefix>` for id 0. The key with the highest id signs new tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Family {
-    kind: Kind,
+pub struct TokenSecretFamily {
+    kind: TokenHolderKind,
     prefix: String,
     revocations: String,
 }
 
 /// The purpose of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose<'a> {
+pub enum SecretPurpose<'a> {
     /// The secret holds a key that signs tokens.
     Key {
         /// Number of the key; the key with the highest one signs new tokens.
@@ -49,7 +49,7 @@ pub enum ContentError {
 
 /// Why there is no key to sign with.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoKey {
+pub enum NoSigningKey {
     /// No key is stored; `name` is the name that the first one would have.
     #[error("no secret {name:?} or one with a higher number is there")]
     Missing { name: String },
@@ -76,11 +76,11 @@ impl KeysAndRevocations {
     }
 }
 
-impl Family {
+impl TokenSecretFamily {
     /// Returns the family of secrets for the tokens of REST API users.
     pub fn user() -> Self {
         Self {
-            kind: Kind::User,
+            kind: TokenHolderKind::User,
             prefix: "user-token-signing-key".into(),
             revocations: "user-token-revocations".into(),
         }
@@ -89,7 +89,7 @@ impl Family {
     /// Returns the family of secrets for zone tokens.
     pub fn zone() -> Self {
         Self {
-            kind: Kind::Zone,
+            kind: TokenHolderKind::Zone,
             prefix: ZONE_KEY_PREFIX.into(),
             revocations: "zone-token-revocations".into(),
         }
@@ -98,7 +98,7 @@ impl Family {
     /// Returns the family of secrets for the dataplane tokens of a mesh.
     pub fn dataplane(mesh: &str) -> Self {
         Self {
-            kind: Kind::Dataplane,
+            kind: TokenHolderKind::Dataplane,
             prefix: format!("dataplane-token-signing-key-{mesh}"),
             revocations: format!("dataplane-token-revocations-{mesh}"),
         }
@@ -124,7 +124,7 @@ impl Family {
     }
 
     /// Returns the kind of token that these secrets sign and revoke.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> TokenHolderKind {
         self.kind
     }
 
@@ -145,21 +145,21 @@ impl Family {
 
     /// Returns whether the secret called `name` holds a signing key or the revocation list, or is misnamed. Returns `None` if the name is
     /// unrelated to this kind of token.
-    pub fn purpose<'a>(&self, name: &'a str) -> Option<Purpose<'a>> {
+    pub fn purpose<'a>(&self, name: &'a str) -> Option<SecretPurpose<'a>> {
         if name == self.revocations {
-            return Some(Purpose::Revocations);
+            return Some(SecretPurpose::Revocations);
         }
         let rest = name.strip_prefix(&self.prefix)?;
         if rest.is_empty() {
-            return Some(Purpose::Key { serial: 0, id: "0" });
+            return Some(SecretPurpose::Key { serial: 0, id: "0" });
         }
         let id = rest.strip_prefix('-')?;
         let digits = !id.is_empty() && id.bytes().all(|b| b.is_ascii_digit());
         match id.parse() {
-            Ok(serial) if digits => Some(Purpose::Key { serial, id }),
+            Ok(serial) if digits => Some(SecretPurpose::Key { serial, id }),
             // The suffix is not a number. This happens, for example, if the signing key for mesh `a-b` is stored in mesh `a`: its name then
             // seems to have the suffix `b`.
-            _ => Some(Purpose::Misnamed),
+            _ => Some(SecretPurpose::Misnamed),
         }
     }
 
@@ -169,9 +169,9 @@ impl Family {
     /// The content is not a private key, or not a list of ids.
     pub fn check(&self, name: &str, content: &[u8]) -> Result<(), ContentError> {
         match self.purpose(name) {
-            Some(Purpose::Key { .. }) => SigningKey::parse(content).map(drop).map_err(ContentError::Key),
-            Some(Purpose::Revocations) => check_revocations(content).map_err(ContentError::Revocations),
-            Some(Purpose::Misnamed) | None => Ok(()),
+            Some(SecretPurpose::Key { .. }) => SigningKey::parse(content).map(drop).map_err(ContentError::Key),
+            Some(SecretPurpose::Revocations) => check_revocations(content).map_err(ContentError::Revocations),
+            Some(SecretPurpose::Misnamed) | None => Ok(()),
         }
     }
 
@@ -181,16 +181,16 @@ impl Family {
         let mut known = KeysAndRevocations::default();
         for (name, content) in secrets {
             match self.purpose(name) {
-                Some(Purpose::Key { id, .. }) => match VerifyingKey::parse(content.as_ref()) {
+                Some(SecretPurpose::Key { id, .. }) => match VerifyingKey::parse(content.as_ref()) {
                     Ok(key) => known.keys.insert(id, key),
                     Err(error) => known.unreadable.push((name.to_owned(), error)),
                 },
                 // Decode lossily. Otherwise one invalid UTF-8 byte would discard the whole list, and all revoked tokens would be valid
                 // again.
-                Some(Purpose::Revocations) => known
+                Some(SecretPurpose::Revocations) => known
                     .revoked
                     .extend(&Revocations::parse(&String::from_utf8_lossy(content.as_ref()))),
-                Some(Purpose::Misnamed) | None => {}
+                Some(SecretPurpose::Misnamed) | None => {}
             }
         }
         known
@@ -201,7 +201,7 @@ impl Family {
         secrets
             .into_iter()
             .filter_map(|(name, content)| match self.purpose(name) {
-                Some(Purpose::Key { serial, id }) => Some((serial, id, content)),
+                Some(SecretPurpose::Key { serial, id }) => Some((serial, id, content)),
                 _ => None,
             })
             .max_by_key(|(serial, ..)| *serial)
@@ -212,11 +212,16 @@ impl Family {
     ///
     /// # Errors
     /// There is no key, or the newest key is unusable.
-    pub fn signing_key<'a, B: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> Result<(String, SigningKey), NoKey> {
-        let (id, content) = self.newest(secrets).ok_or_else(|| NoKey::Missing { name: self.key_name(1) })?;
+    pub fn signing_key<'a, B: AsRef<[u8]>>(
+        &self,
+        secrets: impl IntoIterator<Item = (&'a str, B)>,
+    ) -> Result<(String, SigningKey), NoSigningKey> {
+        let (id, content) = self
+            .newest(secrets)
+            .ok_or_else(|| NoSigningKey::Missing { name: self.key_name(1) })?;
         match SigningKey::parse(content.as_ref()) {
             Ok(key) => Ok((id.to_owned(), key)),
-            Err(source) => Err(NoKey::Unusable {
+            Err(source) => Err(NoSigningKey::Unusable {
                 name: if id == "0" {
                     self.prefix.clone()
                 } else {
@@ -256,13 +261,16 @@ mod tests {
 
     #[test]
     fn secret_names_map_to_token_family_and_key_serial() {
-        let user = Family::user();
+        let user = TokenSecretFamily::user();
         assert_eq!(
             user.purpose("user-token-signing-key-12"),
-            Some(Purpose::Key { serial: 12, id: "12" })
+            Some(SecretPurpose::Key { serial: 12, id: "12" })
         );
-        assert_eq!(user.purpose("user-token-signing-key"), Some(Purpose::Key { serial: 0, id: "0" }));
-        assert_eq!(user.purpose("user-token-revocations"), Some(Purpose::Revocations));
+        assert_eq!(
+            user.purpose("user-token-signing-key"),
+            Some(SecretPurpose::Key { serial: 0, id: "0" })
+        );
+        assert_eq!(user.purpose("user-token-revocations"), Some(SecretPurpose::Revocations));
         for misnamed in [
             "user-token-signing-key-",
             "user-token-signing-key-x",
@@ -270,7 +278,7 @@ mod tests {
             "user-token-signing-key-+1",
             "user-token-signing-key-99999999999999999999999",
         ] {
-            assert_eq!(user.purpose(misnamed), Some(Purpose::Misnamed), "{misnamed}");
+            assert_eq!(user.purpose(misnamed), Some(SecretPurpose::Misnamed), "{misnamed}");
         }
         for other in [
             "user-token-signing-keys",
@@ -283,23 +291,29 @@ mod tests {
         }
         // The key of mesh `a-b` does not belong to mesh `a`.
         assert_eq!(
-            Family::dataplane("a").purpose("dataplane-token-signing-key-a-b-1"),
-            Some(Purpose::Misnamed)
+            TokenSecretFamily::dataplane("a").purpose("dataplane-token-signing-key-a-b-1"),
+            Some(SecretPurpose::Misnamed)
         );
-        assert_eq!(Family::of_global("zone-token-signing-key-1"), Some(Family::zone()));
-        assert_eq!(Family::of_global("dataplane-token-revocations-m"), Some(Family::dataplane("m")));
-        assert_eq!(Family::of_global("dataplane-token-signing-key-m-1"), None);
-        assert_eq!(Family::of_global("admin-user-token"), None);
         assert_eq!(
-            Family::of_mesh("m", "dataplane-token-signing-key-m-1"),
-            Some(Family::dataplane("m"))
+            TokenSecretFamily::of_global("zone-token-signing-key-1"),
+            Some(TokenSecretFamily::zone())
         );
-        assert_eq!(Family::of_mesh("m", "user-token-signing-key-1"), None);
+        assert_eq!(
+            TokenSecretFamily::of_global("dataplane-token-revocations-m"),
+            Some(TokenSecretFamily::dataplane("m"))
+        );
+        assert_eq!(TokenSecretFamily::of_global("dataplane-token-signing-key-m-1"), None);
+        assert_eq!(TokenSecretFamily::of_global("admin-user-token"), None);
+        assert_eq!(
+            TokenSecretFamily::of_mesh("m", "dataplane-token-signing-key-m-1"),
+            Some(TokenSecretFamily::dataplane("m"))
+        );
+        assert_eq!(TokenSecretFamily::of_mesh("m", "user-token-signing-key-1"), None);
     }
 
     #[test]
     fn invalid_key_secret_is_reported_and_hides_no_valid_one() {
-        let family = Family::zone();
+        let family = TokenSecretFamily::zone();
         let pem = KEY.private_pem();
         let secrets: Vec<(&str, &[u8])> = vec![
             ("zone-token-signing-key-1", pem.as_bytes()),
@@ -318,7 +332,7 @@ mod tests {
 
         let error = family.signing_key(secrets.iter().copied()).unwrap_err();
         assert!(
-            matches!(&error, NoKey::Unusable { name, .. } if name == "zone-token-signing-key-2"),
+            matches!(&error, NoSigningKey::Unusable { name, .. } if name == "zone-token-signing-key-2"),
             "{error}"
         );
         assert!(!error.to_string().contains("junk"));
@@ -326,7 +340,7 @@ mod tests {
         assert_eq!(id, "1");
         assert_eq!(
             family.signing_key(Vec::<(&str, &[u8])>::new()).unwrap_err(),
-            NoKey::Missing {
+            NoSigningKey::Missing {
                 name: "zone-token-signing-key-1".into()
             }
         );
@@ -334,7 +348,7 @@ mod tests {
 
     #[test]
     fn invalid_signing_keys_and_revocation_lists_fail_validation() {
-        let family = Family::dataplane("m");
+        let family = TokenSecretFamily::dataplane("m");
         let key = "dataplane-token-signing-key-m-1";
         family.check(key, KEY.private_pem().as_bytes()).unwrap();
         for bad in [b"".as_slice(), b"junk", b"\xff\xfe", KEY.public_pem().as_bytes()] {
@@ -357,14 +371,14 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_secret_names_and_contents_are_read_safely(secrets in prop::collection::vec(("(user-token-signing-key(-[0-9]{0,25})?|user-token-revocations|[a-z-]{0,9})", prop::collection::vec(any::<u8>(), 0..64)), 0..8)) {
-            let family = Family::user();
+            let family = TokenSecretFamily::user();
             let list = || secrets.iter().map(|(name, content)| (name.as_str(), content));
             let known = family.read(list());
             prop_assert!(known.keys.is_empty());
             prop_assert!(family.signing_key(list()).is_err());
             for (name, content) in list() {
                 let accepted = family.check(name, content).is_ok();
-                if accepted && family.purpose(name) == Some(Purpose::Revocations) {
+                if accepted && family.purpose(name) == Some(SecretPurpose::Revocations) {
                     // If the revocation list passes validation, every token id in it must be revoked.
                     for id in String::from_utf8_lossy(content).split(',').map(str::trim).filter(|id| !id.is_empty()) {
                         prop_assert!(known.revoked.contains(id));

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use time::OffsetDateTime;
 
-use super::{Claims, DataplaneClaims, Kind, LowercaseClaims, MAX_TOKEN_BYTES, UserClaims, ZoneClaims, key_id};
+use super::{DataplaneClaims, LowercaseClaims, MAX_TOKEN_BYTES, TokenClaims, TokenHolderKind, UserClaims, ZoneClaims, key_id};
 
 /// The unverified facts of a token. They are no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Summary {
+pub struct TokenSummary {
     /// The claim `jti`.
     pub id: String,
-    pub kind: Kind,
+    pub kind: TokenHolderKind,
     /// The name of the user or zone. For a proxy, its name or else its workload; empty if the token is for any proxy.
     pub holder: String,
     /// The mesh of a proxy's token.
@@ -25,21 +25,21 @@ pub struct Summary {
     pub expires_at: OffsetDateTime,
 }
 
-impl Summary {
+impl TokenSummary {
     /// Reads a token of a user, a zone or a proxy. Returns `None` for any other text.
     pub fn of(token: &str) -> Option<Self> {
         let payload = token.split('.').nth(1).filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
         let claims = LowercaseClaims::new(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?).ok()?;
         let mut tags = BTreeMap::new();
         let (kind, holder, mesh, groups) = if let Ok(zone) = ZoneClaims::from_claims(&claims) {
-            (Kind::Zone, zone.zone, String::new(), Vec::new())
+            (TokenHolderKind::Zone, zone.zone, String::new(), Vec::new())
         } else if let Ok(proxy) = DataplaneClaims::from_claims(&claims) {
             let holder = if proxy.name.is_empty() { proxy.workload } else { proxy.name };
             tags = proxy.tags;
-            (Kind::Dataplane, holder, proxy.mesh, Vec::new())
+            (TokenHolderKind::Dataplane, holder, proxy.mesh, Vec::new())
         } else {
             let user = UserClaims::from_claims(&claims).ok()?;
-            (Kind::User, user.name, String::new(), user.groups)
+            (TokenHolderKind::User, user.name, String::new(), user.groups)
         };
         Some(Self {
             id: claims.value("jti").ok()?,

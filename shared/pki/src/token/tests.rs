@@ -35,7 +35,7 @@ fn frontend() -> DataplaneClaims {
     }
 }
 
-fn check<C: Claims>(token: &str) -> Result<C, Error> {
+fn check<C: TokenClaims>(token: &str) -> Result<C, Error> {
     validate(token, &keys(), &Revocations::new(), now()).map(|validated| validated.claims)
 }
 
@@ -84,7 +84,7 @@ fn token_that_openssl_signed_in_kumas_form_is_accepted() {
 
 #[test]
 fn each_token_kind_round_trips() {
-    fn round_trip<C: Claims + Clone + PartialEq + fmt::Debug>(claims: &C) {
+    fn round_trip<C: TokenClaims + Clone + PartialEq + fmt::Debug>(claims: &C) {
         let issued = issue(&KEY, "1", claims, HOUR, now()).unwrap();
         let validated = validate::<C>(&issued.token, &keys(), &Revocations::new(), now()).unwrap();
         assert_eq!((&validated.claims, &validated.jti), (claims, &issued.jti));
@@ -247,16 +247,21 @@ fn expiry_and_kind_are_checked_without_the_key() {
     assert_eq!(fault(&token, StdDuration::ZERO), None, "the signature cannot be checked");
     assert_eq!(fault(&token, HOUR), Some(Error::Expired(now() + HOUR)));
     let of_proxy = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap().token;
-    assert_eq!(fault(&of_proxy, StdDuration::ZERO), Some(Error::WrongKind { expected: Kind::User }));
+    assert_eq!(
+        fault(&of_proxy, StdDuration::ZERO),
+        Some(Error::WrongKind {
+            expected: TokenHolderKind::User
+        })
+    );
     assert!(matches!(fault("a.b", StdDuration::ZERO), Some(Error::Malformed(_))));
 }
 
 #[test]
 fn verifier_reloads_keys_only_when_their_version_changes() {
     let issued = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap();
-    let verifiers = Verifiers::<DataplaneClaims>::default();
+    let verifiers = VerifierCache::<DataplaneClaims>::default();
     let check = |history, revisions: &[u64], revoked: &str, now| {
-        let version = Version {
+        let version = SecretsVersion {
             history,
             revisions: revisions.to_vec(),
         };
@@ -322,13 +327,28 @@ fn token_of_the_wrong_kind_is_rejected() {
     .unwrap()
     .token;
     for token in [&zone, &user] {
-        assert_eq!(check::<DataplaneClaims>(token), Err(Error::WrongKind { expected: Kind::Dataplane }));
+        assert_eq!(
+            check::<DataplaneClaims>(token),
+            Err(Error::WrongKind {
+                expected: TokenHolderKind::Dataplane
+            })
+        );
     }
     for token in [&dataplane, &user] {
-        assert_eq!(check::<ZoneClaims>(token), Err(Error::WrongKind { expected: Kind::Zone }));
+        assert_eq!(
+            check::<ZoneClaims>(token),
+            Err(Error::WrongKind {
+                expected: TokenHolderKind::Zone
+            })
+        );
     }
     for token in [&dataplane, &zone] {
-        assert_eq!(check::<UserClaims>(token), Err(Error::WrongKind { expected: Kind::User }));
+        assert_eq!(
+            check::<UserClaims>(token),
+            Err(Error::WrongKind {
+                expected: TokenHolderKind::User
+            })
+        );
     }
 }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
-use super::{Claims, Error, KeysAndRevocations, Validated, validate};
+use super::{Error, KeysAndRevocations, TokenClaims, ValidatedToken, validate};
 
 /// Maximum number of cached tokens per verifier: two each for 10,000 proxies. A full cache is cleared.
 const MAX_CACHED: usize = 20_000;
@@ -18,15 +18,15 @@ const MAX_CACHED: usize = 20_000;
 const UNUSED: Duration = Duration::minutes(2);
 
 /// Verifies tokens against a fixed set of keys and revocations, and caches the tokens that it accepts.
-pub struct Verifier<C> {
-    version: Version,
+pub struct TokenVerifier<C> {
+    version: SecretsVersion,
     known: KeysAndRevocations,
     accepted: Mutex<Accepted<C>>,
 }
 
 /// The accepted tokens, by their SHA-256, each with the time of its last use.
 struct Accepted<C> {
-    tokens: HashMap<[u8; 32], (Validated<C>, OffsetDateTime)>,
+    tokens: HashMap<[u8; 32], (ValidatedToken<C>, OffsetDateTime)>,
     /// When unused tokens were last dropped.
     swept: OffsetDateTime,
 }
@@ -41,7 +41,7 @@ impl<C> Default for Accepted<C> {
 }
 
 impl<C> Accepted<C> {
-    fn insert(&mut self, digest: [u8; 32], valid: Validated<C>, now: OffsetDateTime) {
+    fn insert(&mut self, digest: [u8; 32], valid: ValidatedToken<C>, now: OffsetDateTime) {
         if (now - self.swept).abs() > UNUSED {
             self.tokens.retain(|_, (_, used)| now - *used <= UNUSED);
             self.swept = now;
@@ -53,7 +53,7 @@ impl<C> Accepted<C> {
     }
 }
 
-impl<C: Claims + Clone> Verifier<C> {
+impl<C: TokenClaims + Clone> TokenVerifier<C> {
     pub fn known(&self) -> &KeysAndRevocations {
         &self.known
     }
@@ -62,7 +62,7 @@ impl<C: Claims + Clone> Verifier<C> {
     ///
     /// # Errors
     /// Fails as [`validate`] does.
-    pub fn validate(&self, token: &str, now: OffsetDateTime) -> Result<Validated<C>, Error> {
+    pub fn validate(&self, token: &str, now: OffsetDateTime) -> Result<ValidatedToken<C>, Error> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         if let Some((valid, used)) = self
             .accepted
@@ -82,7 +82,7 @@ impl<C: Claims + Clone> Verifier<C> {
 
 /// The version of a group of secrets in the store. It changes whenever one of these secrets changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct SecretsVersion {
     /// Identifies the store's sequence of revisions (its "history"). Revision numbers can be compared only within one history.
     pub history: u128,
     /// For each secret, the revision of its last change. A new or changed secret always gets a new revision.
@@ -90,17 +90,17 @@ pub struct Version {
 }
 
 /// The verifier for each group of secrets, kept until one of those secrets changes.
-pub struct Verifiers<C>(Mutex<HashMap<String, Arc<Verifier<C>>>>);
+pub struct VerifierCache<C>(Mutex<HashMap<String, Arc<TokenVerifier<C>>>>);
 
-impl<C> Verifiers<C> {
+impl<C> VerifierCache<C> {
     /// Returns the verifier for the group of secrets called `name`. If no verifier is cached for `version`, calls `read` to load the
     /// secrets. Nothing is cached for a group without secrets, so an untrusted `name` cannot fill the cache.
-    pub fn of(&self, name: &str, version: Version, read: impl FnOnce() -> KeysAndRevocations) -> Arc<Verifier<C>> {
+    pub fn of(&self, name: &str, version: SecretsVersion, read: impl FnOnce() -> KeysAndRevocations) -> Arc<TokenVerifier<C>> {
         let mut all = self.0.lock();
         if let Some(verifier) = all.get(name).filter(|kept| kept.version == version) {
             return verifier.clone();
         }
-        let verifier = Arc::new(Verifier {
+        let verifier = Arc::new(TokenVerifier {
             version,
             known: read(),
             accepted: Mutex::default(),
@@ -114,21 +114,21 @@ impl<C> Verifiers<C> {
     }
 }
 
-impl<C> Default for Verifiers<C> {
+impl<C> Default for VerifierCache<C> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<C> fmt::Debug for Verifiers<C> {
+impl<C> fmt::Debug for VerifierCache<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Verifiers").finish_non_exhaustive()
+        f.debug_struct("VerifierCache").finish_non_exhaustive()
     }
 }
 
-impl<C> fmt::Debug for Verifier<C> {
+impl<C> fmt::Debug for TokenVerifier<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Verifier").finish_non_exhaustive()
+        f.debug_struct("TokenVerifier").finish_non_exhaustive()
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
         let mut accepted = Accepted::default();
         for pod in 0..=u8::MAX {
             let now = OffsetDateTime::UNIX_EPOCH + Duration::minutes(pod.into());
-            let valid = Validated {
+            let valid = ValidatedToken {
                 claims: (),
                 jti: String::new(),
                 key_id: String::new(),

@@ -16,10 +16,10 @@ use hyper::{HeaderMap, Method, StatusCode, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use time::OffsetDateTime;
-use ursa_client::{CONNECT, Change, Connection, RESPONSE_TIMEOUT, request};
+use ursa_client::{AdminChange, CONNECT, RESPONSE_TIMEOUT, RestConnection, request};
 use ursa_pki::token::{UserClaims, visible_fault};
 use ursa_runtime::{
-    address::{self, Server},
+    address::{self, ServerKind},
     text, tls,
 };
 
@@ -32,7 +32,7 @@ const TOKEN_ADVICE: &str = "an administrator's is in the file admin-user-token i
 
 /// Flags that choose the control plane and the credentials. Missing ones come from its configuration file, so on its own machine none are needed.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Access {
+pub struct AdminConnectionArgs {
     /// The control plane's configuration file.
     #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
     pub config: Option<PathBuf>,
@@ -48,19 +48,19 @@ pub struct Access {
 }
 
 /// A client of one control plane.
-pub struct Admin {
+pub struct AdminApiClient {
     address: String,
     tls: Arc<ClientConfig>,
     token: String,
     token_file: PathBuf,
 }
 
-impl Access {
+impl AdminConnectionArgs {
     /// Creates the client from the flags and the configuration file.
     ///
     /// # Errors
     /// Fails if a file cannot be read or the configuration is invalid.
-    pub fn open<C: NodeConfig>(&self) -> Result<Admin> {
+    pub fn open<C: NodeConfig>(&self) -> Result<AdminApiClient> {
         let config = C::read(self.config.as_deref(), None, false)?;
         let address = match &self.address {
             Some(address) => address::parse(address).map_err(|why| anyhow::anyhow!("--address: {address:?} {why}"))?,
@@ -71,7 +71,7 @@ impl Access {
         let ca = tls::read_pem(&ca_file).with_context(|| unreadable(&ca_file, "--ca-file"))?;
         let token_file = self.token_file.clone().unwrap_or_else(|| config.data_dir.join("admin-user-token"));
         let token = text::read(&token_file, MAX_FILE).with_context(|| unreadable(&token_file, "--token-file"))?;
-        Ok(Admin {
+        Ok(AdminApiClient {
             address,
             tls: tls::client_config(ca.as_bytes(), &["http/1.1"]).with_context(|| format!("{}", ca_file.display()))?,
             token: text::jwt(&token).map_err(|why| anyhow::anyhow!("token file {}: {why}; {TOKEN_ADVICE}", token_file.display()))?,
@@ -89,7 +89,7 @@ fn reachable(mut address: SocketAddr) -> String {
     address.to_string()
 }
 
-impl Admin {
+impl AdminApiClient {
     /// Sends one request. A response that is not JSON, such as a token, is returned as a string.
     ///
     /// # Errors
@@ -106,8 +106,8 @@ impl Admin {
     /// Sends the request for `change`, and returns the response body.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Admin::call`].
-    pub async fn change(&self, change: &Change) -> Result<Value> {
+    /// Fails in the same cases as [`AdminApiClient::call`].
+    pub async fn change(&self, change: &AdminChange) -> Result<Value> {
         let (method, path, body) = change.request();
         self.call(method, &path, body.as_ref()).await
     }
@@ -115,7 +115,7 @@ impl Admin {
     /// Streams a large response. On success it passes the headers to `begin`, and then each chunk to `take`.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Admin::call`], and also if `take` fails or the response is cut off or stalls.
+    /// Fails in the same cases as [`AdminApiClient::call`], and also if `take` fails or the response is cut off or stalls.
     pub async fn download(
         &self,
         path: &str,
@@ -137,8 +137,8 @@ impl Admin {
         Ok(())
     }
 
-    async fn connect(&self) -> Result<Connection, ursa_client::Error> {
-        Connection::open(&self.address, self.tls.clone(), CONNECT).await
+    async fn connect(&self) -> Result<RestConnection, ursa_client::Error> {
+        RestConnection::open(&self.address, self.tls.clone(), CONNECT).await
     }
 
     /// Turns an unsuccessful response into an error.
@@ -147,7 +147,7 @@ impl Admin {
         let text = |field: &str| value.get(field).and_then(Value::as_str).unwrap_or_default();
         match head.status {
             status if status.is_success() => Ok(()),
-            StatusCode::NOT_FOUND if text("title").is_empty() => bail!(Server::Api.is_not_at(&self.address)),
+            StatusCode::NOT_FOUND if text("title").is_empty() => bail!(ServerKind::Api.is_not_at(&self.address)),
             StatusCode::UNAUTHORIZED => {
                 let fault = visible_fault::<UserClaims>(&self.token, OffsetDateTime::now_utc());
                 let why = fault.map_or_else(
@@ -179,11 +179,11 @@ mod tests {
             id: 1,
             cluster: None,
             api: crate::config::everywhere(5682),
-            tls: crate::config::Tls::default(),
-            encryption: crate::config::Encryption::default(),
+            tls: crate::config::ServerTlsConfig::default(),
+            encryption: crate::config::EncryptionConfig::default(),
         };
         assert_eq!(node.ca_file(), Path::new("/data/tls/ca.crt"));
-        node.cluster = Some(crate::config::Cluster {
+        node.cluster = Some(crate::config::ClusterSettings {
             ca_file: "/cluster/ca.crt".into(),
             ..Default::default()
         });

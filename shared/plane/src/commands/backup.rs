@@ -17,11 +17,11 @@ use hyper::HeaderMap;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use ursa_model::Timestamp;
-use ursa_pki::age::{Identity, Recipient};
+use ursa_pki::age::{AgeIdentity, AgeRecipient};
 use ursa_runtime::{fs, text};
-use ursa_store::backup::{Backup, Head};
+use ursa_store::backup::{BackupHeader, BackupReader};
 
-use super::{NodeConfig, admin::Access};
+use super::{NodeConfig, admin::AdminConnectionArgs};
 use crate::owner::Owner;
 
 /// Maximum size of a key file: a few hundred keys.
@@ -31,7 +31,7 @@ const STEP: u64 = 16 * 1024 * 1024;
 
 /// Flags of the command `backup`.
 #[derive(clap::Args)]
-pub struct Args {
+pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
@@ -67,7 +67,7 @@ struct CreateArgs {
     #[arg(long, value_name = "N", requires = "out_dir", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     #[command(flatten)]
-    access: Access,
+    access: AdminConnectionArgs,
 }
 
 #[derive(clap::Args)]
@@ -92,7 +92,7 @@ struct Inspect {
 /// # Errors
 /// Fails if the control plane is unreachable or refuses, if a file cannot be written, or if a file is not a backup. The message
 /// says what to do.
-pub fn run<C: NodeConfig>(args: &Args) -> LocalBoxFuture<'_, Result<()>> {
+pub fn run<C: NodeConfig>(args: &BackupArgs) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match &args.command {
             None => args.take.run::<C>().await,
@@ -107,7 +107,7 @@ impl Keys {
         if self.out.symlink_metadata().is_ok() {
             bail!("{} exists already and is left alone: name another file", self.out.display());
         }
-        let identity = Identity::generate()?;
+        let identity = AgeIdentity::generate()?;
         let text = format!("# public key: {}\n{}\n", identity.recipient(), identity.secret_text());
         fs::write_atomic(&self.out, text.as_bytes(), fs::PRIVATE).with_context(|| format!("cannot write {}", self.out.display()))?;
         println!("{}", identity.recipient());
@@ -120,20 +120,20 @@ impl Keys {
 }
 
 /// Reads the age identities in a file.
-pub(crate) fn identities(path: &Path) -> Result<Vec<Identity>> {
+pub(crate) fn identities(path: &Path) -> Result<Vec<AgeIdentity>> {
     let text = text::read(path, MAX_KEYS).with_context(|| format!("cannot read {}", path.display()))?;
-    Identity::read_all(&text).with_context(|| format!("{}", path.display()))
+    AgeIdentity::read_all(&text).with_context(|| format!("{}", path.display()))
 }
 
 /// Opens a backup for reading.
-pub(crate) fn open(file: &Path, identity: &Path) -> Result<Backup<BufReader<File>>> {
+pub(crate) fn open(file: &Path, identity: &Path) -> Result<BackupReader<BufReader<File>>> {
     let identities = identities(identity)?;
     let opened = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-    Backup::open(&identities, BufReader::with_capacity(1 << 20, opened)).with_context(|| format!("{}", file.display()))
+    BackupReader::open(&identities, BufReader::with_capacity(1 << 20, opened)).with_context(|| format!("{}", file.display()))
 }
 
 /// Formats a backup's header for printing.
-pub(crate) fn shown(head: &Head) -> String {
+pub(crate) fn shown(head: &BackupHeader) -> String {
     let kinds: Vec<String> = head.kinds.iter().map(|(kind, count)| format!("  {count} {kind}\n")).collect();
     let origin = head.origin.as_ref().map(|origin| {
         format!(
@@ -181,7 +181,7 @@ impl Inspect {
 }
 
 impl CreateArgs {
-    fn recipients(&self, program: &str) -> Result<Vec<Recipient>> {
+    fn recipients(&self, program: &str) -> Result<Vec<AgeRecipient>> {
         let mut texts = self.recipients.clone();
         if let Some(path) = &self.recipient_file {
             let text = text::read(path, MAX_KEYS).with_context(|| format!("cannot read {}", path.display()))?;
@@ -192,7 +192,7 @@ impl CreateArgs {
             texts.extend(lines.map(str::to_owned));
         }
         let parsed = texts.iter().map(|text| text.parse());
-        let recipients: Vec<Recipient> = parsed.collect::<Result<_, _>>()?;
+        let recipients: Vec<AgeRecipient> = parsed.collect::<Result<_, _>>()?;
         if recipients.is_empty() {
             bail!(
                 "--recipient or --recipient-file is needed: a backup holds every Secret and is always encrypted; `{program} backup keys` makes a key"

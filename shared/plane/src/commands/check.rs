@@ -3,20 +3,20 @@
 use std::{fs::File, net::SocketAddr, path::Path};
 
 use anyhow::{Context, Result};
-use ursa_rest::oidc::Provider;
+use ursa_rest::oidc::OidcVerifier;
 use ursa_runtime::{
-    config::Problems,
+    config::ConfigProblems,
     tls::{self, ServerTls},
 };
 
 use super::NodeSettings;
-use crate::{cluster, config::Login};
+use crate::{cluster, config::AuthConfig};
 
 /// Reads the files of the settings that both control planes have. `own` has the results for the program's other files.
 ///
 /// # Errors
 /// A file would stop the start. The error names all such files.
-pub fn run(node: &NodeSettings, login: &Login, own: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+pub fn run(node: &NodeSettings, login: &AuthConfig, own: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let shared = [
         node.owner().check(&node.data_dir).map(drop),
         server_certificate(node),
@@ -25,12 +25,12 @@ pub fn run(node: &NodeSettings, login: &Login, own: impl IntoIterator<Item = Res
         login
             .oidc
             .clone()
-            .map(Provider::new)
+            .map(OidcVerifier::new)
             .transpose()
             .map(drop)
             .context("login.oidc.ca_file"),
     ];
-    let mut problems = Problems::new();
+    let mut problems = ConfigProblems::new();
     for error in shared.into_iter().chain(own).filter_map(Result::err) {
         problems.check(false, || format!("{error:#}"));
     }

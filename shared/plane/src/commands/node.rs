@@ -14,7 +14,7 @@ use ursa_store::{ClusterConfig, StoreConfig};
 
 use crate::{
     cluster::node_tls,
-    config::{Cluster, Encryption, Tls},
+    config::{ClusterSettings, EncryptionConfig, ServerTlsConfig},
     owner::Owner,
 };
 
@@ -42,10 +42,10 @@ pub struct NodeSettings {
     pub zone: Option<String>,
     pub data_dir: PathBuf,
     pub id: u64,
-    pub cluster: Option<Cluster>,
+    pub cluster: Option<ClusterSettings>,
     pub api: SocketAddr,
-    pub tls: Tls,
-    pub encryption: Encryption,
+    pub tls: ServerTlsConfig,
+    pub encryption: EncryptionConfig,
 }
 
 impl NodeSettings {

@@ -8,7 +8,7 @@ use ursa_model::Timestamp;
 use ursa_runtime::tls::ServerCa;
 use ursa_store::{
     backup::restore,
-    disk::{Disk, RealDisk},
+    disk::{FileSystem, RealDisk},
 };
 
 use super::{NodeConfig, backup};
@@ -16,7 +16,7 @@ use crate::owner::Owner;
 
 /// Flags of the command `restore`.
 #[derive(clap::Args)]
-pub struct Args {
+pub struct RestoreArgs {
     /// The backup file.
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
@@ -36,11 +36,11 @@ pub struct Args {
 /// # Errors
 /// Fails if the backup is incomplete, encrypted to other recipients or of another control plane, or if the data folder is not empty.
 /// Nothing was written in that case, and the message says what to do.
-pub fn run<C: NodeConfig>(args: &Args) -> BoxFuture<'_, Result<()>> {
+pub fn run<C: NodeConfig>(args: &RestoreArgs) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let node = C::read(args.config.as_deref(), args.data_dir.as_deref(), true)?;
         let (store, dir, tls) = (node.store_config()?, node.data_dir.display(), node.data_dir.join("tls"));
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let disk: Arc<dyn FileSystem> = Arc::new(RealDisk);
         node.require_own_folder()?;
         restore::is_possible(&store, &*disk)?;
         let from = backup::open(&args.from, &args.identity)?;

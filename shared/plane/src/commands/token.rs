@@ -8,17 +8,17 @@ use futures::future::BoxFuture;
 use time::OffsetDateTime;
 use ursa_backend::{ADMIN, keys};
 use ursa_model::{Kind, duration::GoDuration};
-use ursa_pki::token::{self, Family, UserClaims};
+use ursa_pki::token::{self, TokenSecretFamily, UserClaims};
 use ursa_store::{
     backup::recover,
-    disk::{Disk, RealDisk},
+    disk::{FileSystem, RealDisk},
 };
 
 use super::NodeConfig;
 
 /// Subcommands of the command `token`.
 #[derive(Subcommand)]
-pub enum Command {
+pub enum AdminTokenCommand {
     /// Print a new administrator's token. It reads the signing key from the data folder, whether or not the node is running.
     Admin {
         /// The user's name, for the audit log.
@@ -45,20 +45,20 @@ fn life(text: &str) -> Result<Duration> {
 ///
 /// # Errors
 /// Fails if the data folder cannot be read, or has no usable signing key.
-pub fn run<C: NodeConfig>(command: &Command) -> BoxFuture<'_, Result<()>> {
+pub fn run<C: NodeConfig>(command: &AdminTokenCommand) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
-        let Command::Admin {
+        let AdminTokenCommand::Admin {
             name,
             valid_for,
             config,
             data_dir,
         } = command;
         let node = C::read(config.as_deref(), data_dir.as_deref(), true)?;
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let disk: Arc<dyn FileSystem> = Arc::new(RealDisk);
         let view = recover::peek(&node.store_config()?, &disk).await;
         let view = view.with_context(|| format!("cannot read {}; if the node is running, try again", node.data_dir.display()))?;
         let secrets: Vec<_> = view.list(Kind::GlobalSecret).cloned().collect();
-        let signer = Family::user().signing_key(keys::named(&secrets));
+        let signer = TokenSecretFamily::user().signing_key(keys::named(&secrets));
         let (key_id, key) = signer.context("cannot sign a token; a node makes a missing key when it starts")?;
         let claims = UserClaims {
             name: name.clone(),

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use ursa_runtime::{
-    config::{Problems, Secret},
+    config::{ConfigProblems, RedactedValue},
     text,
 };
-use ursa_store::Kek;
+use ursa_store::KeyEncryptionKey;
 
 /// Maximum size of a key file, with room for comments and white space.
 const MAX_FILE: u64 = 4096;
@@ -17,7 +17,7 @@ const MAX_FILE: u64 = 4096;
 /// random bytes as base64 or hexadecimal digits (`openssl rand -base64 32`). Every node may have a different one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Encryption {
+pub struct EncryptionConfig {
     /// Whether to encrypt. Turning it on encrypts an existing folder. It cannot be turned off for an encrypted folder.
     /// Default true.
     pub enabled: bool,
@@ -27,14 +27,14 @@ pub struct Encryption {
     pub key_file: Option<PathBuf>,
     /// The key-encryption key itself, instead of a file. It is meant to be set through `URSA_ENCRYPTION__KEY`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub key: Option<Secret<String>>,
+    pub key: Option<RedactedValue<String>>,
     /// Files with earlier key-encryption keys. At startup, the node wraps the data keys again with the current key-encryption key. The
     /// files can be deleted after that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub previous_key_files: Vec<PathBuf>,
 }
 
-impl Default for Encryption {
+impl Default for EncryptionConfig {
     fn default() -> Self {
         Self {
             enabled: true,
@@ -45,8 +45,8 @@ impl Default for Encryption {
     }
 }
 
-impl Encryption {
-    pub fn validate(&self, problems: &mut Problems) {
+impl EncryptionConfig {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.key_file.is_none() || self.key.is_none(), || {
             "encryption.key_file and encryption.key are two ways to give one key: take one".into()
         });
@@ -61,7 +61,7 @@ impl Encryption {
     ///
     /// # Errors
     /// A file cannot be read, or holds no key.
-    pub(crate) fn open(&self) -> Result<Option<ursa_store::Encryption>> {
+    pub(crate) fn open(&self) -> Result<Option<ursa_store::EncryptionSettings>> {
         if !self.enabled {
             return Ok(None);
         }
@@ -74,14 +74,14 @@ impl Encryption {
             .previous_key_files
             .iter()
             .map(|file| read(file, "encryption.previous_key_files"));
-        Ok(Some(ursa_store::Encryption {
+        Ok(Some(ursa_store::EncryptionSettings {
             kek,
             previous: previous.collect::<Result<_>>()?,
         }))
     }
 }
 
-fn read(file: &Path, setting: &str) -> Result<Kek> {
+fn read(file: &Path, setting: &str) -> Result<KeyEncryptionKey> {
     let text = text::read(file, MAX_FILE).with_context(|| {
         format!(
             "{setting}: cannot read {}; without the key nothing here can be decrypted, and none is made in its place",
@@ -92,8 +92,8 @@ fn read(file: &Path, setting: &str) -> Result<Kek> {
 }
 
 /// Finds the key in the text of a file, between white space and comments.
-fn parse(text: &str) -> Result<Kek, ursa_store::seal::BadKek> {
-    Kek::parse(&text::token(text).unwrap_or_default())
+fn parse(text: &str) -> Result<KeyEncryptionKey, ursa_store::seal::InvalidKek> {
+    KeyEncryptionKey::parse(&text::token(text).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -102,8 +102,8 @@ mod tests {
 
     const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
-    fn problems(encryption: &Encryption) -> String {
-        let mut problems = Problems::new();
+    fn problems(encryption: &EncryptionConfig) -> String {
+        let mut problems = ConfigProblems::new();
         encryption.validate(&mut problems);
         problems.into_result().err().map(|e| e.to_string()).unwrap_or_default()
     }
@@ -113,21 +113,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         std::fs::write(&file, format!("\u{feff}# of node 1\r\n\"{KEY}\"\r\n")).unwrap();
-        let by_file = Encryption {
+        let by_file = EncryptionConfig {
             key_file: Some(file.clone()),
-            ..Encryption::default()
+            ..EncryptionConfig::default()
         };
-        let by_text = Encryption {
-            key: Some(Secret::new(KEY.to_owned())),
+        let by_text = EncryptionConfig {
+            key: Some(RedactedValue::new(KEY.to_owned())),
             previous_key_files: vec![file.clone()],
-            ..Encryption::default()
+            ..EncryptionConfig::default()
         };
-        assert_eq!(problems(&by_file) + &problems(&by_text) + &problems(&Encryption::default()), "");
-        let kek = |encryption: &Encryption| encryption.open().unwrap().unwrap().kek.map(|kek| kek.id().to_owned());
+        assert_eq!(
+            problems(&by_file) + &problems(&by_text) + &problems(&EncryptionConfig::default()),
+            ""
+        );
+        let kek = |encryption: &EncryptionConfig| encryption.open().unwrap().unwrap().kek.map(|kek| kek.id().to_owned());
         assert_eq!(kek(&by_file), kek(&by_text));
-        assert_eq!(kek(&Encryption::default()), None);
+        assert_eq!(kek(&EncryptionConfig::default()), None);
         assert!(!format!("{by_text:?} {}", serde_json::to_string(&by_text).unwrap()).contains(KEY));
-        let off = Encryption {
+        let off = EncryptionConfig {
             enabled: false,
             ..by_file.clone()
         };
@@ -139,10 +142,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         std::fs::write(&file, "correct horse battery staple").unwrap();
-        let with = |key_file: Option<PathBuf>, key: Option<&str>| Encryption {
+        let with = |key_file: Option<PathBuf>, key: Option<&str>| EncryptionConfig {
             key_file,
-            key: key.map(|key| Secret::new(key.to_owned())),
-            ..Encryption::default()
+            key: key.map(|key| RedactedValue::new(key.to_owned())),
+            ..EncryptionConfig::default()
         };
         assert!(problems(&with(Some(file.clone()), Some(KEY))).contains("take one"));
         let text = problems(&with(None, Some("letmein")));

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use ursa_runtime::config::Problems;
-use ursa_store::local::events::Retention;
+use ursa_runtime::config::ConfigProblems;
+use ursa_store::local::events::EventRetention;
 
 /// Minimum of `max_bytes`. It is enough for a few thousand events.
 const LEAST: u64 = 1 << 20;
@@ -12,7 +12,7 @@ const LEAST: u64 = 1 << 20;
 /// The events that this node keeps for `GET /events`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Events {
+pub struct EventsConfig {
     /// Events older than this are dropped. With `0s`, events are dropped only when they exceed the size limit. Default 7days.
     #[serde(with = "humantime_serde")]
     pub max_age: Duration,
@@ -21,7 +21,7 @@ pub struct Events {
     pub max_bytes: u64,
 }
 
-impl Default for Events {
+impl Default for EventsConfig {
     fn default() -> Self {
         Self {
             max_age: Duration::from_secs(7 * 24 * 3600),
@@ -30,16 +30,16 @@ impl Default for Events {
     }
 }
 
-impl Events {
-    pub fn validate(&self, problems: &mut Problems) {
+impl EventsConfig {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.max_bytes == 0 || self.max_bytes >= LEAST, || {
             format!("events.max_bytes must be {LEAST} or more, or 0 to keep no events")
         });
     }
 
     /// The retention of events, or `None` if no events are kept.
-    pub(crate) fn keep(&self) -> Option<Retention> {
-        (self.max_bytes > 0).then_some(Retention {
+    pub(crate) fn keep(&self) -> Option<EventRetention> {
+        (self.max_bytes > 0).then_some(EventRetention {
             max_age: Some(self.max_age).filter(|age| !age.is_zero()),
             max_bytes: self.max_bytes,
         })
@@ -52,19 +52,19 @@ mod tests {
 
     #[test]
     fn zero_disables_an_event_retention_limit() {
-        let events = |max_age, max_bytes| Events {
+        let events = |max_age, max_bytes| EventsConfig {
             max_age: Duration::from_secs(max_age),
             max_bytes,
         };
-        let problems = |events: &Events| {
-            let mut problems = Problems::new();
+        let problems = |events: &EventsConfig| {
+            let mut problems = ConfigProblems::new();
             events.validate(&mut problems);
             problems.into_result().err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!(events(5, 0).keep(), None);
         assert_eq!(events(0, LEAST).keep().unwrap().max_age, None);
         assert_eq!(events(5, LEAST).keep().unwrap().max_age, Some(Duration::from_secs(5)));
-        assert_eq!([events(0, 0), Events::default()].map(|events| problems(&events)), ["", ""]);
+        assert_eq!([events(0, 0), EventsConfig::default()].map(|events| problems(&events)), ["", ""]);
         assert!(problems(&events(5, 1000)).contains("events.max_bytes must be 1048576 or more, or 0"));
     }
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use ursa_runtime::config::Problems;
-use ursa_state::{MAX_REVISIONS, Retention};
+use ursa_runtime::config::ConfigProblems;
+use ursa_state::{HistoryRetention, MAX_REVISIONS};
 
 /// How many old revisions the store keeps for reads and rollbacks. Only the Raft leader's configuration applies, so set the same values on
 /// all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct History {
+pub struct HistoryConfig {
     /// The number of revisions to keep, from 100 to 1,000,000. Compaction may lag by up to 1 % of this number. Default 100,000.
     ///
     /// With policies of 0.5 KiB, the default takes about 10 MiB in memory and in each snapshot, plus 30 MiB for the newest 10,000 revisions.
@@ -21,7 +21,7 @@ pub struct History {
     pub max_age: Duration,
 }
 
-impl Default for History {
+impl Default for HistoryConfig {
     fn default() -> Self {
         Self {
             max_revisions: 100_000,
@@ -30,8 +30,8 @@ impl Default for History {
     }
 }
 
-impl History {
-    pub fn validate(&self, problems: &mut Problems) {
+impl HistoryConfig {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check((100..=MAX_REVISIONS).contains(&self.max_revisions), || {
             format!("history.max_revisions must be 100 to {MAX_REVISIONS}")
         });
@@ -40,8 +40,8 @@ impl History {
         });
     }
 
-    pub(crate) fn retention(&self) -> Retention {
-        Retention {
+    pub(crate) fn retention(&self) -> HistoryRetention {
+        HistoryRetention {
             revisions: self.max_revisions,
             age: self.max_age,
         }

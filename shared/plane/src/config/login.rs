@@ -1,21 +1,21 @@
 //! Configuration of authentication for the REST API.
 
 use serde::{Deserialize, Serialize};
-use ursa_rest::oidc::Settings;
-use ursa_runtime::config::Problems;
+use ursa_rest::oidc::OidcSettings;
+use ursa_runtime::config::ConfigProblems;
 
 /// How users authenticate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Login {
+pub struct AuthConfig {
     /// Whether most things can be read without a token, as with Kuma. With `false`, reading needs a valid token. Default true.
     pub anonymous_reads: bool,
     /// The OIDC provider whose tokens are accepted in addition to this control plane's own. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub oidc: Option<Settings>,
+    pub oidc: Option<OidcSettings>,
 }
 
-impl Default for Login {
+impl Default for AuthConfig {
     fn default() -> Self {
         Self {
             anonymous_reads: true,
@@ -24,8 +24,8 @@ impl Default for Login {
     }
 }
 
-impl Login {
-    pub fn validate(&self, problems: &mut Problems) {
+impl AuthConfig {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         let Some(oidc) = &self.oidc else { return };
         problems.check(oidc.issuer_url.starts_with("https://"), || {
             format!("login.oidc.issuer_url must begin with https://, not {:?}", oidc.issuer_url)
@@ -47,21 +47,21 @@ mod tests {
     #[test]
     fn invalid_oidc_settings_are_reported_by_field() {
         let found = |oidc| {
-            let login = Login {
+            let login = AuthConfig {
                 oidc: Some(oidc),
-                ..Login::default()
+                ..AuthConfig::default()
             };
-            let mut problems = Problems::new();
+            let mut problems = ConfigProblems::new();
             login.validate(&mut problems);
             problems.into_result().err().map(|error| error.to_string()).unwrap_or_default()
         };
-        let good = Settings {
+        let good = OidcSettings {
             issuer_url: "https://login.example.com".into(),
             client_id: "ursa".into(),
-            ..Settings::default()
+            ..OidcSettings::default()
         };
         assert_eq!(found(good.clone()), "");
-        let plain = found(Settings {
+        let plain = found(OidcSettings {
             issuer_url: "http://login.example.com".into(),
             client_id: String::new(),
             ..good

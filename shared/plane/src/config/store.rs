@@ -1,7 +1,7 @@
 //! Limits of the store: total size, entries between snapshots, size of a log file.
 
 use serde::{Deserialize, Serialize};
-use ursa_runtime::config::Problems;
+use ursa_runtime::config::ConfigProblems;
 
 /// Minimum of `max_bytes`. It is a little more than the default resources of an empty control plane need.
 const LEAST: u64 = 1 << 20;
@@ -14,7 +14,7 @@ const LEAST_SEGMENT: u64 = 64 << 10;
 /// Limits of the store. Set the same values on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Store {
+pub struct StoreLimits {
     /// Maximum total size of the resources in bytes, as JSON and without history. A write that would exceed it is refused with 507; deletes and
     /// writes that shrink the store are allowed. At least 1 MiB. Default 2 GiB; memory holds a few times as much.
     pub max_bytes: u64,
@@ -25,7 +25,7 @@ pub struct Store {
     pub segment_bytes: u64,
 }
 
-impl Default for Store {
+impl Default for StoreLimits {
     fn default() -> Self {
         Self {
             max_bytes: 2 << 30,
@@ -35,8 +35,8 @@ impl Default for Store {
     }
 }
 
-impl Store {
-    pub fn validate(&self, problems: &mut Problems) {
+impl StoreLimits {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         let mut least = |name: &str, value: u64, least: u64| {
             problems.check(value >= least, || format!("store.{name} must be {least} or more"));
         };

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use ursa_runtime::config::Problems;
+use ursa_runtime::config::ConfigProblems;
 use ursa_store::StoreConfig;
 
-use super::Cluster;
+use super::ClusterSettings;
 
 /// Allowed range of the Raft heartbeat interval. A busy machine cannot send heartbeats more often than the minimum. Above the maximum,
 /// replacing a lost leader takes so long that it causes an outage.
@@ -54,8 +54,8 @@ impl Timing {
 }
 
 /// Validates the heartbeat and election timeouts, and adds each problem with advice.
-pub(super) fn check(cluster: &Cluster, problems: &mut Problems) {
-    let Cluster {
+pub(super) fn check(cluster: &ClusterSettings, problems: &mut ConfigProblems) {
+    let ClusterSettings {
         heartbeat,
         election_timeout_min: min,
         election_timeout_max: max,
@@ -88,13 +88,13 @@ pub(super) fn check(cluster: &Cluster, problems: &mut Problems) {
 }
 
 /// Whether the heartbeat and both election timeouts have their defaults. Only then does the store adapt them to the round-trip times.
-fn has_default_timings(cluster: &Cluster) -> bool {
-    let periods = |cluster: &Cluster| (cluster.heartbeat, cluster.election_timeout_min, cluster.election_timeout_max);
-    periods(cluster) == periods(&Cluster::default())
+fn has_default_timings(cluster: &ClusterSettings) -> bool {
+    let periods = |cluster: &ClusterSettings| (cluster.heartbeat, cluster.election_timeout_min, cluster.election_timeout_max);
+    periods(cluster) == periods(&ClusterSettings::default())
 }
 
 /// Copies the timings into the store's configuration. Also raises the read and write timeouts so that they outlast a fail-over.
-pub(crate) fn apply(cluster: &Cluster, store: &mut StoreConfig) {
+pub(crate) fn apply(cluster: &ClusterSettings, store: &mut StoreConfig) {
     store.timings.heartbeat = cluster.heartbeat;
     store.timings.election_min = cluster.election_timeout_min;
     store.timings.election_max = cluster.election_timeout_max;
@@ -110,25 +110,25 @@ mod tests {
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
-    fn with(heartbeat: u64, min: u64, max: u64) -> Cluster {
-        Cluster {
+    fn with(heartbeat: u64, min: u64, max: u64) -> ClusterSettings {
+        ClusterSettings {
             heartbeat: MS(heartbeat),
             election_timeout_min: MS(min),
             election_timeout_max: MS(max),
-            ..Cluster::default()
+            ..ClusterSettings::default()
         }
     }
 
     fn problems(heartbeat: u64, min: u64, max: u64) -> String {
-        let mut problems = Problems::new();
+        let mut problems = ConfigProblems::new();
         check(&with(heartbeat, min, max), &mut problems);
         problems.into_result().err().map(|e| e.to_string()).unwrap_or_default()
     }
 
     #[test]
     fn invalid_timings_are_rejected_with_a_suggested_value() {
-        let default = Cluster::default();
-        let mut none = Problems::new();
+        let default = ClusterSettings::default();
+        let mut none = ConfigProblems::new();
         check(&default, &mut none);
         assert!(none.into_result().is_ok());
         // Valid timings: those for a round trip of 150 ms, the smallest allowed, and the largest allowed.
@@ -149,13 +149,13 @@ mod tests {
 
     #[test]
     fn timings_and_derived_timeouts_reach_the_store_config() {
-        let of = |cluster: &Cluster| {
+        let of = |cluster: &ClusterSettings| {
             let mut store = StoreConfig::new("/nowhere", 1);
             apply(cluster, &mut store);
             store
         };
         let defaults = StoreConfig::new("/nowhere", 1);
-        let same = of(&Cluster::default());
+        let same = of(&ClusterSettings::default());
         assert_eq!(same.timings, defaults.timings, "the defaults are the store's");
         assert_eq!(
             (same.read_timeout, same.propose_timeout),

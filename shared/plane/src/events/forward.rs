@@ -7,7 +7,7 @@ use axum::Router;
 use futures::future::{BoxFuture, join_all};
 use tonic::{Request, Response, Status};
 use tracing::debug;
-use ursa_model::{Kind, Origin, ResourceKey, ZoneName, hash::hashed, labels};
+use ursa_model::{Kind, ResourceKey, ResourceOrigin, ZoneName, hash::hashed, labels};
 use ursa_proto::peer::{
     EventReports, EventsTold,
     events_client::EventsClient,
@@ -15,16 +15,16 @@ use ursa_proto::peer::{
 };
 use ursa_runtime::{CancellationToken, lease::within};
 use ursa_state::{
-    View,
-    events::{Filter, Recorder, Subject},
+    StoreView,
+    events::{EventFilter, EventRecorder, EventSubject},
 };
 use ursa_store::Store;
 use ursa_sync::{
-    client::EventsToGlobal,
-    events::{Listener, MAX_REPORTS, of_zone, to_global},
+    client::EventUploader,
+    events::{MAX_REPORTS, ZoneEventListener, of_zone, to_global},
 };
 
-use crate::group::NodeOf;
+use crate::group::PeerNodeIdFn;
 
 /// Timeout for forwarding events to another node. If it expires, that node does not get the events.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,8 +32,8 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs in a zone, and forwards the zone's new events to the global control plane until cancelled. Events that were recorded before this
 /// process started are skipped, because the previous process already sent them.
 pub(crate) fn run(
-    events: Arc<dyn ursa_backend::Events>,
-    mut global: EventsToGlobal,
+    events: Arc<dyn ursa_backend::EventSource>,
+    mut global: EventUploader,
     store: Store,
     zone: ZoneName,
     cancel: CancellationToken,
@@ -44,7 +44,7 @@ pub(crate) fn run(
         let telling = async {
             while newest.changed().await.is_ok() {
                 loop {
-                    let (found, reached) = match events.newer(Filter::default(), told, MAX_REPORTS).await {
+                    let (found, reached) = match events.newer(EventFilter::default(), told, MAX_REPORTS).await {
                         Ok(found) => found,
                         Err(error) => {
                             debug!(error = error.reason, "events are not forwarded to the global control plane");
@@ -72,15 +72,15 @@ pub(crate) fn run(
 
 /// Returns the name that a zone's resource has on the global control plane. If the resource does not exist, such as the Dataplane of a
 /// rejected proxy, it is assumed to originate in `zone`.
-fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
-    let Subject { kind, mesh, name } = subject;
+fn name_at_global(view: &StoreView, zone: &ZoneName, subject: &EventSubject) -> String {
+    let EventSubject { kind, mesh, name } = subject;
     let Some(kind) = kind.parse::<Kind>().ok().filter(|kind| kind.descriptor().hashed) else {
         return name.clone();
     };
     let resource = ResourceKey::new(kind, mesh, name).ok().and_then(|key| view.get(&key));
     let made_as = resource.map_or(name.as_str(), |resource| resource.display_name());
     let other_zone = resource.and_then(|resource| resource.zone()).filter(|own| *own != zone.as_str());
-    if other_zone.is_none() && resource.is_some_and(|resource| resource.origin() == Some(Origin::Global)) {
+    if other_zone.is_none() && resource.is_some_and(|resource| resource.origin() == Some(ResourceOrigin::Global)) {
         return made_as.to_owned();
     }
     let namespace = resource.and_then(|resource| resource.label(labels::K8S_NAMESPACE));
@@ -91,7 +91,7 @@ fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
 /// Records the events that zones send to the global control plane. The node that receives them forwards them to the other nodes.
 #[derive(Clone)]
 pub(crate) struct FromZones {
-    pub(crate) recorder: Recorder,
+    pub(crate) recorder: EventRecorder,
     pub(crate) store: Store,
 }
 
@@ -101,7 +101,7 @@ impl FromZones {
     }
 
     /// Builds the gRPC routes on which this node receives events from the other nodes.
-    pub(crate) fn routes(&self, node_of: NodeOf) -> Router {
+    pub(crate) fn routes(&self, node_of: PeerNodeIdFn) -> Router {
         let service = EventsServer::new(ForNodes {
             events: self.clone(),
             node_of,
@@ -110,8 +110,8 @@ impl FromZones {
     }
 }
 
-impl Listener for FromZones {
-    fn record(&self, report: ursa_state::events::Report) {
+impl ZoneEventListener for FromZones {
+    fn record(&self, report: ursa_state::events::NewEvent) {
         self.recorder.record(report);
     }
 
@@ -134,7 +134,7 @@ impl Listener for FromZones {
 
 struct ForNodes {
     events: FromZones,
-    node_of: NodeOf,
+    node_of: PeerNodeIdFn,
 }
 
 #[tonic::async_trait]
@@ -149,14 +149,14 @@ impl Service for ForNodes {
 #[cfg(test)]
 mod tests {
     use ursa_model::{Labels, Timestamp, ZoneName};
-    use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
     #[test]
     fn forwarded_event_subject_gets_its_name_at_the_global() {
         let put = |kind, name: &str, of: &[(&str, &str)]| {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key: ResourceKey::new(kind, "default", name).unwrap(),
                 labels: of
                     .iter()
@@ -165,7 +165,7 @@ mod tests {
                 spec: serde_json::json!({}),
                 status: None,
                 owner: None,
-                expect: Expect::Any,
+                expect: WritePrecondition::Any,
             })
         };
         let from_global = [(labels::ORIGIN, "global"), (labels::DISPLAY_NAME, "identity")];
@@ -178,15 +178,15 @@ mod tests {
             ),
             put(Kind::MeshIdentity, "own", &[(labels::ORIGIN, "zone")]),
         ];
-        let mut state = State::default();
+        let mut state = StoreState::default();
         assert_eq!(
             state
-                .apply(1, &Command::Change(Changeset::atomic(RequestId(1), Timestamp(1), ops)))
+                .apply(1, &StoreCommand::Change(Changeset::atomic(RequestId(1), Timestamp(1), ops)))
                 .rejected,
             None
         );
         let east: ZoneName = "east".parse().unwrap();
-        let name = |kind, name| name_at_global(state.view(), &east, &Subject::named(kind, "default", name));
+        let name = |kind, name| name_at_global(state.view(), &east, &EventSubject::named(kind, "default", name));
         assert_eq!(name(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"), "identity");
         assert_eq!(name(Kind::MeshIdentity, "own"), hashed("default", "own", &["east"]));
         assert_eq!(name(Kind::MeshService, "pay-x"), hashed("default", "pay", &["west"]));

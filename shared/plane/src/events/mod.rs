@@ -14,13 +14,13 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 use tracing::debug;
-use ursa_backend::Unavailable;
+use ursa_backend::StoreUnavailable;
 use ursa_runtime::{
     SharedRegistry,
-    error::Chain,
-    tasks::{OnExit, Tasks},
+    error::ErrorChain,
+    tasks::{OnExit, TaskGroup},
 };
-use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventFilter, EventReason, EventRecorder, EventSubject, NewEvent, StoredEvent};
 use ursa_store::{
     Store,
     local::{self, events::EventLog},
@@ -37,15 +37,15 @@ pub(crate) mod zones;
 pub(crate) struct EventReader {
     log: EventLog,
     /// Owns the tasks of clients that follow the events.
-    tasks: Tasks,
+    tasks: TaskGroup,
 }
 
-impl ursa_backend::Events for EventReader {
-    fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Unavailable>> {
+impl ursa_backend::EventSource for EventReader {
+    fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>> {
         Box::pin(async move { self.log.older(filter, than, limit).await.map_err(|error| unavailable(&error)) })
     }
 
-    fn newer(&self, filter: Filter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<Event>, u64), Unavailable>> {
+    fn newer(&self, filter: EventFilter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<StoredEvent>, u64), StoreUnavailable>> {
         Box::pin(async move { self.log.newer(filter, than, limit).await.map_err(|error| unavailable(&error)) })
     }
 
@@ -53,14 +53,14 @@ impl ursa_backend::Events for EventReader {
         self.log.newest()
     }
 
-    fn tasks(&self) -> &Tasks {
+    fn tasks(&self) -> &TaskGroup {
         &self.tasks
     }
 }
 
-fn unavailable(error: &local::Error) -> Unavailable {
-    debug!(error = %Chain(error), "the events cannot be read");
-    Unavailable {
+fn unavailable(error: &local::Error) -> StoreUnavailable {
+    debug!(error = %ErrorChain(error), "the events cannot be read");
+    StoreUnavailable {
         reason: "the events of this node cannot be read at the moment",
         leader: None,
     }
@@ -68,7 +68,7 @@ fn unavailable(error: &local::Error) -> Unavailable {
 
 /// Counts the reports that were recorded and those that were lost.
 #[derive(Debug)]
-struct Counts(Recorder);
+struct Counts(EventRecorder);
 
 impl Collector for Counts {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
@@ -87,19 +87,19 @@ impl Collector for Counts {
 /// The inputs for starting the event log: store, configuration, metrics registry and task groups.
 pub(crate) struct Parts<'a> {
     pub(crate) store: &'a Store,
-    pub(crate) config: &'a config::Events,
+    pub(crate) config: &'a config::EventsConfig,
     pub(crate) node: u64,
     pub(crate) zone: &'a str,
     pub(crate) registry: &'a SharedRegistry,
     /// Task group for the clients that stream events. At shutdown, these tasks stop together with those of other clients.
-    pub(crate) front: &'a Tasks,
+    pub(crate) front: &'a TaskGroup,
     /// Task group for the tasks that write events. At shutdown, these tasks stop last.
-    pub(crate) back: &'a Tasks,
+    pub(crate) back: &'a TaskGroup,
 }
 
 /// Starts recording events, if events are enabled in the configuration and the node has a local database.
-pub(crate) fn keep(parts: &Parts<'_>) -> (Recorder, Option<Arc<EventReader>>) {
-    let (recorder, reports) = Recorder::in_zone(parts.zone);
+pub(crate) fn keep(parts: &Parts<'_>) -> (EventRecorder, Option<Arc<EventReader>>) {
+    let (recorder, reports) = EventRecorder::in_zone(parts.zone);
     parts.registry.lock().register_collector(Box::new(Counts(recorder.clone())));
     let (Some(keep), Some(local)) = (parts.config.keep(), parts.store.local()) else {
         return (recorder, None);
@@ -110,7 +110,7 @@ pub(crate) fn keep(parts: &Parts<'_>) -> (Recorder, Option<Arc<EventReader>>) {
         .back
         .spawn("events", OnExit::Ignore, |cancel| writing.run(counted, reports, cancel));
     let started = format!("version {} was started", env!("CARGO_PKG_VERSION"));
-    recorder.record(Report::new(Reason::NodeStarted, Subject::node(parts.node), started));
+    recorder.record(NewEvent::new(EventReason::NodeStarted, EventSubject::node(parts.node), started));
     let (store, told, to) = (parts.store.clone(), log.clone(), recorder.clone());
     parts.back.spawn("events-of-resources", OnExit::Ignore, |cancel| {
         resources::watch(store, told, to, cancel)

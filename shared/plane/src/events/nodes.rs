@@ -4,14 +4,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::BoxFuture;
 use ursa_runtime::{CancellationToken, lease::Deadline};
-use ursa_state::events::{Reason, Recorder, Report, Subject};
-use ursa_store::{Peers, Store};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
+use ursa_store::{RaftPeers, Store};
 
 /// An event is reported after this long without a leader that has a majority. A normal change of leader takes less than a second.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Reports changes of the leader and the members, until cancelled.
-pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+pub(super) fn watch(store: Store, peers: RaftPeers, recorder: EventRecorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut leader, mut others) = (store.leader(), peers.watch_others());
         let mut members = others.borrow_and_update().clone();
@@ -31,7 +31,7 @@ pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: Canc
                     if is_lost {
                         leads = None;
                         let message = "this node knows no leader: writes wait, and fail if there is none soon";
-                        recorder.record(Report::new(Reason::LeaderLost, Subject::node(peers.node_id()), message));
+                        recorder.record(NewEvent::new(EventReason::LeaderLost, EventSubject::node(peers.node_id()), message));
                     }
                 }
                 changed = contact.changed(), if is_lost => {
@@ -51,7 +51,7 @@ pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: Canc
                         && leads.replace(node) != Some(node)
                     {
                         let message = format!("it leads since term {}", now.term);
-                        recorder.record(Report::new(Reason::LeaderElected, Subject::node(node), message));
+                        recorder.record(NewEvent::new(EventReason::LeaderElected, EventSubject::node(node), message));
                     }
                 }
                 changed = others.changed() => {
@@ -67,13 +67,13 @@ pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: Canc
     })
 }
 
-fn compare(before: &BTreeSet<u64>, now: &BTreeSet<u64>) -> Vec<Report> {
+fn compare(before: &BTreeSet<u64>, now: &BTreeSet<u64>) -> Vec<NewEvent> {
     let added = now
         .difference(before)
-        .map(|id| Report::new(Reason::MemberAdded, Subject::node(*id), "it joined the control plane"));
+        .map(|id| NewEvent::new(EventReason::MemberAdded, EventSubject::node(*id), "it joined the control plane"));
     let removed = before
         .difference(now)
-        .map(|id| Report::new(Reason::MemberRemoved, Subject::node(*id), "it left the control plane"));
+        .map(|id| NewEvent::new(EventReason::MemberRemoved, EventSubject::node(*id), "it left the control plane"));
     added.chain(removed).collect()
 }
 

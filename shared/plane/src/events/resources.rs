@@ -13,14 +13,14 @@ use ursa_model::{
     kind::{
         ca_rotation::CaRotation,
         mesh_identity::MeshIdentityStatus,
-        rollout::{Phase, RolloutStatus},
+        rollout::{RolloutPhase, RolloutStatus},
     },
 };
-use ursa_rollout::drain::{self, Drain};
+use ursa_rollout::drain::{self, ZoneDrain};
 use ursa_runtime::{CancellationToken, lease::Deadline};
 use ursa_state::{
-    Change, RevisionChanges,
-    events::{Reason, Recorder, Report, Subject},
+    ResourceChange, RevisionChanges,
+    events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 use ursa_store::{Store, local::events::EventLog};
 
@@ -36,7 +36,7 @@ const BURST: usize = 50;
 const OURS: &str = "ursa.io/";
 
 /// Reports the events of each new revision, until cancelled.
-pub(super) fn watch(store: Store, log: EventLog, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+pub(super) fn watch(store: Store, log: EventLog, recorder: EventRecorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut views, start) = (store.subscribe(), Timestamp::now());
         let (mut told, since) = match log.told().await {
@@ -68,8 +68,8 @@ pub(super) fn watch(store: Store, log: EventLog, recorder: Recorder, cancel: Can
 }
 
 /// Derives the events of one revision.
-fn reports(changes: &RevisionChanges) -> Vec<Report> {
-    let mut groups: BTreeMap<(Kind, &str), (Reason, Vec<&Change>)> = BTreeMap::new();
+fn reports(changes: &RevisionChanges) -> Vec<NewEvent> {
+    let mut groups: BTreeMap<(Kind, &str), (EventReason, Vec<&ResourceChange>)> = BTreeMap::new();
     for change in &changes.changes {
         if let Some(reason) = reason(change) {
             let group = groups.entry((change.key.kind(), reason.name()));
@@ -80,13 +80,15 @@ fn reports(changes: &RevisionChanges) -> Vec<Report> {
     for ((kind, _), (reason, group)) in groups {
         let did = verb(reason).unwrap_or_default();
         if group.len() < MANY {
-            let one = |change: &&Change| Report::new(reason, Subject::from(&change.key), format!("it was {did}")).in_zone(zone(change));
+            let one = |change: &&ResourceChange| {
+                NewEvent::new(reason, EventSubject::from(&change.key), format!("it was {did}")).in_zone(zone(change))
+            };
             found.extend(group.iter().map(one));
             continue;
         }
         let names: Vec<&str> = group.iter().take(NAMED).map(|change| change.key.name()).collect();
         let message = format!("{} were {did} at once, among them {}", group.len(), names.join(", "));
-        found.push(Report::new(reason, Subject::named(kind, "", ""), message));
+        found.push(NewEvent::new(reason, EventSubject::named(kind, "", ""), message));
     }
     found.extend(changes.changes.iter().filter_map(not_issued));
     found.extend(changes.changes.iter().filter_map(rollout_step));
@@ -99,19 +101,19 @@ fn reports(changes: &RevisionChanges) -> Vec<Report> {
 }
 
 /// Returns the word for the change of a resource, or `None` for any other reason.
-fn verb(reason: Reason) -> Option<&'static str> {
+fn verb(reason: EventReason) -> Option<&'static str> {
     match reason {
-        Reason::ResourceCreated => Some("created"),
-        Reason::ResourceChanged => Some("changed"),
-        Reason::ResourceRemoved => Some("removed"),
+        EventReason::ResourceCreated => Some("created"),
+        EventReason::ResourceChanged => Some("changed"),
+        EventReason::ResourceRemoved => Some("removed"),
         _ => None,
     }
 }
 
 /// Replaces each burst of changes with one report, which has the place, the time and the revision of the last change.
-fn merge_bursts(all: Vec<Report>) -> Vec<Report> {
+fn merge_bursts(all: Vec<NewEvent>) -> Vec<NewEvent> {
     let first = all.first().map_or(0, |report| report.at.0);
-    let burst_of = |report: &Report| {
+    let burst_of = |report: &NewEvent| {
         let did = verb(report.reason).filter(|_| !report.subject.name.is_empty())?;
         Some((report.at.0.saturating_sub(first) / 1000, report.subject.kind.clone(), did))
     };
@@ -120,7 +122,7 @@ fn merge_bursts(all: Vec<Report>) -> Vec<Report> {
         .filter_map(burst_of)
         .for_each(|burst| *sizes.entry(burst).or_default() += 1);
     let mut names: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    let merge = |mut report: Report| {
+    let merge = |mut report: NewEvent| {
         let sized = burst_of(&report).and_then(|burst| Some((*sizes.get(&burst)?, burst)));
         let Some((size, burst @ (_, _, did))) = sized.filter(|(size, _)| *size >= BURST) else {
             return Some(report);
@@ -138,21 +140,21 @@ fn merge_bursts(all: Vec<Report>) -> Vec<Report> {
     all.into_iter().filter_map(merge).collect()
 }
 
-fn zone(change: &Change) -> &str {
+fn zone(change: &ResourceChange) -> &str {
     let resource = change.after.as_ref().or(change.before.as_ref());
     resource.and_then(|resource| resource.zone()).unwrap_or_default()
 }
 
 /// Returns the event reason for a change. Returns `None` for read-only and internal kinds, and for Dataplanes, whose proxies have their own events.
-fn reason(change: &Change) -> Option<Reason> {
+fn reason(change: &ResourceChange) -> Option<EventReason> {
     let descriptor = change.key.kind().descriptor();
     if descriptor.internal || descriptor.read_only || change.key.kind() == Kind::Dataplane {
         return None;
     }
     match (&change.before, &change.after) {
-        (None, Some(_)) => Some(Reason::ResourceCreated),
-        (Some(_), None) => Some(Reason::ResourceRemoved),
-        (Some(before), Some(after)) if before.spec != after.spec || labels(before) != labels(after) => Some(Reason::ResourceChanged),
+        (None, Some(_)) => Some(EventReason::ResourceCreated),
+        (Some(_), None) => Some(EventReason::ResourceRemoved),
+        (Some(before), Some(after)) if before.spec != after.spec || labels(before) != labels(after) => Some(EventReason::ResourceChanged),
         _ => None,
     }
 }
@@ -164,7 +166,7 @@ fn labels(resource: &Resource) -> Labels {
 }
 
 /// Returns an event if the change gives a MeshIdentity a new reason, in its status, why it cannot issue certificates.
-fn not_issued(change: &Change) -> Option<Report> {
+fn not_issued(change: &ResourceChange) -> Option<NewEvent> {
     let why = |resource: &Resource| {
         let status: MeshIdentityStatus = resource.status().ok()?;
         let ready = status.conditions.into_iter().find(|condition| condition.kind == "Ready");
@@ -175,11 +177,11 @@ fn not_issued(change: &Change) -> Option<Report> {
     if change.before.as_ref().and_then(|before| why(before)).as_ref() == Some(&now) {
         return None;
     }
-    Some(Report::new(Reason::CertificateNotIssued, Subject::from(&change.key), now).in_zone(zone(change)))
+    Some(NewEvent::new(EventReason::CertificateNotIssued, EventSubject::from(&change.key), now).in_zone(zone(change)))
 }
 
 /// Returns an event if the change gives a Rollout a new status message.
-fn rollout_step(change: &Change) -> Option<Report> {
+fn rollout_step(change: &ResourceChange) -> Option<NewEvent> {
     let status = |resource: &Resource| Some((resource.create_revision, resource.status::<RolloutStatus>().ok()?));
     let (created, now) = status(change.after.as_ref().filter(|after| after.kind() == Kind::Rollout)?)?;
     let before = change.before.as_deref().and_then(status);
@@ -187,41 +189,41 @@ fn rollout_step(change: &Change) -> Option<Report> {
         return None;
     }
     let reason = match now.phase {
-        Phase::Running => Reason::RolloutProgressed,
-        Phase::Paused => Reason::RolloutPaused,
-        Phase::Succeeded => Reason::RolloutSucceeded,
-        Phase::TakenBack => Reason::RolloutTakenBack,
-        Phase::Aborted => Reason::RolloutAborted,
+        RolloutPhase::Running => EventReason::RolloutProgressed,
+        RolloutPhase::Paused => EventReason::RolloutPaused,
+        RolloutPhase::Succeeded => EventReason::RolloutSucceeded,
+        RolloutPhase::TakenBack => EventReason::RolloutTakenBack,
+        RolloutPhase::Aborted => EventReason::RolloutAborted,
     };
-    Some(Report::new(reason, Subject::from(&change.key), now.message))
+    Some(NewEvent::new(reason, EventSubject::from(&change.key), now.message))
 }
 
 /// Returns an event if the change is a step of a CaRotation.
-fn rotation_step(change: &Change) -> Option<Report> {
+fn rotation_step(change: &ResourceChange) -> Option<NewEvent> {
     let rotation: CaRotation = change
         .after
         .as_ref()
         .filter(|after| after.kind() == Kind::CaRotation)?
         .spec()
         .ok()?;
-    Some(Report::new(
-        Reason::CaRotationProgressed,
-        Subject::from(&change.key),
+    Some(NewEvent::new(
+        EventReason::CaRotationProgressed,
+        EventSubject::from(&change.key),
         rotation.describe(),
     ))
 }
 
 /// Returns an event if the change is a step of a zone's drain.
-fn drain_step(change: &Change) -> Option<Report> {
-    let Drain { zone, record, .. } = Drain::of(change.after.as_ref()?)?;
+fn drain_step(change: &ResourceChange) -> Option<NewEvent> {
+    let ZoneDrain { zone, record, .. } = ZoneDrain::of(change.after.as_ref()?)?;
     let reason = match record.phase {
-        drain::Phase::Draining | drain::Phase::Undraining => Reason::DrainProgressed,
-        drain::Phase::Drained => Reason::ZoneDrained,
-        drain::Phase::Undrained => Reason::ZoneUndrained,
-        drain::Phase::Paused => Reason::DrainPaused,
-        drain::Phase::RolledBack => Reason::DrainRolledBack,
+        drain::DrainPhase::Draining | drain::DrainPhase::Undraining => EventReason::DrainProgressed,
+        drain::DrainPhase::Drained => EventReason::ZoneDrained,
+        drain::DrainPhase::Undrained => EventReason::ZoneUndrained,
+        drain::DrainPhase::Paused => EventReason::DrainPaused,
+        drain::DrainPhase::RolledBack => EventReason::DrainRolledBack,
     };
-    Some(Report::new(reason, Subject::zone(&zone), record.message).in_zone(&zone))
+    Some(NewEvent::new(reason, EventSubject::zone(&zone), record.message).in_zone(&zone))
 }
 
 #[cfg(test)]
@@ -243,7 +245,7 @@ mod tests {
     }
 
     fn told(changes: Vec<(Option<Resource>, Option<Resource>)>) -> Vec<(&'static str, String, String)> {
-        let changes = changes.into_iter().map(|(before, after)| Change {
+        let changes = changes.into_iter().map(|(before, after)| ResourceChange {
             key: after.as_ref().or(before.as_ref()).unwrap().key.clone(),
             before: before.map(Arc::new),
             after: after.map(Arc::new),
@@ -301,11 +303,11 @@ mod tests {
 
     #[test]
     fn burst_of_changes_of_one_kind_is_merged_into_one_event() {
-        let at = |n: usize, step: u64, reason, kind| Report {
+        let at = |n: usize, step: u64, reason, kind| NewEvent {
             at: Timestamp(n as u64 * step),
-            ..Report::new(reason, Subject::named(kind, "default", &format!("r{n}")), "").at_revision(n as u64)
+            ..NewEvent::new(reason, EventSubject::named(kind, "default", &format!("r{n}")), "").at_revision(n as u64)
         };
-        let changes = |count, step| Vec::from_iter((0..count).map(|n| at(n, step, Reason::ResourceChanged, Kind::Secret)));
+        let changes = |count, step| Vec::from_iter((0..count).map(|n| at(n, step, EventReason::ResourceChanged, Kind::Secret)));
         assert_eq!(merge_bursts(changes(BURST - 1, 1)).len(), BURST - 1);
         assert_eq!(
             merge_bursts(changes(200, 100)).len(),
@@ -313,8 +315,8 @@ mod tests {
             "a restarted node finds changes of a long time"
         );
         let mut mixed = changes(BURST, 1);
-        mixed.insert(3, at(3, 1, Reason::ResourceRemoved, Kind::Secret));
-        mixed.insert(9, at(9, 1, Reason::ResourceChanged, Kind::MeshTimeout));
+        mixed.insert(3, at(3, 1, EventReason::ResourceRemoved, Kind::Secret));
+        mixed.insert(9, at(9, 1, EventReason::ResourceChanged, Kind::MeshTimeout));
         let merged = merge_bursts(mixed);
         assert_eq!(Vec::from_iter(merged.iter().map(|one| one.subject.name.as_str())), ["r3", "r9", ""]);
         assert_eq!(merged[2].message, "50 were changed within a second, among them r0, r1, r2, r3, r4");

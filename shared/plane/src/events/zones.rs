@@ -15,17 +15,17 @@ use tokio::sync::watch;
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp, ZoneName,
     kind::{
-        dataplane_insight::{DataplaneInsight, Mtls},
+        dataplane_insight::{DataplaneInsight, MtlsInsight},
         zone_insight::ZoneInsight,
     },
 };
-use ursa_runtime::{CancellationToken, heartbeat, throttle::Throttle};
+use ursa_runtime::{CancellationToken, heartbeat, throttle::LogThrottle};
 use ursa_state::{
     ObservedView,
-    events::{EventDetails, Reason, Recorder, Report, Subject},
+    events::{EventDetails, EventReason, EventRecorder, EventSubject, NewEvent},
     observed::{OBSERVED_AS_OF, subscriptions},
 };
-use ursa_sync::{ClientStatus, Deletions, Denied, ZoneAuth, deletions::GLOBAL, receiver::Wait};
+use ursa_sync::{ClientStatus, DeletionRegistry, ZoneAuth, ZoneAuthDenied, deletions::GLOBAL, receiver::DeletionHoldReason};
 
 /// Interval at which the state of zones and proxies is compared with the previous state, to find events.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -39,7 +39,11 @@ const KUMA_ZONE: &str = "its control plane is connected. It is Kuma's, whose pro
     MeshTLS has to say tlsVersion: {min: TLS12, max: TLS13}";
 
 /// Runs on the global control plane, and reports zones and proxies that connect or disconnect, until cancelled.
-pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+pub(crate) fn watch(
+    mut shown: watch::Receiver<ObservedView>,
+    recorder: EventRecorder,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         let mut before = shown.borrow_and_update().clone();
@@ -58,7 +62,7 @@ pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder
 
 /// Derives events from the differences between two snapshots of the state of zones and proxies. It reads the clock, but has no side
 /// effects.
-fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
+fn compare(before: &ObservedView, now: &ObservedView) -> Vec<NewEvent> {
     let mut found = Vec::new();
     // Compare only the subscriptions. Most changes affect only response counters, which cause no event.
     let same = |old: &Arc<Resource>, new: &Arc<Resource>| Arc::ptr_eq(old, new) || subscriptions(old) == subscriptions(new);
@@ -79,15 +83,15 @@ fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
     found
 }
 
-fn of_zone(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<Report>) {
+fn of_zone(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<NewEvent>) {
     let insight = |resource: &Resource| resource.spec::<ZoneInsight>().unwrap_or_default();
     let (was, is) = (old.map(|old| insight(old)).unwrap_or_default(), insight(new));
-    let mut tell = |reason, message: &str| found.push(Report::new(reason, Subject::zone(new.name()), message).in_zone(new.name()));
+    let mut tell = |reason, message: &str| found.push(NewEvent::new(reason, EventSubject::zone(new.name()), message).in_zone(new.name()));
     match (was.is_online(), is.is_online()) {
-        (false, true) if is.ursa_progress.is_none() => tell(Reason::ZoneOnline, KUMA_ZONE),
-        (false, true) => tell(Reason::ZoneOnline, "its control plane is connected"),
+        (false, true) if is.ursa_progress.is_none() => tell(EventReason::ZoneOnline, KUMA_ZONE),
+        (false, true) => tell(EventReason::ZoneOnline, "its control plane is connected"),
         (true, false) => tell(
-            Reason::ZoneOffline,
+            EventReason::ZoneOffline,
             "its control plane is not connected any more; the zone keeps its last configuration",
         ),
         _ => {}
@@ -100,24 +104,27 @@ fn of_zone(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<Report>)
         let before = before.map_or(0, |stats| count(&stats.responses_rejected));
         if count(&stats.responses_rejected) > before {
             let message = format!("it refused resources of type {kind}: the log of this control plane says which, and why");
-            tell(Reason::ResourceRefused, &message);
+            tell(EventReason::ResourceRefused, &message);
         }
     }
 }
 
-fn of_proxy(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<Report>) {
+fn of_proxy(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<NewEvent>) {
     let insight = |resource: &Resource| resource.spec::<DataplaneInsight>().unwrap_or_default();
     let (was, is) = (old.map(|old| insight(old)), insight(new));
     let zone = new.zone().or(new.owner.as_ref().map(ResourceKey::name)).unwrap_or_default();
-    let subject = Subject::named(Kind::Dataplane, new.mesh(), new.name());
-    let mut tell = |reason, message: &str| found.push(Report::new(reason, subject.clone(), message).in_zone(zone));
+    let subject = EventSubject::named(Kind::Dataplane, new.mesh(), new.name());
+    let mut tell = |reason, message: &str| found.push(NewEvent::new(reason, subject.clone(), message).in_zone(zone));
     let Some(now) = is.subscriptions.last() else { return };
     let since = now.connect_time.as_deref().and_then(Timestamp::parse_rfc3339).unwrap_or_default();
     let is_new = since.0.saturating_add(u64::try_from(NEW.as_millis()).unwrap_or(0)) >= Timestamp::now().0;
     match (was.as_ref().map(DataplaneInsight::is_online), is.is_online()) {
-        (Some(false), true) => tell(Reason::ProxyConnected, "it is connected to its zone control plane"),
-        (None, true) if is_new => tell(Reason::ProxyConnected, "it is connected to its zone control plane"),
-        (Some(true), false) => tell(Reason::ProxyDisconnected, "it is not connected to its zone control plane any more"),
+        (Some(false), true) => tell(EventReason::ProxyConnected, "it is connected to its zone control plane"),
+        (None, true) if is_new => tell(EventReason::ProxyConnected, "it is connected to its zone control plane"),
+        (Some(true), false) => tell(
+            EventReason::ProxyDisconnected,
+            "it is not connected to its zone control plane any more",
+        ),
         _ => {}
     }
     let rejected = |insight: &DataplaneInsight| {
@@ -126,14 +133,14 @@ fn of_proxy(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<Report>
     };
     if rejected(&is) > was.as_ref().and_then(rejected).or(Some(0)) {
         let message = "its Envoy refused part of its configuration: GET /events of its zone control plane has Envoy's error message";
-        tell(Reason::ConfigRefused, message);
+        tell(EventReason::ConfigRefused, message);
     }
 }
 
 /// Reports proxies that are connected with an expired certificate, until cancelled.
 pub(crate) fn watch_certificates(
     observed: watch::Receiver<ObservedView>,
-    recorder: Recorder,
+    recorder: EventRecorder,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -146,8 +153,8 @@ pub(crate) fn watch_certificates(
             };
             for (key, at) in ended.iter().filter(|(key, _)| !told.contains(*key)) {
                 let message = format!("its certificate expired at {at} and was not renewed: see the events of its MeshIdentity");
-                let subject = Subject::named(Kind::Dataplane, key.mesh(), key.name());
-                recorder.record(Report::new(Reason::CertificateExpired, subject, message));
+                let subject = EventSubject::named(Kind::Dataplane, key.mesh(), key.name());
+                recorder.record(NewEvent::new(EventReason::CertificateExpired, subject, message));
             }
             told = ended.into_keys().collect();
         }
@@ -158,7 +165,7 @@ fn ended(view: &ObservedView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
     #[derive(serde::Deserialize)]
     struct Insight {
         #[serde(rename = "mTLS")]
-        mtls: Mtls,
+        mtls: MtlsInsight,
     }
     let proxies = view.list(Kind::DataplaneInsight).filter_map(|proxy| {
         let end = proxy.spec.read::<Insight>().ok()?.mtls.certificate_expiration_time?;
@@ -173,7 +180,7 @@ fn ended(view: &ObservedView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
 pub(crate) fn watch_global(
     mut status: watch::Receiver<ClientStatus>,
     zone: String,
-    recorder: Recorder,
+    recorder: EventRecorder,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -185,19 +192,21 @@ pub(crate) fn watch_global(
             let clock = now.clock.filter(|_| now.connected.is_some());
             if let Some(error) = clock.filter(|_| next_clock_report.has_passed()) {
                 let message = format!("the clock of its control plane is {error} that of the global control plane");
-                recorder.record(Report::new(Reason::ClockDiffers, Subject::zone(&zone), message).with_details(EventDetails::default()));
+                recorder.record(
+                    NewEvent::new(EventReason::ClockDiffers, EventSubject::zone(&zone), message).with_details(EventDetails::default()),
+                );
                 next_clock_report.renew(std::time::Duration::from_secs(60));
             }
             match (&now.connected, now.last_error) {
                 (Some(address), _) if connected.as_ref() != Some(address) => {
                     told.clear();
                     let message = format!("it is connected to the global control plane at {address}");
-                    recorder.record(Report::new(Reason::GlobalConnected, Subject::zone(&zone), message));
+                    recorder.record(NewEvent::new(EventReason::GlobalConnected, EventSubject::zone(&zone), message));
                 }
                 // Report a disconnection only if its reason differs from the last reported one.
                 (None, Some(why)) if why != told => {
                     let message = format!("it is not connected to the global control plane, and keeps its last configuration: {why}");
-                    recorder.record(Report::new(Reason::GlobalDisconnected, Subject::zone(&zone), message));
+                    recorder.record(NewEvent::new(EventReason::GlobalDisconnected, EventSubject::zone(&zone), message));
                     told = why;
                 }
                 _ => {}
@@ -214,7 +223,7 @@ pub(crate) fn watch_global(
 }
 
 /// Reports the deletions that zone sync is delaying, until cancelled. Each delay is reported once for each peer and resource kind.
-pub(crate) fn watch_deletions(deletions: Deletions, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+pub(crate) fn watch_deletions(deletions: DeletionRegistry, recorder: EventRecorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         let mut told = BTreeSet::new();
@@ -224,8 +233,8 @@ pub(crate) fn watch_deletions(deletions: Deletions, recorder: Recorder, cancel: 
                 let which = (listed.peer.clone(), listed.kind, listed.since);
                 if !told.contains(&which) {
                     let until = match listed.wait {
-                        Wait::Grace => "for a while",
-                        Wait::Operator | Wait::OtherHistory => "until somebody decides",
+                        DeletionHoldReason::Grace => "for a while",
+                        DeletionHoldReason::Operator | DeletionHoldReason::OtherHistory => "until somebody decides",
                     };
                     let message = format!(
                         "it lacks {} resources of type {} that it had: they are kept {until}, see GET /held-removals",
@@ -233,10 +242,10 @@ pub(crate) fn watch_deletions(deletions: Deletions, recorder: Recorder, cancel: 
                         listed.kind
                     );
                     let subject = match &*listed.peer {
-                        GLOBAL => Subject::named(listed.kind, "", ""),
-                        zone => Subject::zone(zone),
+                        GLOBAL => EventSubject::named(listed.kind, "", ""),
+                        zone => EventSubject::zone(zone),
                     };
-                    recorder.record(Report::new(Reason::RemovalsHeld, subject, message));
+                    recorder.record(NewEvent::new(EventReason::RemovalsHeld, subject, message));
                 }
                 held.insert(which);
             }
@@ -248,23 +257,23 @@ pub(crate) fn watch_deletions(deletions: Deletions, recorder: Recorder, cancel: 
 /// Wraps the authentication of zones, and reports clients that it refuses.
 pub(crate) struct Watched<A> {
     pub(crate) auth: A,
-    pub(crate) recorder: Recorder,
+    pub(crate) recorder: EventRecorder,
     /// Throttles the reports, because a refused zone retries every two seconds.
-    pub(crate) refusals: Throttle,
+    pub(crate) refusals: LogThrottle,
 }
 
 impl<A: ZoneAuth> ZoneAuth for Watched<A> {
-    fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied> {
+    fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), ZoneAuthDenied> {
         self.auth.check(zone, token).inspect_err(|denied| {
             let message = denied.to_string();
             if let Some(swallowed) = self.refusals.pass(&format!("{zone}\n{message}")) {
-                let report = Report::new(Reason::ZoneRefused, Subject::zone(zone.as_str()), message);
+                let report = NewEvent::new(EventReason::ZoneRefused, EventSubject::zone(zone.as_str()), message);
                 self.recorder.record(report.in_zone(zone.as_str()).times(swallowed + 1));
             }
         })
     }
 
-    fn revoked(&self, token: &str, accepted: time::OffsetDateTime) -> Option<Denied> {
+    fn revoked(&self, token: &str, accepted: time::OffsetDateTime) -> Option<ZoneAuthDenied> {
         self.auth.revoked(token, accepted)
     }
 }
@@ -273,13 +282,13 @@ impl<A: ZoneAuth> ZoneAuth for Watched<A> {
 mod tests {
     use serde_json::{Value, json};
     use ursa_model::Labels;
-    use ursa_state::{Observed, observed::Observation};
+    use ursa_state::{ObservedTier, observed::ObservedChange};
 
     use super::*;
 
-    fn observe(observed: &Observed, kind: Kind, name: &str, spec: Value) {
+    fn observe(observed: &ObservedTier, kind: Kind, name: &str, spec: Value) {
         let mesh = if kind == Kind::ZoneInsight { "" } else { "default" };
-        let put = Observation::Put {
+        let put = ObservedChange::Put {
             key: ResourceKey::new(kind, mesh, name).unwrap(),
             labels: Labels::from([("kuma.io/zone".to_owned(), "east".to_owned())]),
             spec: spec.into(),
@@ -300,7 +309,7 @@ mod tests {
 
     #[test]
     fn zones_and_proxies_emit_connect_disconnect_and_rejection_events() {
-        let observed = Observed::default();
+        let observed = ObservedTier::default();
         let subscription = |id: &str, ended: bool, status: Value| {
             let end = ended.then_some("2026-01-01T00:00:00Z");
             json!({"subscriptions": [{"id": id, "connectTime": Timestamp::now().rfc3339(), "disconnectTime": end, "status": status}]})
@@ -337,7 +346,7 @@ mod tests {
     #[test]
     fn kuma_zone_online_event_mentions_mesh_tls() {
         let said = |progress: Value| {
-            let observed = Observed::default();
+            let observed = ObservedTier::default();
             let none = observed.view();
             let connected = json!([{"id": "1", "connectTime": Timestamp::now().rfc3339()}]);
             observe(
@@ -354,7 +363,7 @@ mod tests {
 
     #[test]
     fn expired_certificates_emit_events() {
-        let observed = Observed::default();
+        let observed = ObservedTier::default();
         let proxy = |name: &str, end: &str, connected: bool| {
             let ended = (!connected).then_some("2026-01-01T00:00:00Z");
             let subscription = json!({"id": "1", "connectTime": "2025-01-01T00:00:00Z", "disconnectTime": ended});

@@ -4,23 +4,23 @@
 
 use tokio::sync::watch;
 use ursa_model::ZoneName;
-use ursa_state::Authority;
-use ursa_sync::{Claims, claims::Claim};
+use ursa_state::ObservedWriteAuthority;
+use ursa_sync::{StreamClaims, claims::StreamClaim};
 
-/// An [`Authority`] that lets this node write a zone's reported state while it has that zone's newest sync stream. Nodes announce their
+/// An [`ObservedWriteAuthority`] that lets this node write a zone's reported state while it has that zone's newest sync stream. Nodes announce their
 /// streams to each other as claims.
 pub(crate) struct ByClaims {
-    claims: Claims,
-    own: watch::Receiver<std::sync::Arc<[Claim]>>,
+    claims: StreamClaims,
+    own: watch::Receiver<std::sync::Arc<[StreamClaim]>>,
 }
 
 impl ByClaims {
-    pub(crate) fn new(claims: Claims) -> Self {
+    pub(crate) fn new(claims: StreamClaims) -> Self {
         Self { own: claims.own(), claims }
     }
 }
 
-impl Authority for ByClaims {
+impl ObservedWriteAuthority for ByClaims {
     /// Returns the epoch of this node's claim on a zone. A claim announces that a node has a sync stream with the zone. Returns `None` if
     /// this node has no claim, or if another node has a newer one. Claims on the zone-to-global stream are compared. Until that stream
     /// opens, claims on the global-to-zone stream are compared instead.
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn newest_stream_holds_the_zone_claim() {
-        let (one, two) = (Claims::new("1"), Claims::new("2"));
+        let (one, two) = (StreamClaims::new("1"), StreamClaims::new("2"));
         let (first, second) = (ByClaims::new(one.clone()), ByClaims::new(two.clone()));
         let east: ZoneName = "east".parse().unwrap();
         assert_eq!(first.claimed("east"), None);

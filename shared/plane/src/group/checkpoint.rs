@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 use ursa_model::{Resource, ResourceKey, Timestamp};
-use ursa_runtime::{CancellationToken, error::Chain, fs, heartbeat, lease::within};
+use ursa_runtime::{CancellationToken, error::ErrorChain, fs, heartbeat, lease::within};
 use ursa_state::{
-    Observed, ObservedView,
-    observed::{CopyAt, Holder, Update},
+    ObservedTier, ObservedView,
+    observed::{ReplicaHolder, ReplicaPosition, ReplicaUpdate},
 };
-use ursa_store::local::{self, Batch, Local, Table, digest};
+use ursa_store::local::{self, LocalDb, LocalTable, LocalWriteBatch, digest};
 
 use super::wire;
 
@@ -45,7 +45,7 @@ const FORMAT: &str = "ursa-observed-1";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Head {
     zone: String,
-    at: CopyAt,
+    at: ReplicaPosition,
     as_of: Timestamp,
 }
 
@@ -73,10 +73,10 @@ struct Written {
 
 /// Saves the observed state to the node's database periodically, and loads it at start.
 pub(crate) struct Checkpoint {
-    local: Local,
+    local: LocalDb,
     written: BTreeMap<String, Written>,
     round: u64,
-    /// Value of [`Local::emptied`] when the rows were written.
+    /// Value of [`LocalDb::emptied`] when the rows were written.
     emptied: u64,
     /// The folder with the checkpoint files of an earlier Ursa version, if it still exists.
     files: Option<PathBuf>,
@@ -93,12 +93,12 @@ fn head_key(zone: &str) -> [u8; 16] {
 
 impl Checkpoint {
     /// Loads the saved copies into the observed tier, marked as unconfirmed. `files` is the folder in which earlier versions saved them.
-    pub(crate) async fn load(local: Local, files: PathBuf, observed: &Observed) -> Self {
+    pub(crate) async fn load(local: LocalDb, files: PathBuf, observed: &ObservedTier) -> Self {
         let read = within(LOAD_TIMEOUT, read(&local, observed)).await;
         let emptied = local.emptied();
         let problem = match read {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(Chain(&error).to_string()),
+            Ok(Err(error)) => Some(ErrorChain(&error).to_string()),
             Err(late) => Some(late.to_string()),
         };
         if let Some(error) = problem {
@@ -132,7 +132,7 @@ impl Checkpoint {
     }
 
     /// Writes changes until cancelled, and then once more.
-    pub(crate) async fn run(mut self, observed: Observed, cancel: CancellationToken) {
+    pub(crate) async fn run(mut self, observed: ObservedTier, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         let mut told = false;
         loop {
@@ -204,14 +204,14 @@ impl Checkpoint {
     }
 }
 
-fn at(view: &ObservedView, zone: &str) -> Option<CopyAt> {
+fn at(view: &ObservedView, zone: &str) -> Option<ReplicaPosition> {
     view.copy_of(zone).map(|copy| copy.at)
 }
 
 /// The batches to write for one zone, in order.
 struct Planned {
     zone: String,
-    batches: Vec<Batch>,
+    batches: Vec<LocalWriteBatch>,
     /// The zone no longer exists.
     gone: bool,
 }
@@ -240,7 +240,7 @@ fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -
             break;
         }
         let batches = changes(zone, before, now);
-        rows += batches.iter().map(Batch::len).sum::<usize>();
+        rows += batches.iter().map(LocalWriteBatch::len).sum::<usize>();
         planned.push(Planned {
             zone: zone.to_owned(),
             batches,
@@ -251,11 +251,11 @@ fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -
 }
 
 /// Returns the write batches that update a zone's saved rows from the view `before` to the view `now`.
-fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> {
-    let mut batches = vec![Batch::default()];
-    let mut add = |change: &mut dyn FnMut(&mut Batch)| {
+fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<LocalWriteBatch> {
+    let mut batches = vec![LocalWriteBatch::default()];
+    let mut add = |change: &mut dyn FnMut(&mut LocalWriteBatch)| {
         if batches.last().is_none_or(|batch| batch.len() >= ROWS_PER_BATCH) {
-            batches.push(Batch::default());
+            batches.push(LocalWriteBatch::default());
         }
         if let Some(batch) = batches.last_mut() {
             change(batch);
@@ -273,16 +273,16 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> 
         };
         // Keys and JSON values always encode.
         let Ok(row) = serde_json::to_vec(&row) else { continue };
-        add(&mut |batch| batch.put(Table::Observed, &row_key(zone, &resource.key), row.clone()));
+        add(&mut |batch| batch.put(LocalTable::Observed, &row_key(zone, &resource.key), row.clone()));
     }
     for key in gone {
-        add(&mut |batch| batch.remove(Table::Observed, &row_key(zone, key)));
+        add(&mut |batch| batch.remove(LocalTable::Observed, &row_key(zone, key)));
     }
     let head = now.copy_of(zone).and_then(|copy| {
         let head = Head {
             zone: zone.to_owned(),
             at: copy.at,
-            as_of: if copy.holder == Holder::Nobody {
+            as_of: if copy.holder == ReplicaHolder::Nobody {
                 copy.as_of
             } else {
                 Timestamp::now()
@@ -294,33 +294,33 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> 
     if batches.len() > 1
         && let Some(first) = batches.first_mut()
     {
-        first.remove(Table::Copies, &head_key(zone));
+        first.remove(LocalTable::Copies, &head_key(zone));
     }
     if let Some(last) = batches.last_mut() {
         match head {
-            Some(head) => last.put(Table::Copies, &head_key(zone), head),
-            None => last.remove(Table::Copies, &head_key(zone)),
+            Some(head) => last.put(LocalTable::Copies, &head_key(zone), head),
+            None => last.remove(LocalTable::Copies, &head_key(zone)),
         }
     }
     batches
 }
 
 /// Loads the saved rows into the observed tier. Deletes the resource rows that could not be loaded.
-async fn read(local: &Local, observed: &Observed) -> Result<(), local::Error> {
+async fn read(local: &LocalDb, observed: &ObservedTier) -> Result<(), local::Error> {
     let mut heads: BTreeMap<String, (Head, Vec<Arc<Resource>>)> = BTreeMap::new();
-    let copies = local.all(Table::Copies).await?;
+    let copies = local.all(LocalTable::Copies).await?;
     // If the database was reset, rows may be missing. Then give each loaded copy the lowest version, so that any other copy counts as
     // newer.
     let is_doubtful = local.emptied() > 0;
     for (_, content) in copies {
         if let Ok(mut head) = serde_json::from_slice::<Head>(&content) {
             if is_doubtful {
-                head.at = CopyAt::default();
+                head.at = ReplicaPosition::default();
             }
             heads.insert(head.zone.clone(), (head, Vec::new()));
         }
     }
-    let rows = local.all(Table::Observed).await?;
+    let rows = local.all(LocalTable::Observed).await?;
     let mut keys = BTreeSet::new();
     for (key, content) in rows {
         if let Ok(row) = serde_json::from_slice::<Row<Resource>>(&content)
@@ -337,12 +337,12 @@ async fn read(local: &Local, observed: &Observed) -> Result<(), local::Error> {
             keys.remove(&row_key(zone, &resource.key)[..]);
         }
     }
-    let mut stray = Batch::default();
-    keys.iter().for_each(|key| stray.remove(Table::Observed, key));
+    let mut stray = LocalWriteBatch::default();
+    keys.iter().for_each(|key| stray.remove(LocalTable::Observed, key));
     if stray.is_empty() { Ok(()) } else { local.apply(stray).await }
 }
 
-fn merge(observed: &Observed, head: Head, resources: Vec<Arc<Resource>>) {
+fn merge(observed: &ObservedTier, head: Head, resources: Vec<Arc<Resource>>) {
     let Ok(zone) = head.zone.parse::<ursa_model::ZoneName>() else {
         return;
     };
@@ -350,7 +350,7 @@ fn merge(observed: &Observed, head: Head, resources: Vec<Arc<Resource>>) {
         let checked = wire::check(resource.as_ref().clone(), &zone);
         checked.ok().map(Arc::new)
     });
-    let update = Update::Full {
+    let update = ReplicaUpdate::Full {
         zone: head.zone.as_str().into(),
         at: head.at,
         held: false,
@@ -361,7 +361,7 @@ fn merge(observed: &Observed, head: Head, resources: Vec<Arc<Resource>>) {
 }
 
 /// Loads the files of an earlier version into the observed tier. Blocks on the disk.
-fn read_files(dir: &Path, observed: &Observed) {
+fn read_files(dir: &Path, observed: &ObservedTier) {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in files.filter(|path| path.to_string_lossy().ends_with(SUFFIX)) {
         match read_file(&path) {

@@ -13,13 +13,13 @@ use ursa_model::Timestamp;
 use ursa_proto::peer::{FollowRequest, Frame, observed_client::ObservedClient};
 use ursa_runtime::{
     Backoff, CancellationToken,
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, within},
 };
-use ursa_state::observed::Merged;
+use ursa_state::observed::MergeOutcome;
 
 use super::{
-    GRACE, Group, PeerLabel, PeerState, SILENCE,
+    GRACE, ObservedStateReplicator, PeerLabel, PeerState, SILENCE,
     serve::{history_bytes, same_history},
     wire::{Assembler, MAX_FRAME_BYTES, Message, Readable},
 };
@@ -51,7 +51,7 @@ struct DisconnectedPeer {
     until: Deadline,
 }
 
-impl Group {
+impl ObservedStateReplicator {
     /// Receives from node `node` until cancelled. `channel` reconnects by itself.
     pub fn follow(self, node: u64, channel: Channel, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -84,14 +84,14 @@ impl Group {
                             self.note(node, |peer| peer.connected = false);
                             let until = Deadline::after(GRACE);
                             away = Some(DisconnectedPeer { instance, heard, until });
-                            info!(raft_node = node, error = %Chain(&end), "the stream of observed state from a node ended");
+                            info!(raft_node = node, error = %ErrorChain(&end), "the stream of observed state from a node ended");
                         }
                         end
                     }
                     Err(end) => end,
                 };
                 // Log the error only if it differs from the previous one.
-                let problem = Chain(&end).to_string();
+                let problem = ErrorChain(&end).to_string();
                 if problem != last_problem {
                     match end {
                         End::Undecodable(_) | End::OtherHistory => {
@@ -185,7 +185,7 @@ impl Group {
                 }
                 (Ok(Some(Message::Update(update))), Some(_)) => {
                     inner.metrics.received.get_or_create(&PeerLabel { node }).inc();
-                    if inner.observed.merge(node, update) == Merged::Gap {
+                    if inner.observed.merge(node, update) == MergeOutcome::Gap {
                         inner.metrics.gaps.inc();
                         return End::Gap;
                     }

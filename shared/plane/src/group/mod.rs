@@ -27,8 +27,8 @@ use prometheus_client::{
 use tokio::sync::watch;
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_state::{HistoryId, Observed, View};
-use ursa_sync::Claims;
+use ursa_state::{HistoryId, ObservedTier, StoreView};
+use ursa_sync::StreamClaims;
 
 use crate::{pending_deletions::PendingDeletions, questions::ZoneQuestions};
 
@@ -45,8 +45,8 @@ mod wire;
 pub(crate) use authority::ByClaims;
 pub(crate) use checkpoint::Checkpoint;
 pub(crate) use node_status::About;
-pub use node_status::NodeStatus;
-pub use serve::NodeOf;
+pub use node_status::NodeSelfReport;
+pub use serve::PeerNodeIdFn;
 
 /// How long a peer may be disconnected before the observed state of its zones becomes unconfirmed. If the peer has crashed, its zones
 /// reconnect to another node within this time.
@@ -83,7 +83,7 @@ pub struct PeerState {
     /// Identifies the peer's process.
     pub instance: String,
     /// The state that the peer last reported.
-    pub status: Option<NodeStatus>,
+    pub status: Option<NodeSelfReport>,
     /// How the peer's Raft timings differ from this node's, if they do.
     pub differs: Option<String>,
     /// The node that relays the peer's state while there is no direct stream.
@@ -92,28 +92,28 @@ pub struct PeerState {
 
 /// The streams over which the nodes of a global control plane exchange observed state. Clones share one state.
 #[derive(Clone)]
-pub struct Group {
+pub struct ObservedStateReplicator {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     node: u64,
-    claims: Claims,
-    observed: Observed,
-    views: watch::Receiver<View>,
+    claims: StreamClaims,
+    observed: ObservedTier,
+    views: watch::Receiver<StoreView>,
     about: About,
-    /// Answers other nodes' requests for pending deletions. `Host` sets it when zone sync starts.
+    /// Answers other nodes' requests for pending deletions. `ControlPlaneProcess` sets it when zone sync starts.
     pending_deletions: OnceLock<PendingDeletions>,
-    /// Forwards queries from other nodes to the zones that are connected to this node. `Host` sets it when zone sync starts.
+    /// Forwards queries from other nodes to the zones that are connected to this node. `ControlPlaneProcess` sets it when zone sync starts.
     questions: OnceLock<ZoneQuestions>,
     peers: Mutex<BTreeMap<u64, PeerState>>,
     metrics: Metrics,
 }
 
-impl Group {
-    /// Creates the `Group` of the Raft node `node`. `claims` contains the instance id of this process, which distinguishes it from earlier
+impl ObservedStateReplicator {
+    /// Creates the `ObservedStateReplicator` of the Raft node `node`. `claims` contains the instance id of this process, which distinguishes it from earlier
     /// processes of the same node. `about` provides the timings and status that this node sends to its peers.
-    pub(crate) fn new(node: u64, claims: Claims, observed: Observed, views: watch::Receiver<View>, about: About) -> Self {
+    pub(crate) fn new(node: u64, claims: StreamClaims, observed: ObservedTier, views: watch::Receiver<StoreView>, about: About) -> Self {
         Self {
             inner: Arc::new(Inner {
                 node,
@@ -130,7 +130,7 @@ impl Group {
     }
 
     /// Returns the claims, which record the node that each zone's streams are connected to.
-    pub fn claims(&self) -> &Claims {
+    pub fn claims(&self) -> &StreamClaims {
         &self.inner.claims
     }
 

@@ -4,14 +4,14 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use ursa_proto::peer;
-use ursa_store::{Role, StoreStatus};
+use ursa_store::{RaftRole, StoreStatus};
 
 use crate::config::Timing;
 
 /// State of a node, as it reports itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeStatus {
-    pub role: Option<Role>,
+pub struct NodeSelfReport {
+    pub role: Option<RaftRole>,
     pub term: u64,
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
@@ -26,7 +26,7 @@ pub struct NodeStatus {
     pub clock_ahead_ms: Option<i64>,
 }
 
-impl NodeStatus {
+impl NodeSelfReport {
     pub(crate) fn of(store: &StoreStatus, ready: bool) -> Self {
         Self {
             role: Some(store.role),
@@ -47,7 +47,7 @@ impl NodeStatus {
 pub(crate) struct About {
     pub(crate) timing: Timing,
     /// Returns this node's status. It is called every second for each peer, so it must be fast and do no I/O.
-    pub(crate) status: Arc<dyn Fn() -> NodeStatus + Send + Sync>,
+    pub(crate) status: Arc<dyn Fn() -> NodeSelfReport + Send + Sync>,
 }
 
 impl fmt::Debug for About {
@@ -80,15 +80,15 @@ pub(super) fn timing_of(timing: peer::Timing) -> Timing {
     }
 }
 
-pub(super) fn status_to(status: &NodeStatus) -> peer::NodeStatus {
+pub(super) fn status_to(status: &NodeSelfReport) -> peer::NodeStatus {
     peer::NodeStatus {
         role: match status.role {
             None => 0,
-            Some(Role::Leader) => 1,
-            Some(Role::Follower) => 2,
-            Some(Role::Candidate) => 3,
-            Some(Role::Learner) => 4,
-            Some(Role::Stopped) => 5,
+            Some(RaftRole::Leader) => 1,
+            Some(RaftRole::Follower) => 2,
+            Some(RaftRole::Candidate) => 3,
+            Some(RaftRole::Learner) => 4,
+            Some(RaftRole::Stopped) => 5,
         },
         term: status.term,
         last_log: status.last_log,
@@ -101,14 +101,14 @@ pub(super) fn status_to(status: &NodeStatus) -> peer::NodeStatus {
     }
 }
 
-pub(super) fn status_of(status: peer::NodeStatus) -> NodeStatus {
-    NodeStatus {
+pub(super) fn status_of(status: peer::NodeStatus) -> NodeSelfReport {
+    NodeSelfReport {
         role: match status.role {
-            1 => Some(Role::Leader),
-            2 => Some(Role::Follower),
-            3 => Some(Role::Candidate),
-            4 => Some(Role::Learner),
-            5 => Some(Role::Stopped),
+            1 => Some(RaftRole::Leader),
+            2 => Some(RaftRole::Follower),
+            3 => Some(RaftRole::Candidate),
+            4 => Some(RaftRole::Learner),
+            5 => Some(RaftRole::Stopped),
             _ => None,
         },
         term: status.term,
@@ -128,8 +128,14 @@ mod tests {
 
     #[test]
     fn node_status_round_trips_through_protobuf() {
-        for role in [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped] {
-            let status = NodeStatus {
+        for role in [
+            RaftRole::Leader,
+            RaftRole::Follower,
+            RaftRole::Candidate,
+            RaftRole::Learner,
+            RaftRole::Stopped,
+        ] {
+            let status = NodeSelfReport {
                 role: Some(role),
                 term: 3,
                 last_log: Some(9),
@@ -146,7 +152,7 @@ mod tests {
             let minutes = received.clock_ahead_ms.take().map(|ahead| (ahead + 30_000) / 60_000);
             assert_eq!((received, minutes), (status, Some(60)));
         }
-        assert_eq!(status_of(peer::NodeStatus::default()), NodeStatus::default());
+        assert_eq!(status_of(peer::NodeStatus::default()), NodeSelfReport::default());
         let timing = Timing {
             heartbeat: Duration::from_millis(80),
             election_min: Duration::from_millis(240),

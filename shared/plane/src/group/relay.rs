@@ -15,10 +15,10 @@ use ursa_runtime::{
     CancellationToken, heartbeat,
     lease::{Deadline, within},
 };
-use ursa_state::observed::{CopyAt, Holder, Update};
+use ursa_state::observed::{ReplicaHolder, ReplicaPosition, ReplicaUpdate};
 
 use super::{
-    ALIVE, GRACE, Group, SILENCE, node_status,
+    ALIVE, GRACE, ObservedStateReplicator, SILENCE, node_status,
     serve::{history_bytes, same_history},
     wire::{self, Assembler, MAX_FRAME_BYTES, Message, Readable},
 };
@@ -26,7 +26,7 @@ use super::{
 /// Relays the observed state of node `of` to a peer. The stream ends when node `of` or the peer disconnects, or this node shuts down.
 /// Returns why the stream ended.
 pub(super) async fn stream_state(
-    group: &Group,
+    group: &ObservedStateReplicator,
     of: u64,
     readable: &Readable,
     tx: &mpsc::Sender<Result<Frame, Status>>,
@@ -41,7 +41,7 @@ pub(super) async fn stream_state(
         timing: None,
     };
     let mut frames = vec![wire::frame(Body::Hello(hello))];
-    let mut sent: BTreeMap<Arc<str>, CopyAt> = BTreeMap::new();
+    let mut sent: BTreeMap<Arc<str>, ReplicaPosition> = BTreeMap::new();
     let mut ticker = heartbeat::every(ALIVE, cancel);
     loop {
         if group.hears(of).as_ref() != Some(&instance) {
@@ -50,17 +50,17 @@ pub(super) async fn stream_state(
         let view = group.inner.observed.view();
         let held = view
             .copies()
-            .filter(|(zone, copy)| copy.holder == Holder::Node(of) && copy.at.fence.node == of && sent.get(*zone) != Some(&copy.at));
-        let news: Vec<(Arc<str>, CopyAt)> = held.map(|(zone, copy)| (zone.into(), copy.at)).collect();
+            .filter(|(zone, copy)| copy.holder == ReplicaHolder::Node(of) && copy.at.fence.node == of && sent.get(*zone) != Some(&copy.at));
+        let news: Vec<(Arc<str>, ReplicaPosition)> = held.map(|(zone, copy)| (zone.into(), copy.at)).collect();
         let now = Timestamp::now();
-        let updates = news.iter().map(|(zone, at)| Update::Full {
+        let updates = news.iter().map(|(zone, at)| ReplicaUpdate::Full {
             zone: zone.clone(),
             at: *at,
             held: true,
             as_of: now,
             resources: view.of_zone(zone).cloned().collect(),
         });
-        let updates: Vec<Update> = updates.map(|update| readable.only(update)).collect();
+        let updates: Vec<ReplicaUpdate> = updates.map(|update| readable.only(update)).collect();
         sent.extend(news);
         drop(view);
         let status = group
@@ -90,7 +90,7 @@ struct EndedRelay {
     until: Deadline,
 }
 
-impl Group {
+impl ObservedStateReplicator {
     /// Returns the instance id of `node`, if its direct stream is open.
     fn hears(&self, node: u64) -> Option<String> {
         let peers = self.inner.peers.lock();
@@ -177,7 +177,7 @@ impl Group {
                     });
                 }
                 Some(Message::Update(update)) => {
-                    let whole = matches!(&update, Update::Full { at, .. } if at.fence.node == node);
+                    let whole = matches!(&update, ReplicaUpdate::Full { at, .. } if at.fence.node == node);
                     if !whole || unheard.is_none() {
                         break;
                     }

@@ -13,11 +13,11 @@ use ursa_proto::peer::{
     frame::Body,
     observed_server::{Observed as Service, ObservedServer},
 };
-use ursa_runtime::{CancellationToken, OnExit, Tasks, heartbeat, lease::within};
-use ursa_state::{HistoryId, observed::Follower};
+use ursa_runtime::{CancellationToken, OnExit, TaskGroup, heartbeat, lease::within};
+use ursa_state::{HistoryId, observed::ReplicationCursor};
 
 use super::{
-    ALIVE, Group, node_status, relay,
+    ALIVE, ObservedStateReplicator, node_status, relay,
     wire::{self, Readable},
 };
 
@@ -27,18 +27,18 @@ const QUEUE: usize = 4;
 const FINAL_UPDATES_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// A function that finds the id of the calling node in the extensions of its connection.
-pub type NodeOf = fn(&Extensions) -> Option<u64>;
+pub type PeerNodeIdFn = fn(&Extensions) -> Option<u64>;
 
 /// The gRPC service that the other nodes call to receive this node's observed state, to query zones, and to handle pending deletions.
 pub(super) struct Server {
-    group: Group,
-    node_of: NodeOf,
-    tasks: Tasks,
+    group: ObservedStateReplicator,
+    node_of: PeerNodeIdFn,
+    tasks: TaskGroup,
 }
 
-impl Group {
+impl ObservedStateReplicator {
     /// Builds the gRPC routes that peer nodes call on the cluster listener. The streams run in the task group `tasks`.
-    pub fn routes(&self, node_of: NodeOf, tasks: &Tasks) -> axum::Router {
+    pub fn routes(&self, node_of: PeerNodeIdFn, tasks: &TaskGroup) -> axum::Router {
         let server = Server {
             group: self.clone(),
             node_of,
@@ -115,7 +115,7 @@ impl Service for Server {
 }
 
 /// Lists or confirms pending deletions for another node. The calling node's API has already checked the user's permission.
-fn answer_pending_deletions(group: &Group, request: &HeldRequest) -> Result<HeldAnswer, Status> {
+fn answer_pending_deletions(group: &ObservedStateReplicator, request: &HeldRequest) -> Result<HeldAnswer, Status> {
     let Some(pending) = group.inner.pending_deletions.get() else {
         return Ok(HeldAnswer::default());
     };
@@ -130,16 +130,22 @@ fn answer_pending_deletions(group: &Group, request: &HeldRequest) -> Result<Held
 type Sender = mpsc::Sender<Result<Frame, Status>>;
 
 /// A keep-alive frame with the state of this node.
-fn alive(group: &Group) -> Frame {
+fn alive(group: &ObservedStateReplicator) -> Frame {
     let status = Some(node_status::status_to(&(group.inner.about.status)()));
     wire::frame(Body::Alive(Alive { status }))
 }
 
 /// Streams the observed state to a peer, until the peer disconnects or this process stops. Returns why the stream ended.
-async fn stream_state(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel: &CancellationToken) -> &'static str {
+async fn stream_state(
+    group: &ObservedStateReplicator,
+    node: u64,
+    readable: &Readable,
+    tx: &Sender,
+    cancel: &CancellationToken,
+) -> &'static str {
     let inner = &group.inner;
     let (mut views, mut claims) = (inner.observed.subscribe(), inner.claims.own());
-    let mut follower = Follower::new(node);
+    let mut follower = ReplicationCursor::new(node);
     let mut ticker = heartbeat::every(ALIVE, cancel);
     let hello = Hello {
         instance: inner.claims.node().to_string(),
@@ -181,7 +187,12 @@ async fn stream_state(group: &Group, node: u64, readable: &Readable, tx: &Sender
 }
 
 /// Sends the last updates at shutdown, which show that this node's zone streams have ended.
-async fn send_final_updates(group: &Group, readable: &Readable, tx: &Sender, follower: &mut Follower) -> &'static str {
+async fn send_final_updates(
+    group: &ObservedStateReplicator,
+    readable: &Readable,
+    tx: &Sender,
+    follower: &mut ReplicationCursor,
+) -> &'static str {
     let updates = follower.updates(&group.inner.observed.view(), Timestamp::now());
     let send = async {
         for frame in updates.into_iter().map(|update| readable.only(update)).flat_map(wire::frames) {

@@ -8,15 +8,15 @@ use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint};
 use ursa_model::{Labels, ZoneName};
 use ursa_runtime::{
-    OnExit, Tasks,
+    OnExit, TaskGroup,
     lease::within,
-    serve::{self, Limits},
+    serve::{self, ListenerLimits},
 };
 use ursa_state::{
     ObservedView,
-    observed::{Holder, Observation},
+    observed::{ObservedChange, ReplicaHolder},
 };
-use ursa_store::{Store, StoreConfig, disk::RealDisk, local::Table};
+use ursa_store::{Store, StoreConfig, disk::RealDisk, local::LocalTable};
 use ursa_sync::claims::{ClaimGuard, StreamKind};
 use ursa_test_kit::{network, patience, wait};
 
@@ -33,9 +33,9 @@ fn caller(extensions: &tonic::Extensions) -> Option<u64> {
 
 struct TestNode {
     id: u64,
-    group: Group,
-    tasks: Tasks,
-    views: watch::Sender<View>,
+    group: ObservedStateReplicator,
+    tasks: TaskGroup,
+    views: watch::Sender<StoreView>,
 }
 
 /// Listener addresses, by (target node, calling node). Each pair has its own listener, so the listener identifies the caller.
@@ -46,18 +46,18 @@ async fn start(id: u64, life: &str, addresses: &mut Addresses) -> TestNode {
 }
 
 async fn start_with(id: u64, life: &str, addresses: &mut Addresses, timing: Timing) -> TestNode {
-    let tasks = Tasks::new();
-    let claims = Claims::new(format!("{id}-{life}"));
-    let observed = Observed::of_node(id, Arc::new(ByClaims::new(claims.clone())));
-    let views = watch::Sender::new(View::default());
+    let tasks = TaskGroup::new();
+    let claims = StreamClaims::new(format!("{id}-{life}"));
+    let observed = ObservedTier::of_node(id, Arc::new(ByClaims::new(claims.clone())));
+    let views = watch::Sender::new(StoreView::default());
     let about = About {
         timing,
-        status: Arc::new(move || NodeStatus {
+        status: Arc::new(move || NodeSelfReport {
             term: id,
-            ..NodeStatus::default()
+            ..NodeSelfReport::default()
         }),
     };
-    let group = Group::new(id, claims, observed, views.subscribe(), about);
+    let group = ObservedStateReplicator::new(id, claims, observed, views.subscribe(), about);
     for other in (1..=3).filter(|other| *other != id) {
         let wanted = addresses
             .get(&(id, other))
@@ -66,9 +66,9 @@ async fn start_with(id: u64, life: &str, addresses: &mut Addresses, timing: Timi
         let listener = TcpListener::bind(wanted).await.unwrap();
         addresses.insert((id, other), listener.local_addr().unwrap().to_string());
         let router = group.routes(caller, &tasks).layer(Extension(Caller(other)));
-        let limits = Limits {
+        let limits = ListenerLimits {
             drain_timeout: Duration::ZERO,
-            ..Limits::default()
+            ..ListenerLimits::default()
         };
         let serving = tasks.clone();
         tasks.spawn("peers", OnExit::Shutdown, move |cancel| {
@@ -106,7 +106,7 @@ impl TestNode {
     }
 
     fn put(&self, zone: &str, name: &str, value: u32) {
-        let put = Observation::Put {
+        let put = ObservedChange::Put {
             key: ResourceKey::new(Kind::Dataplane, "default", name).unwrap(),
             labels: Labels::new(),
             spec: json!({ "value": value }).into(),
@@ -133,7 +133,7 @@ fn value(view: &ObservedView, name: &str) -> Option<u64> {
     view.get(&key)?.spec.get("value")?.as_u64()
 }
 
-fn holder(view: &ObservedView, zone: &str) -> Option<Holder> {
+fn holder(view: &ObservedView, zone: &str) -> Option<ReplicaHolder> {
     view.copy_of(zone).map(|c| c.holder)
 }
 
@@ -153,8 +153,10 @@ async fn observed_state_reaches_all_nodes_and_follows_the_zone() {
     let first = nodes[0].connect("east", 1);
     nodes[0].put("east", "a", 1);
     for node in &nodes[1..] {
-        node.wait("a copy", |v| value(v, "a") == Some(1) && holder(v, "east") == Some(Holder::Node(1)))
-            .await;
+        node.wait("a copy", |v| {
+            value(v, "a") == Some(1) && holder(v, "east") == Some(ReplicaHolder::Node(1))
+        })
+        .await;
     }
     nodes[0].put("east", "b", 2);
     for node in &nodes[1..] {
@@ -174,7 +176,7 @@ async fn observed_state_reaches_all_nodes_and_follows_the_zone() {
         node.wait("the newest", |v| value(v, "c") == Some(4) && value(v, "a") == Some(3))
             .await;
     }
-    assert_eq!(holder(&nodes[0].view(), "east"), Some(Holder::Node(2)));
+    assert_eq!(holder(&nodes[0].view(), "east"), Some(ReplicaHolder::Node(2)));
     drop(second);
 }
 
@@ -224,13 +226,16 @@ async fn dead_nodes_observed_state_stays_at_peers_and_it_restarts_empty() {
     let before = Timestamp::now();
     nodes[0].put("east", "a", 1);
     for node in &nodes[1..] {
-        node.wait("a copy", |v| value(v, "a") == Some(1) && holder(v, "east") == Some(Holder::Node(1)))
-            .await;
+        node.wait("a copy", |v| {
+            value(v, "a") == Some(1) && holder(v, "east") == Some(ReplicaHolder::Node(1))
+        })
+        .await;
     }
     drop(held);
     nodes.remove(0).kill().await;
     for node in &nodes {
-        node.wait("nobody vouches", |v| holder(v, "east") == Some(Holder::Nobody)).await;
+        node.wait("nobody vouches", |v| holder(v, "east") == Some(ReplicaHolder::Nobody))
+            .await;
         let view = node.view();
         assert_eq!(value(&view, "a"), Some(1), "what was seen stays");
         assert!(view.copy_of("east").unwrap().as_of >= before);
@@ -239,7 +244,7 @@ async fn dead_nodes_observed_state_stays_at_peers_and_it_restarts_empty() {
     let again = start(1, "b", &mut addresses).await;
     again.follow_all(&addresses);
     again.wait("a copy from the others", |v| value(v, "a") == Some(1)).await;
-    assert_eq!(holder(&again.view(), "east"), Some(Holder::Nobody));
+    assert_eq!(holder(&again.view(), "east"), Some(ReplicaHolder::Nobody));
     let _held = nodes[0].connect("east", 2);
     nodes[0].put("east", "a", 2);
     again.wait("the new holder's", |v| value(v, "a") == Some(2)).await;
@@ -269,7 +274,7 @@ async fn partitioned_nodes_updates_are_relayed_by_a_third() {
         let held = two.connect("east", 1);
         two.put("east", "a", 1);
         one.wait("a copy through node 3", |v| {
-            value(v, "a") == Some(1) && holder(v, "east") == Some(Holder::Node(2))
+            value(v, "a") == Some(1) && holder(v, "east") == Some(ReplicaHolder::Node(2))
         })
         .await;
         two.put("east", "a", 2);
@@ -278,14 +283,16 @@ async fn partitioned_nodes_updates_are_relayed_by_a_third() {
         // The zone opens a newer stream to node 1, and node 2 learns of that through the relay.
         let moved = one.connect("west", 1);
         one.put("west", "b", 1);
-        two.wait("the other way", |v| holder(v, "west") == Some(Holder::Node(1))).await;
+        two.wait("the other way", |v| holder(v, "west") == Some(ReplicaHolder::Node(1)))
+            .await;
         drop(held);
         // Kill node 2 (the source) or node 3 (the relay). Node 1 still shows the state of zone east, but as unconfirmed.
         let rest = if dies == 2 { (two, three) } else { (three, two) };
         rest.0.kill().await;
-        one.wait("nobody vouches", |v| holder(v, "east") == Some(Holder::Nobody)).await;
+        one.wait("nobody vouches", |v| holder(v, "east") == Some(ReplicaHolder::Nobody))
+            .await;
         assert_eq!(value(&one.view(), "a"), Some(2));
-        assert_eq!(holder(&one.view(), "west"), Some(Holder::Here));
+        assert_eq!(holder(&one.view(), "west"), Some(ReplicaHolder::Here));
         drop(moved);
     }
 }
@@ -296,25 +303,25 @@ async fn deleting_a_zone_drops_its_observed_state_everywhere() {
     let _held = nodes[0].connect("east", 1);
     nodes[0].put("east", "a", 1);
     nodes[1].wait("a copy", |v| value(v, "a") == Some(1)).await;
-    let mut state = ursa_state::State::default();
+    let mut state = ursa_state::StoreState::default();
     let mut change = |index, op| {
         let set = ursa_state::Changeset::atomic(ursa_state::RequestId(index), Timestamp(1), vec![op]);
-        state.apply(u64::try_from(index).unwrap(), &ursa_state::Command::Change(set));
+        state.apply(u64::try_from(index).unwrap(), &ursa_state::StoreCommand::Change(set));
         state.view().clone()
     };
     let key = ResourceKey::new(Kind::Zone, "", "east").unwrap();
     let made = change(
         1,
-        ursa_state::Op::Put(ursa_state::Put {
+        ursa_state::WriteOp::Put(ursa_state::PutOp {
             key: key.clone(),
             labels: Labels::new(),
             spec: json!({}),
             status: None,
             owner: None,
-            expect: ursa_state::Expect::Any,
+            expect: ursa_state::WritePrecondition::Any,
         }),
     );
-    let deleted = change(2, ursa_state::Op::delete(key));
+    let deleted = change(2, ursa_state::WriteOp::delete(key));
     for node in &nodes {
         node.views.send_replace(made.clone());
         let group = node.group.clone();
@@ -337,9 +344,9 @@ async fn node_with_another_history_id_is_rejected() {
     addresses.insert((3, 1), addresses[&(2, 1)].clone());
     addresses.insert((3, 2), addresses[&(1, 2)].clone());
     for (node, history) in [(&one, 1), (&two, 2)] {
-        let mut state = ursa_state::State::default();
+        let mut state = ursa_state::StoreState::default();
         let history = HistoryId(history);
-        state.apply(1, &ursa_state::Command::Init { history });
+        state.apply(1, &ursa_state::StoreCommand::Init { history });
         node.views.send_replace(state.view().clone());
     }
     let uri = format!("http://{}", addresses[&(1, 2)]);
@@ -355,7 +362,7 @@ async fn node_with_another_history_id_is_rejected() {
 
 /// Opens a store, which the test needs only for the node's local database.
 async fn a_store(dir: &std::path::Path) -> Store {
-    Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &Tasks::new())
+    Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &TaskGroup::new())
         .await
         .unwrap()
 }
@@ -387,7 +394,7 @@ async fn observed_state_is_restored_after_a_restart() {
     let (two, checkpoint) = restarted(dir.path(), &store, "a").await;
     assert_eq!((value(&two.view(), "a"), value(&two.view(), "b")), (Some(1), Some(2)));
     assert_eq!(two.view().of_zone("east").count(), 1201);
-    assert_eq!(holder(&two.view(), "east"), Some(Holder::Nobody));
+    assert_eq!(holder(&two.view(), "east"), Some(ReplicaHolder::Nobody));
     assert_eq!(two.view().copy_of("east").unwrap().at, one.view().copy_of("east").unwrap().at);
 
     // Only what changed is written; the rows of a zone that is gone are removed.
@@ -397,7 +404,7 @@ async fn observed_state_is_restored_after_a_restart() {
     let (three, _) = restarted(dir.path(), &store, "b").await;
     assert_eq!((value(&three.view(), "a"), value(&three.view(), "b")), (Some(3), None));
     assert_eq!(value(&three.view(), "many-7"), Some(7));
-    let rows = store.local().unwrap().all(Table::Observed).await.unwrap();
+    let rows = store.local().unwrap().all(LocalTable::Observed).await.unwrap();
     assert_eq!((rows.len(), three.view().copies().count()), (1201, 1));
     store.shutdown().await.unwrap();
 }

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp, ZoneName,
-    kind::{ALL, Tier},
+    kind::{ALL, StorageTier},
 };
 use ursa_proto::peer::{self, Frame, frame::Body};
 use ursa_state::{
-    Role,
-    observed::{CopyAt, Fence, Update},
+    ControlPlaneRole,
+    observed::{FencingToken, ReplicaPosition, ReplicaUpdate},
 };
-use ursa_sync::claims::{Claim, StreamKind};
+use ursa_sync::claims::{StreamClaim, StreamKind};
 
-use super::node_status::{self, NodeStatus};
+use super::node_status::{self, NodeSelfReport};
 use crate::config::Timing;
 
 /// The target size of a frame. Resources are added to a frame until it has about this size.
@@ -56,7 +56,9 @@ pub(super) struct Readable(Vec<Kind>);
 impl Readable {
     /// The names of the kinds that this version can read.
     pub(super) fn ours() -> Vec<String> {
-        let observed = ALL.iter().filter(|kind| Role::Global.tier(**kind) == Tier::Observed);
+        let observed = ALL
+            .iter()
+            .filter(|kind| ControlPlaneRole::Global.tier(**kind) == StorageTier::Observed);
         observed.map(|kind| kind.name().to_owned()).collect()
     }
 
@@ -69,15 +71,15 @@ impl Readable {
     }
 
     /// Filters an update: removes the resources whose kind the peer cannot decode.
-    pub(super) fn only(&self, mut update: Update) -> Update {
+    pub(super) fn only(&self, mut update: ReplicaUpdate) -> ReplicaUpdate {
         let knows = |kind: Kind| self.0.contains(&kind);
         match &mut update {
-            Update::Full { resources, .. } => resources.retain(|resource| knows(resource.kind())),
-            Update::Delta { puts, deletes, .. } => {
+            ReplicaUpdate::Full { resources, .. } => resources.retain(|resource| knows(resource.kind())),
+            ReplicaUpdate::Delta { puts, deletes, .. } => {
                 puts.retain(|resource| knows(resource.kind()));
                 deletes.retain(|key| knows(key.kind()));
             }
-            Update::Drop { .. } => {}
+            ReplicaUpdate::Drop { .. } => {}
         }
         update
     }
@@ -92,8 +94,8 @@ pub(super) enum Message {
         timing: Option<Timing>,
     },
     Claims(Vec<ClaimOf>),
-    Update(Update),
-    Alive(Option<NodeStatus>),
+    Update(ReplicaUpdate),
+    Alive(Option<NodeSelfReport>),
 }
 
 /// The wire format of a claim, by which a node announces that it serves a zone's stream. It has no node id, because the receiver knows the
@@ -108,8 +110,8 @@ pub(super) struct ClaimOf {
 }
 
 impl ClaimOf {
-    pub(super) fn of(self, node: &Arc<str>) -> Claim {
-        Claim {
+    pub(super) fn of(self, node: &Arc<str>) -> StreamClaim {
+        StreamClaim {
             zone: self.zone,
             kind: self.kind,
             node: node.clone(),
@@ -124,7 +126,7 @@ pub(super) fn frame(body: Body) -> Frame {
     Frame { body: Some(body) }
 }
 
-pub(super) fn claims(all: &[Claim]) -> Frame {
+pub(super) fn claims(all: &[StreamClaim]) -> Frame {
     let claims = all.iter().map(|c| peer::ZoneClaim {
         zone: c.zone.to_string(),
         kind: match c.kind {
@@ -138,7 +140,7 @@ pub(super) fn claims(all: &[Claim]) -> Frame {
     frame(Body::Claims(peer::ClaimSet { claims: claims.collect() }))
 }
 
-fn at(at: CopyAt) -> Option<peer::CopyAt> {
+fn at(at: ReplicaPosition) -> Option<peer::CopyAt> {
     Some(peer::CopyAt {
         epoch: at.fence.epoch,
         node: at.fence.node,
@@ -147,14 +149,14 @@ fn at(at: CopyAt) -> Option<peer::CopyAt> {
 }
 
 /// Encodes an update as frames. The frames are built lazily.
-pub(super) fn frames(update: Update) -> impl Iterator<Item = Frame> + Send {
+pub(super) fn frames(update: ReplicaUpdate) -> impl Iterator<Item = Frame> + Send {
     let (head, resources) = match update {
-        Update::Drop { zone, up_to } => {
-            let up_to = at(CopyAt { fence: up_to, version: 0 });
+        ReplicaUpdate::Drop { zone, up_to } => {
+            let up_to = at(ReplicaPosition { fence: up_to, version: 0 });
             let zone = zone.to_string();
             (Body::Drop(peer::Drop { zone, up_to }), Vec::new())
         }
-        Update::Full {
+        ReplicaUpdate::Full {
             zone,
             at: is_at,
             held,
@@ -170,7 +172,7 @@ pub(super) fn frames(update: Update) -> impl Iterator<Item = Frame> + Send {
             };
             (Body::Full(full), resources)
         }
-        Update::Delta {
+        ReplicaUpdate::Delta {
             zone,
             from,
             to,
@@ -213,7 +215,7 @@ fn json(value: &impl serde::Serialize) -> Option<Bytes> {
 #[derive(Default)]
 pub(super) struct Assembler {
     /// An update whose resources are still arriving, with the number of bytes received so far.
-    open: Option<(Update, usize)>,
+    open: Option<(ReplicaUpdate, usize)>,
 }
 
 impl Assembler {
@@ -229,7 +231,7 @@ impl Assembler {
             if size > MAX_COPY_BYTES {
                 return Err(DecodeError::TooLarge);
             }
-            let (Update::Full { zone, resources: into, .. } | Update::Delta { zone, puts: into, .. }) = &mut update else {
+            let (ReplicaUpdate::Full { zone, resources: into, .. } | ReplicaUpdate::Delta { zone, puts: into, .. }) = &mut update else {
                 return Err(DecodeError::Stray);
             };
             let of: ZoneName = zone.parse().map_err(|_| DecodeError::Zone(zone.to_string()))?;
@@ -262,10 +264,10 @@ impl Assembler {
             Body::Drop(drop) => {
                 let up_to = copy_at(drop.up_to)?.fence;
                 let zone = zone(&drop.zone)?;
-                (Update::Drop { zone, up_to }, false)
+                (ReplicaUpdate::Drop { zone, up_to }, false)
             }
             Body::Full(full) => {
-                let update = Update::Full {
+                let update = ReplicaUpdate::Full {
                     zone: zone(&full.zone)?,
                     at: copy_at(full.at)?,
                     held: full.held,
@@ -276,7 +278,7 @@ impl Assembler {
             }
             Body::Delta(delta) => {
                 let keys = delta.deletes.iter().map(|bytes| serde_json::from_slice(bytes));
-                let update = Update::Delta {
+                let update = ReplicaUpdate::Delta {
                     zone: zone(&delta.zone)?,
                     from: copy_at(delta.from)?,
                     to: copy_at(delta.to)?,
@@ -298,7 +300,7 @@ impl Assembler {
 /// Checks that a resource belongs to the zone and to the observed tier.
 pub(super) fn check(resource: Resource, zone: &ZoneName) -> Result<Resource, DecodeError> {
     let owner = ResourceKey::new(Kind::Zone, "", zone.as_str()).ok();
-    if Role::Global.tier(resource.kind()) == Tier::Observed && owner.is_some() && resource.owner == owner {
+    if ControlPlaneRole::Global.tier(resource.kind()) == StorageTier::Observed && owner.is_some() && resource.owner == owner {
         return Ok(resource);
     }
     Err(DecodeError::Foreign {
@@ -314,11 +316,11 @@ fn zone(name: &str) -> Result<Arc<str>, DecodeError> {
         .map_err(|_| DecodeError::Zone(name.chars().take(100).collect()))
 }
 
-fn copy_at(at: Option<peer::CopyAt>) -> Result<CopyAt, DecodeError> {
+fn copy_at(at: Option<peer::CopyAt>) -> Result<ReplicaPosition, DecodeError> {
     let at = at.ok_or(DecodeError::Lacks("its version"))?;
     let (epoch, node) = (at.epoch, at.node);
-    Ok(CopyAt {
-        fence: Fence { epoch, node },
+    Ok(ReplicaPosition {
+        fence: FencingToken { epoch, node },
         version: at.version,
     })
 }
@@ -361,9 +363,9 @@ mod tests {
         })
     }
 
-    fn some_at(version: u64) -> CopyAt {
-        let fence = Fence { epoch: 7, node: 2 };
-        CopyAt { fence, version }
+    fn some_at(version: u64) -> ReplicaPosition {
+        let fence = FencingToken { epoch: 7, node: 2 };
+        ReplicaPosition { fence, version }
     }
 
     fn decode(frames: impl IntoIterator<Item = Frame>) -> Vec<Message> {
@@ -375,28 +377,28 @@ mod tests {
     fn updates_round_trip_in_chunks() {
         let many: Vec<_> = (0..10).map(|n| dataplane("east", &format!("dp-{n}"), 200_000)).collect();
         let updates = [
-            Update::Full {
+            ReplicaUpdate::Full {
                 zone: "east".into(),
                 at: some_at(1),
                 held: true,
                 as_of: Timestamp(99),
                 resources: many.clone(),
             },
-            Update::Full {
+            ReplicaUpdate::Full {
                 zone: "east".into(),
                 at: some_at(1),
                 held: false,
                 as_of: Timestamp(99),
                 resources: Vec::new(),
             },
-            Update::Delta {
+            ReplicaUpdate::Delta {
                 zone: "east".into(),
                 from: some_at(1),
                 to: some_at(4),
                 puts: many,
                 deletes: vec![ResourceKey::new(Kind::DataplaneInsight, "default", "gone").unwrap()],
             },
-            Update::Drop {
+            ReplicaUpdate::Drop {
                 zone: "east".into(),
                 up_to: some_at(0).fence,
             },
@@ -416,7 +418,7 @@ mod tests {
     fn node_gets_only_kinds_that_it_knows() {
         let mut workload = dataplane("east", "w", 1).as_ref().clone();
         workload.key = ResourceKey::new(Kind::Workload, "default", "w").unwrap();
-        let update = Update::Delta {
+        let update = ReplicaUpdate::Delta {
             zone: "east".into(),
             from: some_at(1),
             to: some_at(2),
@@ -424,7 +426,7 @@ mod tests {
             puts: vec![workload.into(), dataplane("east", "a", 1)],
         };
         let left = |announced: &[String]| match Readable::of(announced).only(update.clone()) {
-            Update::Delta { puts, deletes, .. } => (puts.len(), deletes.len()),
+            ReplicaUpdate::Delta { puts, deletes, .. } => (puts.len(), deletes.len()),
             other => panic!("{other:?}"),
         };
         assert_eq!(left(&[]), (1, 0), "an earlier version");
@@ -434,7 +436,7 @@ mod tests {
 
     #[test]
     fn malformed_frames_are_rejected() {
-        let full = |resources| Update::Full {
+        let full = |resources| ReplicaUpdate::Full {
             zone: "east".into(),
             at: some_at(1),
             held: true,

@@ -7,38 +7,38 @@ use parking_lot::Mutex;
 use ursa_api::tokens::{TokenInfo, ZoneTokens};
 use ursa_backend::revocations;
 use ursa_diagnosis::{
-    Finding,
+    CheckFinding,
     check::{
-        Check, of_record,
-        plane::{self, PlaneState},
+        NamedCheckResult, of_record,
+        plane::{self, SelfCheckInput},
         production, tokens,
     },
 };
 use ursa_model::{Resource, ZoneName};
-use ursa_questions::question::{self, HeldAction, Question, Reply, Respondent};
-use ursa_rest::PlaneSource;
+use ursa_questions::question::{self, DiagnosticQuery, HeldAction, QueryHandler, QueryReply};
+use ursa_rest::SelfCheckSource;
 use ursa_runtime::{SharedRegistry, clock::ClockError};
-use ursa_state::{Role, records::StoredRecord};
-use ursa_traffic::Query;
+use ursa_state::{ControlPlaneRole, records::StoredRecord};
+use ursa_traffic::TrafficQuery;
 
-use super::{Host, HostConfig};
-use crate::{Plane, backup, pending_deletions::PendingDeletions, tokens::WatchedTokens};
+use super::{ControlPlaneProcess, ProcessConfig};
+use crate::{ControlPlane, backup, pending_deletions::PendingDeletions, tokens::WatchedTokens};
 
 /// The checks that the program has added, with their names.
-pub(super) type AddedChecks = Arc<Mutex<Vec<(&'static str, Box<dyn Fn() -> Vec<Finding> + Send>)>>>;
+pub(super) type AddedChecks = Arc<Mutex<Vec<(&'static str, Box<dyn Fn() -> Vec<CheckFinding> + Send>)>>>;
 
-pub(super) fn production_settings(config: &HostConfig) -> production::Settings {
+pub(super) fn production_settings(config: &ProcessConfig) -> production::ProductionSettings {
     let encryption = &config.encryption;
     let has_file = encryption.key_file.as_ref().is_some_and(|file| !file.starts_with(&config.data_dir));
-    production::Settings {
+    production::ProductionSettings {
         anonymous_reads: config.login.anonymous_reads,
         has_own_key: encryption.enabled && (has_file || encryption.key.is_some()),
-        ..production::Settings::default()
+        ..production::ProductionSettings::default()
     }
 }
 
 /// Registers the metrics about the expiry of tokens, and returns their source.
-pub(super) fn watch_tokens(plane: &Plane, registry: &SharedRegistry) -> WatchedTokens {
+pub(super) fn watch_tokens(plane: &ControlPlane, registry: &SharedRegistry) -> WatchedTokens {
     let tokens = WatchedTokens {
         plane: plane.clone(),
         in_use: Arc::default(),
@@ -47,14 +47,14 @@ pub(super) fn watch_tokens(plane: &Plane, registry: &SharedRegistry) -> WatchedT
     tokens
 }
 
-impl Host {
+impl ControlPlaneProcess {
     /// Sets the source of the tokens that the zone and its proxies use. Only the first call has an effect.
     pub fn show_tokens(&self, in_use: impl Fn() -> Vec<TokenInfo> + Send + Sync + 'static) {
         let _is_first = self.tokens.in_use.set(Box::new(in_use)).is_ok();
     }
 
     /// Adds a check to `GET /_health`. In a zone, the global control plane shows its findings too. `check` must not block.
-    pub fn add_check(&self, name: &'static str, check: impl Fn() -> Vec<Finding> + Send + 'static) {
+    pub fn add_check(&self, name: &'static str, check: impl Fn() -> Vec<CheckFinding> + Send + 'static) {
         self.added_checks.lock().push((name, Box::new(check)));
     }
 
@@ -76,50 +76,54 @@ impl Host {
     /// Adds the checks for the records that the shared crates read.
     pub(super) fn check_shared_records(&self) {
         self.check_records::<TokenInfo>();
-        self.check_records::<ursa_store::MemberLedger>();
+        self.check_records::<ursa_store::MembershipLedger>();
         self.check_records::<ursa_sync::rollout_record::RolloutRecord>();
         match self.plane.role {
-            Role::Global => self.check_records::<ursa_rollout::drain::Record>(),
-            Role::Zone => self.check_records::<ursa_model::drain::Shift>(),
+            ControlPlaneRole::Global => self.check_records::<ursa_rollout::drain::DrainRecord>(),
+            ControlPlaneRole::Zone => self.check_records::<ursa_model::drain::TrafficShift>(),
         }
     }
 
     /// Returns the function that collects what this node knows about itself.
-    pub fn plane_source(&self) -> PlaneSource {
+    pub fn plane_source(&self) -> SelfCheckSource {
         let (status, pending, added) = (self.shown.clone(), self.pending_deletions.clone(), self.added_checks.clone());
         let (role, ca_pem) = (self.plane.role, self.tls.ca_pem().to_owned());
         let (watched, settings) = (self.tokens.clone(), self.production.clone());
         Arc::new(move || {
             let catalog = watched.plane.source().peek();
-            let mut state = PlaneState {
+            let mut state = SelfCheckInput {
                 cluster: status.view(),
                 ca_pem: ca_pem.clone(),
-                more: added.lock().iter().flat_map(|(name, check)| Check::all(name, check())).collect(),
+                more: added
+                    .lock()
+                    .iter()
+                    .flat_map(|(name, check)| NamedCheckResult::all(name, check()))
+                    .collect(),
                 tokens_in_use: watched.in_use(),
-                settings: production::Settings {
+                settings: production::ProductionSettings {
                     last_backup: backup::last(&watched.plane.store.view()),
-                    last_revocation: revocations::last_change(&catalog.durable, role == Role::Global),
+                    last_revocation: revocations::last_change(&catalog.durable, role == ControlPlaneRole::Global),
                     ..settings.clone()
                 },
-                ..PlaneState::default()
+                ..SelfCheckInput::default()
             };
             let now = time::OffsetDateTime::now_utc().unix_timestamp();
             let expiring = [&state.tokens_in_use, &watched.of_users()].map(|watched| tokens::findings(watched, now));
-            state.more.extend(Check::all("tokens", expiring.concat()));
-            let leaked = revocations::with_leaked_keys(&catalog, role == Role::Global);
+            state.more.extend(NamedCheckResult::all("tokens", expiring.concat()));
+            let leaked = revocations::with_leaked_keys(&catalog, role == ControlPlaneRole::Global);
             let leaked = leaked.iter().map(|(kind, mesh)| tokens::leaked_key(*kind, mesh));
-            state.more.extend(Check::all("tokens", leaked.collect()));
-            if role == Role::Global {
+            state.more.extend(NamedCheckResult::all("tokens", leaked.collect()));
+            if role == ControlPlaneRole::Global {
                 let absent = ursa_rest::absent_zones(&catalog).into_iter().map(|zone| tokens::absent_zone(&zone));
-                state.more.extend(Check::all("zones", absent.collect()));
+                state.more.extend(NamedCheckResult::all("zones", absent.collect()));
             }
             let clocks = state.cluster.iter().flat_map(|cluster| plane::clocks(cluster, ClockError::new));
-            state.more.extend(Check::all("clocks", clocks.collect()));
+            state.more.extend(NamedCheckResult::all("clocks", clocks.collect()));
             let pending = pending.clone();
             Box::pin(async move {
                 match role {
-                    Role::Global => state.deletions = pending.list().await.ok(),
-                    Role::Zone => state.held = Some(pending.held("", HeldAction::List)),
+                    ControlPlaneRole::Global => state.deletions = pending.list().await.ok(),
+                    ControlPlaneRole::Zone => state.held = Some(pending.held("", HeldAction::List)),
                 }
                 state
             })
@@ -127,7 +131,7 @@ impl Host {
     }
 
     /// Returns the respondent for the questions of the global control plane. It passes the questions about proxies on to `proxies`.
-    pub fn answers_for_global(&self, zone: &ZoneName, proxies: Arc<dyn Respondent>) -> Arc<dyn Respondent> {
+    pub fn answers_for_global(&self, zone: &ZoneName, proxies: Arc<dyn QueryHandler>) -> Arc<dyn QueryHandler> {
         Arc::new(ZoneAnswers {
             zone: zone.to_string(),
             plane: self.plane.clone(),
@@ -141,32 +145,32 @@ impl Host {
 /// Answers the questions about a zone's control plane.
 struct ZoneAnswers {
     zone: String,
-    plane: Plane,
-    state: PlaneSource,
+    plane: ControlPlane,
+    state: SelfCheckSource,
     pending: PendingDeletions,
-    proxies: Arc<dyn Respondent>,
+    proxies: Arc<dyn QueryHandler>,
 }
 
-impl Respondent for ZoneAnswers {
-    fn ask(&self, dataplane: &Resource, question: Question) -> question::Answer {
+impl QueryHandler for ZoneAnswers {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> question::ReplyFuture {
         self.proxies.ask(dataplane, question)
     }
 
-    fn traffic(&self, query: Query) -> question::Traffic {
+    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
         self.proxies.traffic(query)
     }
 
-    fn survey(&self, question: Question) -> question::Answers {
+    fn survey(&self, question: DiagnosticQuery) -> question::ZoneRepliesFuture {
         let zone = self.zone.clone();
         match question {
-            Question::Checks(asked) => {
+            DiagnosticQuery::Checks(asked) => {
                 let (plane, state) = (self.plane.clone(), self.state.clone());
                 Box::pin(async move {
                     let checks = ursa_rest::zone_checks(&plane, &state, &zone, asked.mesh.as_deref()).await;
                     vec![(zone, checks.reply_to(&asked))]
                 })
             }
-            Question::Tokens(asked) => {
+            DiagnosticQuery::Tokens(asked) => {
                 let state = (self.state)();
                 Box::pin(async move {
                     let mut tokens = state.await.tokens_in_use;
@@ -180,7 +184,7 @@ impl Respondent for ZoneAnswers {
                     vec![(zone, ZoneTokens(tokens).reply_to(&asked))]
                 })
             }
-            Question::Held(asked) => {
+            DiagnosticQuery::Held(asked) => {
                 let action = asked.action;
                 let held = self.pending.held(&zone, action);
                 if matches!(action, HeldAction::Confirm(_) | HeldAction::Keep) && held.count > 0 {

@@ -7,44 +7,44 @@ use tracing::info;
 use ursa_model::Kind;
 use ursa_runtime::{
     Readiness,
-    tasks::{OnExit, Tasks},
+    tasks::{OnExit, TaskGroup},
 };
-use ursa_state::{Observed, events::Recorder};
-use ursa_store::{Store, local::Local};
-use ursa_sync::Claims;
+use ursa_state::{ObservedTier, events::EventRecorder};
+use ursa_store::{Store, local::LocalDb};
+use ursa_sync::StreamClaims;
 
-use super::HostConfig;
+use super::ProcessConfig;
 use crate::{
     cluster::node_of,
     config::Timing,
     events::forward::FromZones,
-    group::{About, ByClaims, Checkpoint, Group, NodeStatus},
+    group::{About, ByClaims, Checkpoint, NodeSelfReport, ObservedStateReplicator},
     quotas::LeadersQuotas,
 };
 
-/// Creates the observed state of a global control plane, and the [`Group`] through which its nodes exchange that state.
+/// Creates the observed state of a global control plane, and the [`ObservedStateReplicator`] through which its nodes exchange that state.
 pub(super) async fn group_of(
-    config: &HostConfig,
+    config: &ProcessConfig,
     instance_id: &str,
     timing: Timing,
     store: &Store,
     readiness: &Readiness,
-    back: &Tasks,
-) -> (Observed, Group) {
-    let claims = Claims::new(format!("{}-{instance_id}", config.node_id));
-    let observed = Observed::of_node(config.node_id, Arc::new(ByClaims::new(claims.clone())));
+    back: &TaskGroup,
+) -> (ObservedTier, ObservedStateReplicator) {
+    let claims = StreamClaims::new(format!("{}-{instance_id}", config.node_id));
+    let observed = ObservedTier::of_node(config.node_id, Arc::new(ByClaims::new(claims.clone())));
     let (asked, ready) = (store.clone(), readiness.clone());
     let about = About {
         timing,
-        status: Arc::new(move || NodeStatus::of(&asked.status(), ready.is_ready())),
+        status: Arc::new(move || NodeSelfReport::of(&asked.status(), ready.is_ready())),
     };
-    let group = Group::new(config.node_id, claims, observed.clone(), store.subscribe_to(&[Kind::Zone]), about);
+    let group = ObservedStateReplicator::new(config.node_id, claims, observed.clone(), store.subscribe_to(&[Kind::Zone]), about);
     observe(back, &group, &observed, store.local(), config.data_dir.join("observed")).await;
     (observed, group)
 }
 
 /// Loads the observed state from the last checkpoint, and spawns the task that writes new checkpoints.
-async fn observe(tasks: &Tasks, group: &Group, observed: &Observed, local: Option<&Local>, files: PathBuf) {
+async fn observe(tasks: &TaskGroup, group: &ObservedStateReplicator, observed: &ObservedTier, local: Option<&LocalDb>, files: PathBuf) {
     if let Some(local) = local {
         let checkpoint = Checkpoint::load(local.clone(), files, observed).await;
         let observed = observed.clone();
@@ -55,7 +55,14 @@ async fn observe(tasks: &Tasks, group: &Group, observed: &Observed, local: Optio
 }
 
 /// Serves the other nodes' requests: Raft calls, observed state, quotas and events.
-pub(super) fn serve(listener: TcpListener, store: &Store, group: Option<&Group>, quotas: &LeadersQuotas, events: &Recorder, back: &Tasks) {
+pub(super) fn serve(
+    listener: TcpListener,
+    store: &Store,
+    group: Option<&ObservedStateReplicator>,
+    quotas: &LeadersQuotas,
+    events: &EventRecorder,
+    back: &TaskGroup,
+) {
     let told = FromZones {
         recorder: events.clone(),
         store: store.clone(),
@@ -69,7 +76,7 @@ pub(super) fn serve(listener: TcpListener, store: &Store, group: Option<&Group>,
 }
 
 /// Spawns a task that receives the observed state of each other member, including members that join later. When a member leaves, its task ends by itself.
-pub(super) fn follow(tasks: &Tasks, store: &Store, group: Option<&Group>) {
+pub(super) fn follow(tasks: &TaskGroup, store: &Store, group: Option<&ObservedStateReplicator>) {
     let (Some(peers), Some(group)) = (store.peers().cloned(), group.cloned()) else {
         return;
     };

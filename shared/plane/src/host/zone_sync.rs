@@ -1,14 +1,14 @@
-//! The methods of `Host` that support zone sync: for the KDS server at a global control plane, and for the KDS client at a zone.
+//! The methods of `ControlPlaneProcess` that support zone sync: for the KDS server at a global control plane, and for the KDS client at a zone.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use ursa_backend::Backend;
+use ursa_backend::ApiBackend;
 use ursa_model::ZoneName;
-use ursa_runtime::{tasks::OnExit, throttle::Throttle};
-use ursa_sync::{ClientStatus, ZoneAuth, client::EventsToGlobal, events::Listener, quotas::Quotas};
+use ursa_runtime::{tasks::OnExit, throttle::LogThrottle};
+use ursa_sync::{ClientStatus, ZoneAuth, client::EventUploader, events::ZoneEventListener, quotas::QuotaGrantor};
 
-use super::Host;
+use super::ControlPlaneProcess;
 use crate::{
     cluster::StoreQuorum,
     events::{
@@ -19,19 +19,19 @@ use crate::{
     rollouts,
 };
 
-impl Host {
+impl ControlPlaneProcess {
     /// Returns the cluster state that the KDS server needs: whether this node is in contact with a Raft quorum, and which node serves each
     /// zone stream. Returns `None` in a zone.
-    pub fn group(&self) -> Option<ursa_sync::Group> {
+    pub fn group(&self) -> Option<ursa_sync::GlobalNodeGroup> {
         let group = self.group.as_ref()?;
-        Some(ursa_sync::Group {
+        Some(ursa_sync::GlobalNodeGroup {
             quorum: Arc::new(StoreQuorum(self.plane.store.quorum_contact())),
             claims: group.claims().clone(),
         })
     }
 
     /// Exposes pending deletions in the REST API, where administrators can confirm or cancel them.
-    pub fn show_pending_deletions(&self, deletions: ursa_sync::Deletions) {
+    pub fn show_pending_deletions(&self, deletions: ursa_sync::DeletionRegistry) {
         let (watched, to) = (deletions.clone(), self.events.clone());
         self.tasks.spawn("events-of-deletions", OnExit::Ignore, |cancel| {
             zones::watch_deletions(watched, to, cancel)
@@ -56,12 +56,12 @@ impl Host {
     }
 
     /// Returns the quotas that all zones share. The Raft leader of the global control plane counts their use.
-    pub fn quotas(&self) -> Arc<dyn Quotas> {
+    pub fn quotas(&self) -> Arc<dyn QuotaGrantor> {
         Arc::new(self.quotas.clone())
     }
 
     /// Returns the listener that receives events from zones and records them on every node of the global control plane.
-    pub fn events_of_zones(&self) -> Arc<dyn Listener> {
+    pub fn events_of_zones(&self) -> Arc<dyn ZoneEventListener> {
         Arc::new(FromZones {
             recorder: self.events.clone(),
             store: self.plane.store.clone(),
@@ -69,7 +69,7 @@ impl Host {
     }
 
     /// Forwards this zone's warnings to the global.
-    pub fn tell_global(&self, zone: &ZoneName, global: EventsToGlobal) {
+    pub fn tell_global(&self, zone: &ZoneName, global: EventUploader) {
         let Some(events) = self.plane.events() else { return };
         let (zone, store) = (zone.clone(), self.plane.store.clone());
         self.tasks.spawn("events-for-global", OnExit::Ignore, |cancel| {
@@ -82,7 +82,7 @@ impl Host {
         Arc::new(zones::Watched {
             auth,
             recorder: self.events.clone(),
-            refusals: Throttle::default(),
+            refusals: LogThrottle::default(),
         })
     }
 

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, InBackup};
-use ursa_model::{Kind, Resource, ResourceKey, drain::Shift, labels, share};
+use ursa_api::deletions::{BackupDifference, HeldDrain, HeldResource, HeldResources};
+use ursa_model::{Kind, Resource, ResourceKey, drain::TrafficShift, labels, share};
 use ursa_questions::question::HeldAction;
 use ursa_state::{
-    View,
+    StoreView,
     records::{self, RecordKind, StoredRecord},
 };
 use ursa_sync::{
     deletions::{GLOBAL, PendingDeletionInfo},
-    receiver::Wait,
+    receiver::DeletionHoldReason,
     rollout_record::RolloutRecord,
 };
 
@@ -23,7 +23,7 @@ const MAX_EXPORTED: usize = 5_000;
 const MAX_EXPORTED_BYTES: usize = 2 * 1024 * 1024;
 
 /// Describes the first `limit` pending changes of each kind. Each comes with the stored resource, or else with the backup's version.
-pub(super) fn describe(view: &View, pending: &[PendingDeletionInfo], limit: usize) -> Vec<(HeldResource, Arc<Resource>)> {
+pub(super) fn describe(view: &StoreView, pending: &[PendingDeletionInfo], limit: usize) -> Vec<(HeldResource, Arc<Resource>)> {
     let rollouts = Vec::from_iter(
         RecordKind::Rollout
             .list(view)
@@ -31,10 +31,10 @@ pub(super) fn describe(view: &View, pending: &[PendingDeletionInfo], limit: usiz
     );
     let one = |(of_kind, key): (&PendingDeletionInfo, &ResourceKey)| {
         let (shared, in_backup) = match (view.get(key), of_kind.from_backup.get(key)) {
-            (Some(stored), older) => (stored.clone(), older.map(|_| InBackup::Older)),
+            (Some(stored), older) => (stored.clone(), older.map(|_| BackupDifference::Older)),
             (None, Some(old)) => (
                 Arc::new(Resource::unstored(key.clone(), old.labels.clone(), old.spec.clone())),
-                Some(InBackup::DeletedSince),
+                Some(BackupDifference::DeletedSince),
             ),
             (None, None) => return None,
         };
@@ -46,7 +46,7 @@ pub(super) fn describe(view: &View, pending: &[PendingDeletionInfo], limit: usiz
         let rollout = sender.or_else(own).map(|rollout| rollout.name);
         // An unreadable drain is listed as a plain Config, which a restore leaves out.
         let drain = records::drained_zone(resource).and_then(|zone| {
-            let (zone, shift) = (zone.to_owned(), Shift::parse(resource).ok()?);
+            let (zone, shift) = (zone.to_owned(), TrafficShift::parse(resource).ok()?);
             Some(HeldDrain { zone, shift })
         });
         let held = HeldResource {
@@ -84,7 +84,9 @@ impl PendingDeletions {
             .cloned()
             .collect();
         held.count = all.len();
-        held.needs_decision = pending.iter().any(|of_kind| of_kind.kept || of_kind.wait != Wait::Grace);
+        held.needs_decision = pending
+            .iter()
+            .any(|of_kind| of_kind.kept || of_kind.wait != DeletionHoldReason::Grace);
         match action {
             HeldAction::Confirm(kind) => held.confirmed = deletions.confirm(GLOBAL, kind).unwrap_or(0),
             HeldAction::Keep if held.count > 0 => deletions.keep(GLOBAL, true),
@@ -101,7 +103,7 @@ impl PendingDeletions {
 }
 
 /// Returns the held resources that fit into one export, with their contents.
-fn export(view: &View, mut all: Vec<(HeldResource, Arc<Resource>)>) -> Vec<HeldResource> {
+fn export(view: &StoreView, mut all: Vec<(HeldResource, Arc<Resource>)>) -> Vec<HeldResource> {
     // Export the resources that a restore can store first, so that a repeated restore gets the rest. A Mesh and its signing key must
     // be in the first export.
     let is_left_out = |item: &HeldResource| !item.zone.is_empty() || item.rollout.is_some();
@@ -122,15 +124,15 @@ fn export(view: &View, mut all: Vec<(HeldResource, Arc<Resource>)>) -> Vec<HeldR
 
 #[cfg(test)]
 mod tests {
-    use ursa_model::{Timestamp, labels::Site};
-    use ursa_state::Op;
+    use ursa_model::{Timestamp, labels::WritingControlPlane};
+    use ursa_state::WriteOp;
 
     use super::*;
 
     /// Returns the export of a zone that holds one record.
     fn exported(name: &str, text: &str) -> HeldResource {
-        let view = View::default()
-            .preview(vec![Op::Put(records::put(Site::Global, name, text).unwrap())])
+        let view = StoreView::default()
+            .preview(vec![WriteOp::Put(records::put(WritingControlPlane::Global, name, text).unwrap())])
             .unwrap()
             .0;
         let pending = PendingDeletionInfo {
@@ -138,7 +140,7 @@ mod tests {
             kind: Kind::Config,
             keys: Vec::from_iter(records::key(name)),
             from_backup: Arc::default(),
-            wait: Wait::Grace,
+            wait: DeletionHoldReason::Grace,
             since: Timestamp(0),
             ends: None,
             connected: true,

@@ -2,16 +2,16 @@
 //! mean exactly one service. The age and the name of a service never decide.
 
 use ursa_model::{
-    Kind, Kri, Origin, Resource,
+    Kind, Kri, Resource, ResourceOrigin,
     kind::mesh_http_route::{BackendRef, UNRESOLVED},
     labels::K8S_NAMESPACE,
 };
 
-use super::{Backend, Destination, Destinations, find_port, labels_of_backend};
+use super::{DestinationIndex, DestinationPort, ServiceDestination, find_port, labels_of_backend};
 
 /// Why a reference to an authorization service has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unresolved {
+pub enum UnresolvedAuthService {
     /// No service matches, or the service lacks the port.
     Missing,
     /// These services all match. They are sorted.
@@ -25,9 +25,9 @@ pub enum Unresolved {
 pub fn guard_service<'a>(
     matches: impl IntoIterator<Item = &'a Resource>,
     is_local: impl Fn(&Resource) -> bool,
-) -> Result<&'a Resource, Unresolved> {
+) -> Result<&'a Resource, UnresolvedAuthService> {
     let mut matches: Vec<&Resource> = matches.into_iter().collect();
-    let namespace = matches.first().ok_or(Unresolved::Missing)?.label(K8S_NAMESPACE);
+    let namespace = matches.first().ok_or(UnresolvedAuthService::Missing)?.label(K8S_NAMESPACE);
     let is_one_namespace = matches.iter().all(|service| service.label(K8S_NAMESPACE) == namespace);
     if is_one_namespace && matches.iter().any(|service| is_local(service)) {
         matches.retain(|service| is_local(service));
@@ -37,7 +37,7 @@ pub fn guard_service<'a>(
     }
     let mut kris: Vec<Kri> = matches.into_iter().filter_map(Kri::of).collect();
     kris.sort_unstable();
-    Err(Unresolved::Ambiguous(kris))
+    Err(UnresolvedAuthService::Ambiguous(kris))
 }
 
 /// Resolves a reference to an authorization service, for a proxy of this zone. `namespace` is the policy's namespace, or empty outside
@@ -45,20 +45,24 @@ pub fn guard_service<'a>(
 ///
 /// # Errors
 /// The reference does not mean exactly one port ([`guard_service`]).
-pub fn resolve_guard<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Result<Backend<'a>, Unresolved> {
+pub fn resolve_guard<'a>(
+    backend: &BackendRef,
+    namespace: &str,
+    destinations: &'a DestinationIndex,
+) -> Result<DestinationPort<'a>, UnresolvedAuthService> {
     let wanted = labels_of_backend(backend, namespace, destinations);
     let wanted = wanted.filter(|wanted| !wanted.is_empty() && !wanted.contains_key(UNRESOLVED));
-    let (kind, mut wanted) = backend.kind.kind().zip(wanted).ok_or(Unresolved::Missing)?;
+    let (kind, mut wanted) = backend.kind.kind().zip(wanted).ok_or(UnresolvedAuthService::Missing)?;
     if kind == Kind::MeshService && !namespace.is_empty() && !wanted.contains_key(K8S_NAMESPACE) {
         wanted.to_mut().insert(K8S_NAMESPACE.into(), namespace.into());
     }
-    let matches: Vec<&Destination> = destinations.with_labels(kind, &wanted).collect();
+    let matches: Vec<&ServiceDestination> = destinations.with_labels(kind, &wanted).collect();
     let resources = matches.iter().map(|found| found.resource().as_ref());
-    let chosen = guard_service(resources, |service| service.origin() != Some(Origin::Global))?;
+    let chosen = guard_service(resources, |service| service.origin() != Some(ResourceOrigin::Global))?;
     let destination = matches.iter().find(|found| found.resource().key == chosen.key);
-    let destination = *destination.ok_or(Unresolved::Missing)?;
-    let port = find_port(destination, backend.section().as_deref().unwrap_or_default()).ok_or(Unresolved::Missing)?;
-    Ok(Backend { destination, port })
+    let destination = *destination.ok_or(UnresolvedAuthService::Missing)?;
+    let port = find_port(destination, backend.section().as_deref().unwrap_or_default()).ok_or(UnresolvedAuthService::Missing)?;
+    Ok(DestinationPort { destination, port })
 }
 
 #[cfg(test)]
@@ -84,10 +88,10 @@ mod tests {
                 let age = if is_reversed { 9 - age } else { age };
                 service_with("opa", &labels, &format!("{zone}{namespace}"), age, json!([{"port": 80}]))
             });
-            match resolve_guard(&backend, from, &Destinations::new(services, [])).map(|found| found.kri()) {
+            match resolve_guard(&backend, from, &DestinationIndex::new(services, [])).map(|found| found.kri()) {
                 Ok(kri) => Ok(format!("{}/{}", kri.zone, kri.namespace)),
-                Err(Unresolved::Missing) => Err(0),
-                Err(Unresolved::Ambiguous(all)) => Err(all.len()),
+                Err(UnresolvedAuthService::Missing) => Err(0),
+                Err(UnresolvedAuthService::Ambiguous(all)) => Err(all.len()),
             }
         });
         assert_eq!(first, second);

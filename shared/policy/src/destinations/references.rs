@@ -7,13 +7,13 @@ use ursa_model::{
     kind::{
         dataplane::{Dataplane, OutboundRef, ReachableBackendRef, ReachableBackends},
         mesh_http_route::BackendRef,
-        mesh_service::Port,
+        mesh_service::MeshServicePort,
     },
     labels,
 };
 
-use super::{Backend, Destination, Destinations};
-use crate::parsed::Parsed;
+use super::{DestinationIndex, DestinationPort, ServiceDestination};
+use crate::parsed::ParsedResource;
 
 /// If the label selector `wanted` has a name but no namespace, adds `namespace`, which is the namespace of the referring resource.
 fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
@@ -28,7 +28,7 @@ fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
 }
 
 /// Returns the labels that select the destination of a route's backend. `namespace` is the route's namespace, or empty outside Kubernetes.
-pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinations: &Destinations) -> Option<Cow<'b, Labels>> {
+pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinations: &DestinationIndex) -> Option<Cow<'b, Labels>> {
     let wanted = backend.labels.as_ref()?;
     let name = wanted.get(labels::DISPLAY_NAME).map_or("", String::as_str);
     Some(in_namespace(
@@ -38,12 +38,17 @@ pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinati
 }
 
 /// Resolves a route's backend to a port, or to `None` if there is none. `namespace` is the route's namespace, or empty outside Kubernetes.
-pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
+pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a DestinationIndex) -> Option<DestinationPort<'a>> {
     resolve_backend_near(backend, namespace, namespace, destinations)
 }
 
 /// Like [`resolve_backend`], but if services of several namespaces match, prefers those in the namespace `near`.
-pub fn resolve_backend_near<'a>(backend: &BackendRef, namespace: &str, near: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
+pub fn resolve_backend_near<'a>(
+    backend: &BackendRef,
+    namespace: &str,
+    near: &str,
+    destinations: &'a DestinationIndex,
+) -> Option<DestinationPort<'a>> {
     let wanted = labels_of_backend(backend, namespace, destinations)?;
     destinations.resolve(
         backend.kind.kind()?,
@@ -60,7 +65,7 @@ pub fn name_of_outbound(outbound: &OutboundRef) -> Option<String> {
 }
 
 /// Resolves an outbound of a Dataplane to a port, or to `None` if there is none. `namespace` is the Dataplane's namespace.
-pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
+pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a DestinationIndex) -> Option<DestinationPort<'a>> {
     let kind = outbound.kind.parse().ok()?;
     let home = destinations.namespace_for(kind, &outbound.name, namespace);
     let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, home)?;
@@ -114,10 +119,10 @@ impl<'a> BackendSelector<'a> {
 /// Returns the ports that a proxy may call, by KRI. These are the ports that the Dataplane's outbounds refer to. If no outbound resolves to
 /// a port, this function returns the result of [`callable`]. Source: Kuma, `GetReachableBackends` in
 /// `pkg/xds/context/destination_index.go`.
-pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
+pub fn reachable<'a>(dataplane: &ParsedResource<Dataplane>, destinations: &'a DestinationIndex) -> BTreeMap<Kri, DestinationPort<'a>> {
     let net = &dataplane.spec.networking;
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
-    let named: BTreeMap<Kri, Backend<'a>> = net
+    let named: BTreeMap<Kri, DestinationPort<'a>> = net
         .outbound
         .iter()
         .filter_map(|o| resolve_outbound(o.backend_ref.as_ref()?, home, destinations))
@@ -132,9 +137,9 @@ pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinatio
 
 /// Returns the ports that an application may call by name. The map's keys are KRIs. The ports are those in the Dataplane's
 /// `reachableBackends`, or all ports of the mesh if the Dataplane has no such list.
-pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
+pub fn callable<'a>(dataplane: &ParsedResource<Dataplane>, destinations: &'a DestinationIndex) -> BTreeMap<Kri, DestinationPort<'a>> {
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
-    let backends: Vec<Backend<'a>> = match listed(dataplane) {
+    let backends: Vec<DestinationPort<'a>> = match listed(dataplane) {
         Some(listed) => listed.refs.iter().flat_map(|r| listed_ports(r, home, destinations)).collect(),
         None => destinations.iter().flat_map(|d| ports(d, "")).collect(),
     };
@@ -142,20 +147,20 @@ pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destination
 }
 
 /// Returns the entries of a Dataplane's `reachableBackends` that select no port.
-pub fn unmatched_backends<'a>(dataplane: &'a Parsed<Dataplane>, destinations: &Destinations) -> Vec<&'a ReachableBackendRef> {
+pub fn unmatched_backends<'a>(dataplane: &'a ParsedResource<Dataplane>, destinations: &DestinationIndex) -> Vec<&'a ReachableBackendRef> {
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
     let entries = listed(dataplane).into_iter().flat_map(|listed| &listed.refs);
     entries.filter(|entry| listed_ports(entry, home, destinations).is_empty()).collect()
 }
 
-fn listed(dataplane: &Parsed<Dataplane>) -> Option<&ReachableBackends> {
+fn listed(dataplane: &ParsedResource<Dataplane>) -> Option<&ReachableBackends> {
     dataplane.spec.networking.transparent_proxying.as_ref()?.reachable_backends.as_ref()
 }
 
 /// Returns the display name that [`callable`] looks up for each entry of the Dataplane's `reachableBackends`. An element is `None` if its
 /// entry selects only by other labels. The whole result is `None` if the Dataplane has no `reachableBackends`, which means that the proxy
 /// may call every service.
-pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<String>>> {
+pub fn names_of_callable(dataplane: &ParsedResource<Dataplane>) -> Option<Vec<Option<String>>> {
     let name = |listed: &ReachableBackendRef| {
         let wanted = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, 0, "")?;
         wanted.labels.get(labels::DISPLAY_NAME).cloned()
@@ -164,7 +169,7 @@ pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<Str
 }
 
 /// Resolves one of a proxy's `reachableBackends` to ports. It covers every destination that the entry selects, not only the oldest.
-fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a Destinations) -> Vec<Backend<'a>> {
+fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a DestinationIndex) -> Vec<DestinationPort<'a>> {
     let Ok(kind) = listed.kind.parse() else {
         return Vec::new();
     };
@@ -180,8 +185,8 @@ fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a 
 }
 
 /// Returns the destination's ports whose name or number is `section`. Returns all ports if `section` is empty.
-fn ports<'a>(destination: &'a Destination, section: &str) -> Vec<Backend<'a>> {
-    let wanted = |port: &&Port| destination.is_called(port, section);
+fn ports<'a>(destination: &'a ServiceDestination, section: &str) -> Vec<DestinationPort<'a>> {
+    let wanted = |port: &&MeshServicePort| destination.is_called(port, section);
     let found = destination.ports().iter().filter(wanted);
-    found.map(|port| Backend { destination, port }).collect()
+    found.map(|port| DestinationPort { destination, port }).collect()
 }

@@ -44,7 +44,7 @@ fn label_selector_resolves_to_the_oldest_matching_service() {
 #[test]
 fn services_of_equal_age_are_ordered_by_name() {
     let ports = json!([{"port": 80}]);
-    let twins = Destinations::new([service("b", "z", 5, ports.clone()), service("a", "z", 5, ports)], []);
+    let twins = DestinationIndex::new([service("b", "z", 5, ports.clone()), service("a", "z", 5, ports)], []);
     let found = resolve_backend(
         &backend(json!({"kind": "MeshService", "labels": {"kuma.io/zone": "z"}})),
         "",
@@ -74,7 +74,7 @@ fn port_resolves_by_name_by_number_or_as_the_only_one() {
 
 #[test]
 fn oldest_service_wins_even_if_it_lacks_the_port() {
-    let services = Destinations::new(
+    let services = DestinationIndex::new(
         [
             service("a", "old", 1, json!([{"port": 1}])),
             service("a", "new", 2, json!([{"port": 2}])),
@@ -89,7 +89,7 @@ fn oldest_service_wins_even_if_it_lacks_the_port() {
 #[test]
 fn name_without_namespace_resolves_in_the_own_namespace() {
     let of = |ns: &'static str| [("kuma.io/display-name", "a"), ("k8s.kuma.io/namespace", ns)];
-    let services = Destinations::new(
+    let services = DestinationIndex::new(
         [
             service_with("a", &of("one"), "one", 1, json!([{"port": 1}])),
             service_with("a", &of("two"), "two", 2, json!([{"port": 1}])),
@@ -131,7 +131,7 @@ fn dataplane_outbounds_resolve_to_service_ports() {
     assert_eq!(of(json!({"kind": "MeshService", "port": 8080})), None);
     assert_eq!(of(json!({"kind": "MeshMultiZoneService", "name": "backend", "port": 8080})), None);
 
-    let k8s = Destinations::new(
+    let k8s = DestinationIndex::new(
         [service_with(
             "web",
             &[("kuma.io/display-name", "web"), ("k8s.kuma.io/namespace", "shop")],
@@ -208,9 +208,13 @@ fn services_and_ports_are_found_by_kri() {
 fn multi_zone_service_resolves_to_its_members() {
     let ports = json!([{"name": "web", "port": 8080, "appProtocol": "http"}]);
     let spec = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}}, "ports": ports});
-    let multi = Parsed::parse(Arc::new(resource(Kind::MeshMultiZoneService, "backend", &[], spec))).unwrap();
-    let services = destinations().iter().flat_map(Destination::members).cloned().collect::<Vec<_>>();
-    let all = Destinations::new(services, [Arc::new(multi)]);
+    let multi = ParsedResource::parse(Arc::new(resource(Kind::MeshMultiZoneService, "backend", &[], spec))).unwrap();
+    let services = destinations()
+        .iter()
+        .flat_map(ServiceDestination::members)
+        .cloned()
+        .collect::<Vec<_>>();
+    let all = DestinationIndex::new(services, [Arc::new(multi)]);
     let reference = json!({"kind": "MeshMultiZoneService", "labels": {"kuma.io/display-name": "backend"}, "port": 8080});
     let found = resolve_backend(&backend(reference), "", &all).unwrap();
     assert_eq!(found.kri().to_string(), "kri_mzsvc_default___backend_web");
@@ -227,7 +231,7 @@ fn multi_zone_service_resolves_to_its_members() {
 #[test]
 fn external_service_is_called_at_its_one_port() {
     let spec = json!({"match": {"port": 443, "protocol": "http"}});
-    let external = Parsed::parse(Arc::new(resource(Kind::MeshExternalService, "api", &[], spec))).unwrap();
+    let external = ParsedResource::parse(Arc::new(resource(Kind::MeshExternalService, "api", &[], spec))).unwrap();
     let all = destinations().with_external([Arc::new(external)]);
     let of = |v: Value| resolve_outbound(&serde_json::from_value(v).unwrap(), "", &all).map(|found| found.kri().to_string());
     let api = Some("kri_extsvc_default___api_443");
@@ -242,15 +246,15 @@ fn external_service_is_called_at_its_one_port() {
     assert!(found.port.is_http_like());
 }
 
-fn multi_zone(name: &str, labels: &[(&str, &str)], wanted: Labels) -> Arc<Parsed<MeshMultiZoneService>> {
+fn multi_zone(name: &str, labels: &[(&str, &str)], wanted: Labels) -> Arc<ParsedResource<MeshMultiZoneService>> {
     let spec = json!({"selector": {"meshService": {"matchLabels": wanted}}, "ports": [{"port": 80, "appProtocol": "http"}]});
-    Arc::new(Parsed::parse(Arc::new(resource(Kind::MeshMultiZoneService, name, labels, spec))).unwrap())
+    Arc::new(ParsedResource::parse(Arc::new(resource(Kind::MeshMultiZoneService, name, labels, spec))).unwrap())
 }
 
 #[test]
 fn namespaced_reference_finds_a_mesh_wide_service() {
     let wanted = Labels::from([(labels::DISPLAY_NAME.into(), "web".into())]);
-    let all = Destinations::new(
+    let all = DestinationIndex::new(
         [service("web", "west", 1, json!([{"port": 80}]))],
         [multi_zone("web", &[], wanted.clone())],
     );
@@ -284,13 +288,13 @@ fn local_service_fails_over_to_its_multi_zone_members() {
     let generated = [multi_zone(
         "web-shop",
         &own,
-        Group {
+        MultiZoneServiceKey {
             name: "web",
             namespace: "shop",
         }
         .selector(),
     )];
-    let port = |all: &Destinations, zone: &str| {
+    let port = |all: &DestinationIndex, zone: &str| {
         let port = all.port(&kri(&format!("kri_msvc_default_{zone}_shop_web_api"))).unwrap();
         let zones = port.destination.members().iter().filter_map(|member| member.resource.zone());
         format!("{} {}", Vec::from_iter(zones).join(","), port.sent_sni().unwrap())
@@ -301,7 +305,7 @@ fn local_service_fails_over_to_its_multi_zone_members() {
         web("north", "other", "http"),
         web("south", "shop", "tcp"),
     ];
-    let mut all = Destinations::new(services, []);
+    let mut all = DestinationIndex::new(services, []);
     assert_eq!(port(&all, "east"), alone);
     assert!(all.change_multi_zone(&[], &generated).contains("web"));
     all.change(None, Some(&west));

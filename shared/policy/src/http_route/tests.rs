@@ -22,7 +22,7 @@ fn to(name: &str, rules: Value) -> Value {
     json!({"to": [{"targetRef": target(name), "rules": rules}]})
 }
 
-fn routes_to(destination: &Kri, policies: &[(&str, Value)]) -> Vec<Route> {
+fn routes_to(destination: &Kri, policies: &[(&str, Value)]) -> Vec<ResolvedHttpRoute> {
     let policies = policies
         .iter()
         .map(|(name, spec)| policy(Kind::MeshHTTPRoute, name, &[], spec.clone()));
@@ -31,7 +31,7 @@ fn routes_to(destination: &Kri, policies: &[(&str, Value)]) -> Vec<Route> {
     super::routes(matched.outbound.get(&Kind::MeshHTTPRoute).map(AsRef::as_ref), &to, &destinations)
 }
 
-fn routes(rules: Value) -> Vec<Route> {
+fn routes(rules: Value) -> Vec<ResolvedHttpRoute> {
     routes_to(&west(), &[("r", to("backend", rules))])
 }
 
@@ -43,11 +43,11 @@ fn rule(matches: Value, conf: Value) -> Value {
     json!({"matches": matches, "default": conf})
 }
 
-fn shown(routes: &[Route]) -> Vec<Value> {
+fn shown(routes: &[ResolvedHttpRoute]) -> Vec<Value> {
     routes.iter().map(|r| serde_json::to_value(&r.matching).unwrap()).collect()
 }
 
-fn split(route: &Route) -> Vec<(String, u32)> {
+fn split(route: &ResolvedHttpRoute) -> Vec<(String, u32)> {
     route.backends.iter().map(|b| (b.destination.to_string(), b.weight)).collect()
 }
 
@@ -134,7 +134,7 @@ fn routes_are_sorted_by_match_precedence() {
     // The routes have default paths and header types filled in, so fill them in here too.
     let mut expected: Vec<Value> = want
         .iter()
-        .map(|m| serde_json::to_value(serde_json::from_value::<Match>(m.clone()).unwrap()).unwrap())
+        .map(|m| serde_json::to_value(serde_json::from_value::<HttpRouteMatch>(m.clone()).unwrap()).unwrap())
         .collect();
     for m in &mut expected {
         if m.get("path").is_none() {
@@ -318,14 +318,14 @@ proptest! {
     fn routes_are_in_order_complete_and_end_in_a_catch_all(matches in proptest::collection::vec(any_match(), 0..12)) {
         let rules: Vec<Value> = matches.iter().map(|m| rule(json!([m]), json!({}))).collect();
         let all = routes(Value::Array(rules));
-        let catch_all = Match { path: Some(root()), ..Match::default() };
+        let catch_all = HttpRouteMatch { path: Some(root()), ..HttpRouteMatch::default() };
         prop_assert!(all.iter().any(|r| r.matching == catch_all));
         for route in &all {
             prop_assert!(route.matching.path.is_some());
             prop_assert!(route.backends.iter().all(|b| b.weight > 0) && !route.backends.is_empty());
         }
         for m in matches {
-            let mut m: Match = serde_json::from_value(m).unwrap();
+            let mut m: HttpRouteMatch = serde_json::from_value(m).unwrap();
             m.path.get_or_insert_with(root);
             prop_assert!(all.iter().any(|r| r.matching == m));
         }

@@ -5,11 +5,11 @@ use ursa_model::Kind;
 
 use super::*;
 use crate::{
-    Policies,
+    PolicyIndex,
     testing::{matched, policies},
 };
 
-fn of(policies: &Policies, section: &str) -> InboundRules {
+fn of(policies: &PolicyIndex, section: &str) -> InboundRules {
     let kind = policies.iter().next().unwrap().kind();
     matched(policies)
         .inbound
@@ -118,7 +118,7 @@ fn caller_gets_matching_rules_merged_most_specific_last() {
     let rules = of(&policies(Kind::MeshTimeout, [("t", rules)]), "http");
     let of_callers = rules.of_callers();
     let got = |matching: Value| {
-        let caller: Match = serde_json::from_value(matching).unwrap();
+        let caller: CallerMatch = serde_json::from_value(matching).unwrap();
         of_callers.get::<Value>(&caller).unwrap()["http"].clone()
     };
     let all = |request: &str| json!({"requestTimeout": request, "maxStreamDuration": "9s"});
@@ -138,7 +138,7 @@ fn caller_gets_matching_rules_merged_most_specific_last() {
 fn equally_specific_rules_follow_the_order_of_policies() {
     let rules = |seconds: &str| json!({"rules": [rule(json!([caller("Exact", "spiffe://a/b")]), seconds)]});
     let rules = of(&policies(Kind::MeshTimeout, [("a", rules("1s")), ("b", rules("2s"))]), "http");
-    let caller: Match = serde_json::from_value(caller("Exact", "spiffe://a/b")).unwrap();
+    let caller: CallerMatch = serde_json::from_value(caller("Exact", "spiffe://a/b")).unwrap();
     let got: Value = rules.of_callers().get(&caller).unwrap();
     assert_eq!(got["http"]["requestTimeout"], "1s");
 }
@@ -175,7 +175,7 @@ fn each_merged_field_is_traced_to_its_source_policy() {
     let shown = |origin: Option<&RuleOrigin>| origin.map(|origin| (origin.policy.name.clone(), origin.rule_index));
     assert_eq!(shown(rules.source(says("requestTimeout"))), Some(("low".into(), 0)));
     assert_eq!(shown(rules.source(says("streamIdleTimeout"))), Some(("high".into(), 0)));
-    let (callers, named): (_, Match) = (rules.of_callers(), serde_json::from_value(caller("Exact", "spiffe://a/b")).unwrap());
+    let (callers, named): (_, CallerMatch) = (rules.of_callers(), serde_json::from_value(caller("Exact", "spiffe://a/b")).unwrap());
     assert_eq!(shown(callers.source(&named, says("requestTimeout"))), Some(("low".into(), 1)));
     assert_eq!(shown(callers.source(&named, says("streamIdleTimeout"))), None);
 }

@@ -15,15 +15,15 @@ fn to_all(conf: Value) -> Value {
 }
 
 /// Returns the `connectionTimeout` that the merged MeshTimeouts set for the service `backend` in zone `west`.
-fn connect(matched: &Matched) -> Option<String> {
+fn connect(matched: &ProxyPolicies) -> Option<String> {
     let rule = matched.outbound[&Kind::MeshTimeout].get(&west())?;
     Some(rule.conf.get("connectionTimeout")?.as_str()?.to_owned())
 }
 
 #[test]
 fn every_inbound_and_listener_has_an_entry() {
-    let sections = |dp: &Parsed<Dataplane>| -> Vec<String> {
-        match_proxy(&Policies::default(), &destinations(), dp, MESH)
+    let sections = |dp: &ParsedResource<Dataplane>| -> Vec<String> {
+        match_proxy(&PolicyIndex::default(), &destinations(), dp, MESH)
             .inbound
             .into_keys()
             .collect()
@@ -47,9 +47,9 @@ fn shadow_policies_count_only_when_asked_for() {
         &[("kuma.io/effect", "shadow")],
         to_all(json!({"connectionTimeout": "1s"})),
     );
-    let policies = Policies::from_iter([shadow]);
-    assert_eq!(matched(&policies), matched(&Policies::default()));
-    let shown = match_proxy_with(&policies, &destinations(), &frontend(), MESH, Shadow::Included);
+    let policies = PolicyIndex::from_iter([shadow]);
+    assert_eq!(matched(&policies), matched(&PolicyIndex::default()));
+    let shown = match_proxy_with(&policies, &destinations(), &frontend(), MESH, ShadowPolicies::Included);
     assert_eq!(connect(&shown).as_deref(), Some("1s"));
 }
 
@@ -95,7 +95,7 @@ fn proxy_wide_policies_are_merged_and_lists_appended() {
     assert_eq!(values, ["192.0.2.1", "192.0.2.2"]);
     let names: Vec<&str> = rule.origins.iter().map(|o| o.policy.name.as_str()).collect();
     assert_eq!(names, ["c", "b"]);
-    assert!(matched(&Policies::default()).proxy.is_empty());
+    assert!(matched(&PolicyIndex::default()).proxy.is_empty());
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn unsupported_target_ref_kind_gives_a_warning() {
     let spec = json!({"targetRef": {"kind": "MeshHTTPRoute", "labels": {"a": "b"}}, "to": []});
     let got = matched(&policies(Kind::MeshRetry, [("odd", spec)]));
     assert_eq!(got.warnings, ["MeshRetry/default/odd: unsupported targetRef kind 'MeshHTTPRoute'"]);
-    assert_eq!(Matched { warnings: vec![], ..got }, matched(&Policies::default()));
+    assert_eq!(ProxyPolicies { warnings: vec![], ..got }, matched(&PolicyIndex::default()));
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn to_target() -> impl Strategy<Value = Value> {
 }
 
 /// Generates a policy of a random kind.
-fn policy() -> impl Strategy<Value = Arc<Policy>> {
+fn policy() -> impl Strategy<Value = Arc<ParsedPolicy>> {
     let seconds = || (1_u32..4).prop_map(|n| format!("{n}s"));
     let body = prop_oneof![
         (to_target(), seconds()).prop_map(|(to, d)| ("to", json!([{"targetRef": to, "default": {"connectionTimeout": d}}]))),
@@ -193,7 +193,7 @@ fn policy() -> impl Strategy<Value = Arc<Policy>> {
 }
 
 /// A mesh's policies: names are unique per kind, as they are in a store.
-fn mesh() -> impl Strategy<Value = Vec<Arc<Policy>>> {
+fn mesh() -> impl Strategy<Value = Vec<Arc<ParsedPolicy>>> {
     proptest::collection::vec(policy(), 0..10).prop_map(|mut all| {
         let mut seen = std::collections::BTreeSet::new();
         all.retain(|p| seen.insert(p.resource.key.clone()));
@@ -201,13 +201,13 @@ fn mesh() -> impl Strategy<Value = Vec<Arc<Policy>>> {
     })
 }
 
-fn together(all: &[Arc<Policy>]) -> Policies {
+fn together(all: &[Arc<ParsedPolicy>]) -> PolicyIndex {
     all.iter().cloned().collect()
 }
 
 /// Whether a policy can affect the test proxy [`frontend`]. A policy can if it selects the proxy and is not a shadow policy. Every
 /// MeshHTTPRoute can too, even if it does not select the proxy, because other policies may target that route.
-fn is_about(policy: &Arc<Policy>) -> bool {
+fn is_about(policy: &Arc<ParsedPolicy>) -> bool {
     let selects = || !selects(&policy.resource, policy.target.as_ref(), &frontend()).unwrap().is_empty();
     policy.kind() == Kind::MeshHTTPRoute || (!is_shadow(&policy.resource) && selects())
 }

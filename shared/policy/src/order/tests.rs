@@ -23,9 +23,9 @@ fn item(name: &str, of: &[(&str, &str)], top: Value, to: Value, index: usize) ->
 }
 
 fn assert_rising(items: &[Item]) {
-    let ranks: Vec<Rank<'_>> = items
+    let ranks: Vec<PolicyRank<'_>> = items
         .iter()
-        .map(|i| Rank::of_to(&i.policy, i.top.as_ref(), &i.to, i.index))
+        .map(|i| PolicyRank::of_to(&i.policy, i.top.as_ref(), &i.to, i.index))
         .collect();
     for (i, a) in ranks.iter().enumerate() {
         for (j, b) in ranks.iter().enumerate() {
@@ -86,6 +86,6 @@ fn rank_ignores_selector_labels_and_compares_display_names() {
 fn rule_rank_is_independent_of_to_targets() {
     let policy = resource(Kind::MeshTimeout, "a", &[], json!({}));
     let to: TargetRef = serde_json::from_value(json!({"kind": "MeshService"})).unwrap();
-    assert!(Rank::of_rule(&policy, None, 0) < Rank::of_rule(&policy, None, 1));
-    assert!(Rank::of_rule(&policy, None, 9) < Rank::of_to(&policy, None, &to, 0));
+    assert!(PolicyRank::of_rule(&policy, None, 0) < PolicyRank::of_rule(&policy, None, 1));
+    assert!(PolicyRank::of_rule(&policy, None, 9) < PolicyRank::of_to(&policy, None, &to, 0));
 }

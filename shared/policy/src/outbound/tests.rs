@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    Matched,
+    ProxyPolicies,
     testing::{kri, matched, policies, policy, west},
 };
 
@@ -28,23 +28,23 @@ fn to(items: &[(Value, Value)]) -> Value {
     json!({"to": items.iter().map(|(target, conf)| json!({"targetRef": target, "default": conf})).collect::<Vec<_>>()})
 }
 
-fn of_timeouts(policies: &[(&str, Value)]) -> Matched {
+fn of_timeouts(policies: &[(&str, Value)]) -> ProxyPolicies {
     let timeouts = policies
         .iter()
         .map(|(name, spec)| policy(Kind::MeshTimeout, name, &[], spec.clone()));
     matched(&timeouts.collect())
 }
 
-fn timeouts(matched: &Matched) -> &ResourceRules {
+fn timeouts(matched: &ProxyPolicies) -> &ResourceRules {
     &matched.outbound[&Kind::MeshTimeout]
 }
 
-fn keys(matched: &Matched) -> Vec<String> {
+fn keys(matched: &ProxyPolicies) -> Vec<String> {
     timeouts(matched).iter().map(|(kri, _)| kri.to_string()).collect()
 }
 
 /// The merged configuration for a destination, or for a route to it.
-fn said(matched: &Matched, destination: &str, route: Option<&str>) -> Value {
+fn said(matched: &ProxyPolicies, destination: &str, route: Option<&str>) -> Value {
     let rules = timeouts(matched);
     let rule = match route {
         Some(route) => rules.get_for_route(&kri(route), &kri(destination)),
@@ -153,7 +153,7 @@ fn policies_that_target_a_route_give_route_level_rules() {
         json!({"connectionTimeout": "7s"}),
         json!({"idleTimeout": "3s"}),
     );
-    let got = matched(&Policies::from_iter([
+    let got = matched(&PolicyIndex::from_iter([
         policy(
             Kind::MeshHTTPRoute,
             "r",

@@ -6,7 +6,7 @@ use ursa_model::Kind;
 use super::*;
 use crate::testing::{dataplane, frontend, resource};
 
-fn select(policy: &[(&str, &str)], target: Value, proxy: &Parsed<Dataplane>) -> Result<Vec<String>, UnsupportedTarget> {
+fn select(policy: &[(&str, &str)], target: Value, proxy: &ParsedResource<Dataplane>) -> Result<Vec<String>, UnsupportedTarget> {
     let target: Option<TargetRef> = serde_json::from_value(target).unwrap();
     let policy = resource(Kind::MeshTimeout, "p", policy, json!({}));
     selects(&policy, target.as_ref(), proxy).map(|s| s.sections.into_iter().collect())
@@ -64,7 +64,7 @@ fn policy_selects_listeners_and_proxies_without_inbounds() {
     let gateway = dataplane(&[], json!({"gateway": {"type": "DELEGATED"}}));
     assert_eq!(
         selects(&policy, None, &gateway),
-        Ok(Selected {
+        Ok(SelectedSections {
             sections: BTreeSet::new(),
             whole: true
         })

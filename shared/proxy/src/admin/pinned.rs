@@ -3,7 +3,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use tokio::sync::{mpsc, oneshot};
-use ursa_runtime::{OnExit, Tasks};
+use ursa_runtime::{OnExit, TaskGroup};
 
 use super::MAX_BODY;
 use crate::http1::{Connection, Error};
@@ -14,7 +14,7 @@ type Answer = Result<(StatusCode, Bytes), Error>;
 pub(super) struct Pinned(mpsc::Sender<(Request<Full<Bytes>>, oneshot::Sender<Answer>)>);
 
 impl Pinned {
-    pub(super) fn start(mut connection: Connection, tasks: &Tasks) -> Self {
+    pub(super) fn start(mut connection: Connection, tasks: &TaskGroup) -> Self {
         let (sender, mut requests) = mpsc::channel::<(_, oneshot::Sender<Answer>)>(1);
         let serve = async move {
             while let Some((request, caller)) = requests.recv().await {

@@ -5,7 +5,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
 /// Asks the application behind `stream` whether `service` is healthy. An empty name means the whole server.
 pub(super) async fn check(stream: TcpStream, service: &str) -> Result<(), String> {
@@ -19,7 +19,7 @@ pub(super) async fn check(stream: TcpStream, service: &str) -> Result<(), String
     };
     let channel = channel
         .await
-        .map_err(|error| format!("the application does not speak gRPC: {}\n", Chain(&error)))?;
+        .map_err(|error| format!("the application does not speak gRPC: {}\n", ErrorChain(&error)))?;
     let request = HealthCheckRequest {
         service: service.to_owned(),
     };

@@ -3,7 +3,7 @@ use tokio::net::TcpListener;
 use tonic::transport::{Server, server::TcpIncoming};
 use tonic_health::ServingStatus;
 use tower::ServiceExt;
-use ursa_runtime::{CancellationToken, Tasks, serve, tls::ServerTls};
+use ursa_runtime::{CancellationToken, TaskGroup, serve, tls::ServerTls};
 
 use super::*;
 
@@ -69,8 +69,8 @@ async fn https_probe_has_the_status_of_the_application() {
         "/health" => StatusCode::OK,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     });
-    let (config, limits) = (identity.server_config(&["http/1.1"]), serve::Limits::default());
-    let server = serve::https(listener, config, app, limits, Tasks::new(), CancellationToken::new());
+    let (config, limits) = (identity.server_config(&["http/1.1"]), serve::ListenerLimits::default());
+    let server = serve::https(listener, config, app, limits, TaskGroup::new(), CancellationToken::new());
     let probes = async {
         let (good, bad) = (format!("/https/{port}/health"), format!("/https/{port}/deep"));
         assert_eq!((probe(&good).await, probe(&bad).await), (200, 500));

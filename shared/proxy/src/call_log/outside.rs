@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
-use ursa_traffic::outside::{Host, Protocol, is_hostname};
+use ursa_traffic::outside::{OutsideHost, OutsideProtocol, is_hostname};
 
-use crate::admin::{Admin, Error};
+use crate::admin::{EnvoyAdminClient, Error};
 
 /// The names of at least this many of the addresses that were last used are kept, and of at most twice as many.
 const MAX_ADDRESSES: usize = 2048;
@@ -30,7 +30,7 @@ type Name = (String, u128);
 
 #[derive(Default)]
 struct State {
-    hosts: Vec<Host>,
+    hosts: Vec<OutsideHost>,
     /// The names of each address, newest first. A full map replaces `older_names`.
     names: HashMap<IpAddr, Vec<Name>>,
     older_names: HashMap<IpAddr, Vec<Name>>,
@@ -47,16 +47,16 @@ impl State {
     }
 
     /// Adds the counts in `host`. `way` is the name of the connection's filter chain or cluster.
-    fn add(&mut self, (to, start_ms): (SocketAddr, u128), way: &str, sni: &str, mut host: Host) {
+    fn add(&mut self, (to, start_ms): (SocketAddr, u128), way: &str, sni: &str, mut host: OutsideHost) {
         let is_http = way
             .strip_prefix(ALLOWED)
             .is_some_and(|rest| rest.starts_with("http") || rest.starts_with("grpc"));
         let earlier = self.names_of(to.ip()).iter().filter(|(_, since)| *since <= start_ms);
         let (mut names, protocol) = match is_hostname(sni) {
-            true => (vec![sni.to_ascii_lowercase()], Protocol::Tls),
+            true => (vec![sni.to_ascii_lowercase()], OutsideProtocol::Tls),
             false => (
                 earlier.map(|(name, _)| name.clone()).collect(),
-                if is_http { Protocol::Http } else { Protocol::Unknown },
+                if is_http { OutsideProtocol::Http } else { OutsideProtocol::Unknown },
             ),
         };
         names.extend(names.is_empty().then(|| to.ip().to_string()));
@@ -92,18 +92,18 @@ impl OutsideHosts {
         // The other chains take connections to services of the mesh, or to Envoy itself.
         let is_blocked = ["", "blocked"].contains(&chain);
         if let (Ok(to), true) = (address.parse(), is_allowed || is_blocked) {
-            let host = Host {
+            let host = OutsideHost {
                 connections: 1,
                 failed: (is_allowed && flags.contains("UF")).into(),
                 blocked: is_blocked.into(),
-                ..Host::default()
+                ..OutsideHost::default()
             };
             self.0.lock().add((to, start.parse().unwrap_or(u128::MAX)), chain, sni, host);
         }
     }
 
     /// Adds the hosts with open connections, because a pool may close none for weeks.
-    pub(crate) async fn add_open(&self, admin: &Admin) -> Result<(), Error> {
+    pub(crate) async fn add_open(&self, admin: &EnvoyAdminClient) -> Result<(), Error> {
         let open = |line: &str| {
             let (endpoint, count) = line.split_once("::cx_active::")?;
             // Both a cluster's name and an IPv6 address can contain `::`.
@@ -113,14 +113,14 @@ impl OutsideHosts {
             let sni = cluster.strip_prefix("meshpassthrough_tls_").and_then(|rest| rest.rsplit_once('_'));
             self.0
                 .lock()
-                .add((to, u128::MAX), cluster, sni.map_or("", |(name, _)| name), Host::default());
+                .add((to, u128::MAX), cluster, sni.map_or("", |(name, _)| name), OutsideHost::default());
             Some(())
         };
         admin.lines(ENDPOINTS, |line| open(line).unwrap_or_default()).await
     }
 
     /// Returns the hosts since the last call.
-    pub(crate) fn take(&self) -> Vec<Host> {
+    pub(crate) fn take(&self) -> Vec<OutsideHost> {
         std::mem::take(&mut self.0.lock().hosts)
     }
 }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_traffic::call_log::{self, SWITCH};
-use ursa_traffic::tap::{self, Call, LEASE_SECONDS, MAX_CALLS, Request};
+use ursa_traffic::tap::{self, LEASE_SECONDS, MAX_CALLS, TapRequest, TappedCall};
 
-use crate::admin::Admin;
+use crate::admin::EnvoyAdminClient;
 
 /// Maximum number of taps at one proxy.
 const MAX_TAPS: usize = 64;
@@ -21,28 +21,28 @@ const MAX_TAPS: usize = 64;
 const MAX_WAITING: usize = 8 * MAX_CALLS;
 
 struct Tap {
-    request: Request,
+    request: TapRequest,
     lease: Deadline,
     /// The start of the tap, in milliseconds since 1970. Envoy may still have buffered earlier calls, for another tap.
     since_ms: u128,
     /// The calls since the zone's last request.
-    calls: Vec<Call>,
+    calls: Vec<TappedCall>,
 }
 
 /// The running taps. Clones share them.
 #[derive(Clone, Default)]
-pub struct Taps(Arc<Inner>);
+pub struct ActiveTaps(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
     taps: Mutex<BTreeMap<u64, Tap>>,
     /// The Envoy that may be logging its calls.
-    logging: watch::Sender<Option<Admin>>,
+    logging: watch::Sender<Option<EnvoyAdminClient>>,
     /// Whether Envoy has confirmed that it logs. Its lock orders the changes of Envoy's switch.
     is_on: tokio::sync::Mutex<bool>,
 }
 
-impl Taps {
+impl ActiveTaps {
     /// Gives a line of Envoy's log to the taps that want it.
     pub(super) fn take(&self, line: &str) {
         for Tap {
@@ -51,7 +51,7 @@ impl Taps {
         {
             if call_log::destinations(line).any(|name| request.wants_destination(name)) {
                 // Envoy rounds both times down.
-                let is_new = |call: &Call| u128::from(call.start_ms) + u128::from(call.duration_ms) + 1 >= *since_ms;
+                let is_new = |call: &TappedCall| u128::from(call.start_ms) + u128::from(call.duration_ms) + 1 >= *since_ms;
                 calls.extend(call_log::parse(line).filter(|call| request.wants(call) && is_new(call)));
             }
             if calls.len() >= MAX_WAITING {
@@ -61,8 +61,8 @@ impl Taps {
     }
 
     /// Starts or renews the tap in the zone's `query`, and returns its calls as JSON.
-    pub(crate) async fn answer(&self, admin: &Admin, query: &str) -> (StatusCode, Bytes) {
-        let Ok(request) = serde_json::from_slice::<Request>(&Vec::from_iter(percent_encoding::percent_decode_str(query))) else {
+    pub(crate) async fn answer(&self, admin: &EnvoyAdminClient, query: &str) -> (StatusCode, Bytes) {
+        let Ok(request) = serde_json::from_slice::<TapRequest>(&Vec::from_iter(percent_encoding::percent_decode_str(query))) else {
             return (StatusCode::BAD_REQUEST, "the request for a tap is not understood".into());
         };
         let (mut is_on, limit) = (self.0.is_on.lock().await, request.limit);
@@ -72,7 +72,7 @@ impl Taps {
         if !*is_on {
             self.0.logging.send_replace(Some(admin.clone()));
             if let Err(error) = admin.set_runtime(SWITCH, 100).await {
-                return (StatusCode::BAD_GATEWAY, Chain(&error).to_string().into());
+                return (StatusCode::BAD_GATEWAY, ErrorChain(&error).to_string().into());
             }
             *is_on = true;
         }
@@ -81,7 +81,7 @@ impl Taps {
     }
 
     /// Takes the calls of a tap, and renews its lease. Returns `None` if there is no room for a new tap.
-    fn renew(&self, request: Request) -> Option<Vec<Call>> {
+    fn renew(&self, request: TapRequest) -> Option<Vec<TappedCall>> {
         let mut taps = self.0.taps.lock();
         if taps.len() >= MAX_TAPS && !taps.contains_key(&request.id) {
             return None;

@@ -5,10 +5,10 @@ use std::path::Path;
 use bytes::Bytes;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
-use ursa_runtime::config::Secret;
+use ursa_runtime::config::RedactedValue;
 use ursa_runtime::{CancellationToken, fs};
 
-use super::client::{Client, ControlPlane, Error, Failure, Outcome, RequestKind, reason};
+use super::client::{ControlPlaneAddress, ControlPlaneClient, Error, Outcome, RequestKind, RetryableFailure, reason};
 
 /// Maximum token size. A typical one has a few KiB.
 const MAX_TOKEN: u64 = 64 * 1024;
@@ -26,7 +26,7 @@ struct Answer {
     token: String,
 }
 
-impl Client {
+impl ControlPlaneClient {
     /// Exchanges the ServiceAccount token in `file` for a dataplane token. Retries with the same time limit as the bootstrap request,
     /// because the Kubernetes cluster may not know the Pod yet.
     ///
@@ -38,7 +38,7 @@ impl Client {
         name: &str,
         file: &Path,
         cancel: &CancellationToken,
-    ) -> Result<Secret<String>, Error> {
+    ) -> Result<RedactedValue<String>, Error> {
         let question = RequestKind {
             what: "token of this Pod",
             path: "/token",
@@ -63,17 +63,17 @@ impl Client {
     }
 }
 
-fn judge(control_plane: &ControlPlane, status: StatusCode, body: &[u8]) -> Outcome<Secret<String>> {
+fn judge(control_plane: &ControlPlaneAddress, status: StatusCode, body: &[u8]) -> Outcome<RedactedValue<String>> {
     match status {
         StatusCode::OK => match serde_json::from_slice::<Answer>(body) {
-            Ok(answer) => Outcome::Done(Secret::new(answer.token)),
-            Err(_) => Outcome::Again(Failure::Status(status, "the answer has no token".to_owned())),
+            Ok(answer) => Outcome::Done(RedactedValue::new(answer.token)),
+            Err(_) => Outcome::Again(RetryableFailure::Status(status, "the answer has no token".to_owned())),
         },
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Outcome::Final(Error::Refused {
             control_plane: control_plane.clone(),
             status,
             reason: reason(body),
         }),
-        status => Outcome::Again(Failure::Status(status, reason(body))),
+        status => Outcome::Again(RetryableFailure::Status(status, reason(body))),
     }
 }

@@ -16,16 +16,16 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::client::{Client, Failure, Session, reason};
+use super::client::{ControlPlaneClient, RetryableFailure, Session, reason};
 use super::exchange::{self, Exchange};
-use crate::admin::Admin;
-use crate::call_log::Taps;
-use crate::readiness::Phase;
-use crate::token::Token;
+use crate::admin::EnvoyAdminClient;
+use crate::call_log::ActiveTaps;
+use crate::readiness::SupervisorPhase;
+use crate::token::DataplaneToken;
 
 /// Route on which the proxy polls for admin queries.
 const QUESTIONS: &str = "/questions";
@@ -74,7 +74,7 @@ struct AdminQuery {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Interruption {
     #[error(transparent)]
-    Failure(#[from] Failure),
+    Failure(#[from] RetryableFailure),
     #[error("it refuses this proxy, or does not support admin queries ({0}): {1}")]
     Refused(StatusCode, String),
     #[error("its question is not understood")]
@@ -86,35 +86,35 @@ pub(super) enum Interruption {
 /// Relays the control plane's admin queries to one Envoy.
 #[derive(Clone)]
 pub struct AdminRelay {
-    client: Client,
+    client: ControlPlaneClient,
     mesh: String,
     name: String,
-    token: Token,
+    token: DataplaneToken,
     instance: String,
-    taps: Taps,
+    taps: ActiveTaps,
 }
 
 impl AdminRelay {
     /// Creates the relay for the proxy `name`. `instance` identifies this proxy process, and changes with every restart.
-    pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
+    pub fn new(client: ControlPlaneClient, mesh: &str, name: &str, token: DataplaneToken, instance: &str) -> Self {
         Self {
             client,
             mesh: mesh.to_owned(),
             name: name.to_owned(),
             token,
             instance: instance.to_owned(),
-            taps: Taps::default(),
+            taps: ActiveTaps::default(),
         }
     }
 
     /// Lets `taps` answer the zone's requests for single calls.
-    pub(crate) fn with_taps(self, taps: Taps) -> Self {
+    pub(crate) fn with_taps(self, taps: ActiveTaps) -> Self {
         Self { taps, ..self }
     }
 
     /// Relays admin queries from the time that Envoy starts until `cancel` fires. Reconnects whenever the connection to the control plane
     /// is lost.
-    pub fn answer(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    pub fn answer(self, phases: watch::Receiver<SupervisorPhase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
     }
@@ -140,11 +140,11 @@ impl Exchange for AdminRelay {
         matches!(interruption, Interruption::Refused(..))
     }
 
-    async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
+    async fn talk(&mut self, mut session: Session, admin: &EnvoyAdminClient, pause: &mut Backoff) -> Interruption {
         loop {
             let hold = Deadline::after(SHORTEST_HOLD);
             let asked = within(QUESTION_DEADLINE, session.post(QUESTIONS, self.request(), MAX_QUESTION)).await;
-            let (status, body) = match asked.unwrap_or(Err(Failure::Timeout(QUESTION_DEADLINE))) {
+            let (status, body) = match asked.unwrap_or(Err(RetryableFailure::Timeout(QUESTION_DEADLINE))) {
                 Ok(answer) => answer,
                 Err(failure) => return failure.into(),
             };
@@ -159,7 +159,7 @@ impl Exchange for AdminRelay {
                     continue;
                 }
                 status if status.is_client_error() => return Interruption::Refused(status, reason(&body)),
-                status => return Failure::Status(status, reason(&body)).into(),
+                status => return RetryableFailure::Status(status, reason(&body)).into(),
             };
             pause.reset();
             let answer = match question.path.split_once('?') {
@@ -173,17 +173,17 @@ impl Exchange for AdminRelay {
     }
 }
 
-async fn reply(session: &mut Session, question: &AdminQuery, (status, body): (StatusCode, Bytes)) -> Result<(), Failure> {
+async fn reply(session: &mut Session, question: &AdminQuery, (status, body): (StatusCode, Bytes)) -> Result<(), RetryableFailure> {
     let id: String = question.id.chars().filter(char::is_ascii_alphanumeric).collect();
     let path = format!("{ANSWERS}/{id}?status={}", status.as_u16());
     let sent = within(ANSWER_DEADLINE, session.post(&path, body, MAX_QUESTION)).await;
     // Ignore the HTTP status of this POST. An error status may only mean that the user's query has timed out; the connection is still
     // usable.
-    sent.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))).map(drop)
+    sent.unwrap_or(Err(RetryableFailure::Timeout(ANSWER_DEADLINE))).map(drop)
 }
 
 /// Sends an admin query to Envoy. Returns Envoy's response, or an error status with the reason.
-async fn ask(admin: &Admin, question: &AdminQuery) -> (StatusCode, Bytes) {
+async fn ask(admin: &EnvoyAdminClient, question: &AdminQuery) -> (StatusCode, Bytes) {
     let AdminQuery { method, path, limit, .. } = question;
     let refuse = |status, why: String| (status, Bytes::from(why));
     let (route, _) = path.split_once('?').unwrap_or((path, ""));
@@ -202,7 +202,7 @@ async fn ask(admin: &Admin, question: &AdminQuery) -> (StatusCode, Bytes) {
             format!("Envoy's answer has {} bytes, more than {limit}", body.len()),
         ),
         Ok(answer) => answer,
-        Err(error) => refuse(StatusCode::BAD_GATEWAY, Chain(&error).to_string()),
+        Err(error) => refuse(StatusCode::BAD_GATEWAY, ErrorChain(&error).to_string()),
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
 
     #[tokio::test]
     async fn admin_requests_that_change_traffic_are_forbidden() {
-        let admin = Admin::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
+        let admin = EnvoyAdminClient::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
         let status = async |method: &str, path: &str| {
             let question = AdminQuery {
                 id: "1".to_owned(),

@@ -15,7 +15,7 @@ use crate::admin::AdminAddress;
 
 /// Envoy's bootstrap configuration, and the values that this program needs from the bootstrap response.
 #[derive(Clone)]
-pub struct Bootstrap {
+pub struct FetchedBootstrap {
     /// The configuration, as the control plane wrote it.
     pub yaml: String,
     /// The address of Envoy's admin interface in this configuration.
@@ -34,7 +34,7 @@ pub struct Bootstrap {
 
 /// Why a 200 response of the control plane is not a valid bootstrap.
 #[derive(Debug, thiserror::Error)]
-pub enum InvalidAnswer {
+pub enum InvalidBootstrap {
     /// The body is not JSON of the expected shape.
     #[error("it is not the JSON of a bootstrap answer")]
     Json,
@@ -131,15 +131,15 @@ struct EnvoySocketAddress {
     port_value: u16,
 }
 
-impl Bootstrap {
+impl FetchedBootstrap {
     /// Parses the body of a 200 response.
     ///
     /// # Errors
     /// The body is not a valid bootstrap response.
-    pub fn from_answer(body: &[u8]) -> Result<Self, InvalidAnswer> {
-        let answer: Answer = serde_json::from_slice(body).map_err(|_| InvalidAnswer::Json)?;
-        let yaml = STANDARD.decode(answer.bootstrap.trim()).map_err(|_| InvalidAnswer::Encoding)?;
-        let yaml = String::from_utf8(yaml).map_err(|_| InvalidAnswer::Encoding)?;
+    pub fn from_answer(body: &[u8]) -> Result<Self, InvalidBootstrap> {
+        let answer: Answer = serde_json::from_slice(body).map_err(|_| InvalidBootstrap::Json)?;
+        let yaml = STANDARD.decode(answer.bootstrap.trim()).map_err(|_| InvalidBootstrap::Encoding)?;
+        let yaml = String::from_utf8(yaml).map_err(|_| InvalidBootstrap::Encoding)?;
         let address = answer.kuma_sidecar_configuration.networking.address;
         let bootstrap = Self::from_yaml(yaml, Some(address).filter(|address| !address.is_empty()))?;
         Ok(Self {
@@ -154,16 +154,16 @@ impl Bootstrap {
     ///
     /// # Errors
     /// It is not valid YAML, or has no admin interface.
-    pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidAnswer> {
+    pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidBootstrap> {
         // Disable source snippets in parse errors, because a snippet could contain the token.
         let options = serde_saphyr::options! { with_snippet: false };
-        let parsed: EnvoyBootstrap = serde_saphyr::from_str_with_options(&yaml, options).map_err(|_| InvalidAnswer::Yaml)?;
+        let parsed: EnvoyBootstrap = serde_saphyr::from_str_with_options(&yaml, options).map_err(|_| InvalidBootstrap::Yaml)?;
         let control_planes = parsed.control_planes();
         let EnvoyAddress { pipe, socket_address } = parsed.admin.address;
         let admin = match (pipe, socket_address) {
             (Some(pipe), _) => AdminAddress::Unix(pipe.path),
             (None, Some(socket)) => AdminAddress::Tcp(SocketAddr::new(socket.address, socket.port_value)),
-            (None, None) => return Err(InvalidAnswer::NoAdmin),
+            (None, None) => return Err(InvalidBootstrap::NoAdmin),
         };
         Ok(Self {
             control_planes,
@@ -195,20 +195,20 @@ mod tests {
 
     #[test]
     fn admin_address_is_read_from_the_bootstrap() {
-        let bootstrap = Bootstrap::from_answer(&answer(YAML)).unwrap_or_else(|error| panic!("{error}"));
+        let bootstrap = FetchedBootstrap::from_answer(&answer(YAML)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(bootstrap.admin, AdminAddress::Unix("/run/w/a.sock".into()));
         assert_eq!(bootstrap.yaml, YAML, "byte for byte");
         assert_eq!(bootstrap.address.as_deref(), Some("127.0.1.10"));
         assert_eq!(bootstrap.warnings, ["a field has no effect"]);
         let tcp = "admin:\n  address:\n    socketAddress: {address: 127.0.0.1, portValue: 9901}\n";
-        let bootstrap = Bootstrap::from_answer(&answer(tcp)).unwrap_or_else(|error| panic!("{error}"));
+        let bootstrap = FetchedBootstrap::from_answer(&answer(tcp)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(bootstrap.admin, AdminAddress::Tcp("127.0.0.1:9901".parse().unwrap()));
     }
 
     #[test]
     fn malformed_bootstrap_response_is_rejected_with_a_reason() {
         let problem = |body: &[u8]| {
-            Bootstrap::from_answer(body)
+            FetchedBootstrap::from_answer(body)
                 .err()
                 .map(|error| error.to_string())
                 .unwrap_or_default()

@@ -20,13 +20,13 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tracing::{info, warn};
-use ursa_runtime::address::Server;
-use ursa_runtime::error::Chain;
+use ursa_runtime::address::ServerKind;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
-use ursa_runtime::tls::{self, Cause};
+use ursa_runtime::tls::{self, TlsFailureCause};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::answer::{Bootstrap, InvalidAnswer};
+use super::answer::{FetchedBootstrap, InvalidBootstrap};
 use super::request::BootstrapRequest;
 use crate::http1;
 
@@ -48,7 +48,7 @@ const REPEAT_EVERY: u32 = 10;
 
 /// Address of a zone control plane's proxy server. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ControlPlane(Arc<Address>);
+pub struct ControlPlaneAddress(Arc<Address>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Address {
@@ -75,7 +75,7 @@ pub enum InvalidAddress {
     Host,
 }
 
-impl FromStr for ControlPlane {
+impl FromStr for ControlPlaneAddress {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -101,7 +101,7 @@ impl FromStr for ControlPlane {
     }
 }
 
-impl ControlPlane {
+impl ControlPlaneAddress {
     /// Creates an address. An IPv6 address in `host` must have no brackets.
     fn new(host: String, port: u16) -> Result<Self, InvalidAddress> {
         let server_name = ServerName::try_from(host.clone()).map_err(|_| InvalidAddress::Host)?;
@@ -119,7 +119,7 @@ impl ControlPlane {
     }
 }
 
-impl fmt::Display for ControlPlane {
+impl fmt::Display for ControlPlaneAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "https://{}", self.authority())
     }
@@ -127,7 +127,7 @@ impl fmt::Display for ControlPlane {
 
 /// How long to keep trying.
 #[derive(Clone, Copy, Debug)]
-pub struct Retry {
+pub struct RetrySchedule {
     /// Maximum backoff. The client backs off after it has tried every control plane address without success.
     pub backoff: Duration,
     /// Give up after this long.
@@ -143,30 +143,33 @@ pub enum Error {
     /// The control plane rejected the request as invalid, so a retry will not help. `reason` is the control plane's error message.
     #[error("{control_plane} refuses this proxy ({status}): {reason}")]
     Refused {
-        control_plane: ControlPlane,
+        control_plane: ControlPlaneAddress,
         status: StatusCode,
         reason: String,
     },
     /// The control plane requires a token, and the proxy has none.
     #[error("{control_plane} wants a token of this proxy: `{command} > FILE` makes one, and --dataplane-token-file=FILE takes it")]
-    NoToken { control_plane: ControlPlane, command: String },
+    NoToken {
+        control_plane: ControlPlaneAddress,
+        command: String,
+    },
     /// The server at this address is not the control plane's server for proxies.
-    #[error("{}", Server::Proxies.is_not_at(control_plane))]
-    OtherServer { control_plane: ControlPlane },
+    #[error("{}", ServerKind::Proxies.is_not_at(control_plane))]
+    OtherServer { control_plane: ControlPlaneAddress },
     /// The response is not a bootstrap.
     #[error("{control_plane} answered, but not with a bootstrap")]
     Answer {
-        control_plane: ControlPlane,
-        source: InvalidAnswer,
+        control_plane: ControlPlaneAddress,
+        source: InvalidBootstrap,
     },
     /// No control plane gave a bootstrap in time; the source is the last failure.
     #[error("no bootstrap from {} within {after:?}, {tries} tries; the last at {control_plane}", plural(*addresses))]
     GaveUp {
-        control_plane: ControlPlane,
+        control_plane: ControlPlaneAddress,
         addresses: usize,
         after: Duration,
         tries: u32,
-        source: Failure,
+        source: RetryableFailure,
     },
     /// The Pod's ServiceAccount token cannot be read.
     #[error("cannot read the account's token from {}", file.display())]
@@ -186,7 +189,7 @@ fn plural(addresses: usize) -> String {
 
 /// A failed attempt that may succeed when retried.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum RetryableFailure {
     /// Nothing listens there, or the network path is broken.
     #[error("cannot connect")]
     Connect(#[source] std::io::Error),
@@ -194,8 +197,8 @@ pub enum Failure {
     #[error("{0} (--ca-cert-file names the CA, --cp-address the name or address)")]
     Certificate(String),
     /// The server speaks another protocol. Retrying it will not help, but another address may work.
-    #[error("{}", Server::Proxies.is_not_at(.0))]
-    OtherServer(ControlPlane),
+    #[error("{}", ServerKind::Proxies.is_not_at(.0))]
+    OtherServer(ControlPlaneAddress),
     /// The TLS handshake failed.
     #[error("{0}")]
     Handshake(String),
@@ -217,7 +220,7 @@ pub enum Failure {
 pub(super) enum Outcome<T> {
     Done(T),
     Final(Error),
-    Again(Failure),
+    Again(RetryableFailure),
 }
 
 /// A type of request to the control plane.
@@ -226,31 +229,31 @@ pub(super) struct RequestKind<T> {
     pub(super) what: &'static str,
     pub(super) path: &'static str,
     /// Interprets a response.
-    pub(super) judge: fn(&ControlPlane, StatusCode, &[u8]) -> Outcome<T>,
+    pub(super) judge: fn(&ControlPlaneAddress, StatusCode, &[u8]) -> Outcome<T>,
 }
 
 /// Client of the control planes, for the bootstrap and for later requests. Cheap to clone.
 #[derive(Clone)]
-pub struct Client {
+pub struct ControlPlaneClient {
     ca_pem: Arc<[u8]>,
     configured: Servers,
     /// The control planes that Envoy connects to. Set when the bootstrap arrives.
     of_envoy: Arc<OnceLock<Servers>>,
-    retry: Retry,
+    retry: RetrySchedule,
     retries: Counter,
 }
 
 /// A list of control planes, with the TLS configuration that verifies them.
 #[derive(Clone)]
 struct Servers {
-    control_planes: Vec<ControlPlane>,
+    control_planes: Vec<ControlPlaneAddress>,
     tls: Arc<ClientConfig>,
 }
 
 impl Servers {
     /// Creates the list. Its TLS configuration accepts a certificate that names any of these control planes. This is needed because a
     /// standby control plane forwards connections to the active one, so the client sees the active one's certificate.
-    fn new(control_planes: Vec<ControlPlane>, ca_pem: &[u8]) -> Result<Self, tls::Error> {
+    fn new(control_planes: Vec<ControlPlaneAddress>, ca_pem: &[u8]) -> Result<Self, tls::Error> {
         let names = control_planes.iter().map(|control_plane| control_plane.0.server_name.clone());
         let verifier = tls::server_verifier_of(ca_pem, names.collect())?;
         let tls = tls::client_config_by(verifier, &["http/1.1"])?;
@@ -258,12 +261,12 @@ impl Servers {
     }
 }
 
-impl Client {
+impl ControlPlaneClient {
     /// Creates a client that trusts only the CAs in `ca_pem`. `retries` counts failed tries.
     ///
     /// # Errors
     /// Returns [`Error::Ca`] if `ca_pem` is invalid.
-    pub fn new(control_planes: Vec<ControlPlane>, ca_pem: &[u8], retry: Retry, retries: Counter) -> Result<Self, Error> {
+    pub fn new(control_planes: Vec<ControlPlaneAddress>, ca_pem: &[u8], retry: RetrySchedule, retries: Counter) -> Result<Self, Error> {
         Ok(Self {
             ca_pem: ca_pem.into(),
             configured: Servers::new(control_planes, ca_pem).map_err(Error::Ca)?,
@@ -277,7 +280,11 @@ impl Client {
     ///
     /// # Errors
     /// Any variant of `Error` except [`Error::Ca`].
-    pub fn fetch<'a>(&'a self, request: &'a BootstrapRequest, cancel: &'a CancellationToken) -> BoxFuture<'a, Result<Bootstrap, Error>> {
+    pub fn fetch<'a>(
+        &'a self,
+        request: &'a BootstrapRequest,
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<FetchedBootstrap, Error>> {
         Box::pin(async move {
             let body = Bytes::from(serde_json::to_vec(request).expect("text, numbers and maps with text keys are always JSON"));
             let question = RequestKind {
@@ -304,9 +311,9 @@ impl Client {
 
     /// Records the control planes that Envoy connects to: `origin`, which returned the bootstrap, and the other nodes of the same zone
     /// control plane.
-    fn learn(&self, origin: &ControlPlane, bootstrap: &Bootstrap) {
+    fn learn(&self, origin: &ControlPlaneAddress, bootstrap: &FetchedBootstrap) {
         let others = bootstrap.control_planes.iter().cloned();
-        let others = others.filter_map(|(host, port)| ControlPlane::new(host, port).ok());
+        let others = others.filter_map(|(host, port)| ControlPlaneAddress::new(host, port).ok());
         let others = others.filter(|other| other != origin);
         let all = std::iter::once(origin.clone()).chain(others).collect();
         // This cannot fail, because the same CA was parsed when the client was created.
@@ -321,7 +328,7 @@ impl Client {
         question: RequestKind<T>,
         body: impl Fn() -> Result<Bytes, Error>,
         cancel: &CancellationToken,
-    ) -> Result<(&ControlPlane, T), Error> {
+    ) -> Result<(&ControlPlaneAddress, T), Error> {
         let RequestKind { what, path, judge } = question;
         let deadline = Deadline::after(self.retry.max_duration);
         let mut pause = Backoff::new(FIRST_PAUSE.min(self.retry.backoff), self.retry.backoff);
@@ -338,7 +345,7 @@ impl Client {
                     () = cancel.cancelled() => return Err(Error::Cancelled),
                     answer = within(limit, self.exchange(control_plane, path, body()?)) => answer,
                 };
-                let outcome = match answer.unwrap_or_else(|_| Err(Failure::Timeout(limit))) {
+                let outcome = match answer.unwrap_or_else(|_| Err(RetryableFailure::Timeout(limit))) {
                     Ok((status, body)) => judge(control_plane, status, &body),
                     Err(failure) => Outcome::Again(failure),
                 };
@@ -366,7 +373,7 @@ impl Client {
         }
     }
 
-    fn gave_up(&self, control_plane: &ControlPlane, tries: u32, source: Failure) -> Error {
+    fn gave_up(&self, control_plane: &ControlPlaneAddress, tries: u32, source: RetryableFailure) -> Error {
         let (addresses, after) = (self.control_planes().len(), self.retry.max_duration);
         Error::GaveUp {
             control_plane: control_plane.clone(),
@@ -378,29 +385,31 @@ impl Client {
     }
 
     /// The control planes, in the order in which they are asked.
-    pub(super) fn control_planes(&self) -> &[ControlPlane] {
+    pub(super) fn control_planes(&self) -> &[ControlPlaneAddress] {
         &self.configured.control_planes
     }
 
     /// Returns the control planes that Envoy connects to. Other control planes have no information about this proxy.
-    pub(super) fn control_planes_of_envoy(&self) -> &[ControlPlane] {
+    pub(super) fn control_planes_of_envoy(&self) -> &[ControlPlaneAddress] {
         &self.of_envoy.get().unwrap_or(&self.configured).control_planes
     }
 
     /// Sends one request on a new connection. The caller must set a timeout.
     pub(super) async fn exchange(
         &self,
-        control_plane: &ControlPlane,
+        control_plane: &ControlPlaneAddress,
         path: &'static str,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), Failure> {
+    ) -> Result<(StatusCode, Bytes), RetryableFailure> {
         self.connect(control_plane).await?.post(path, body, MAX_ANSWER).await
     }
 
     /// Connects to a control plane whose certificate is signed by the CA. The caller must set a timeout.
-    pub(super) async fn connect(&self, control_plane: &ControlPlane) -> Result<Session, Failure> {
+    pub(super) async fn connect(&self, control_plane: &ControlPlaneAddress) -> Result<Session, RetryableFailure> {
         let Address { host, port, server_name } = &*control_plane.0;
-        let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(Failure::Connect)?;
+        let stream = TcpStream::connect((host.as_str(), *port))
+            .await
+            .map_err(RetryableFailure::Connect)?;
         let known = self.of_envoy.get().filter(|servers| servers.control_planes.contains(control_plane));
         let connector = TlsConnector::from(known.unwrap_or(&self.configured).tls.clone());
         let stream = connector.connect(server_name.clone(), stream).await;
@@ -415,14 +424,14 @@ impl Client {
 
 /// A connection to a control plane. It can be reused for several requests, one at a time.
 pub(super) struct Session {
-    control_plane: ControlPlane,
+    control_plane: ControlPlaneAddress,
     connection: http1::Connection,
 }
 
 impl Session {
     /// Posts JSON and reads a response of at most `limit` bytes. Has no timeout. The session is unusable after a failure. `path` must be valid in a
     /// URI.
-    pub(super) async fn post(&mut self, path: &str, body: Bytes, limit: usize) -> Result<(StatusCode, Bytes), Failure> {
+    pub(super) async fn post(&mut self, path: &str, body: Bytes, limit: usize) -> Result<(StatusCode, Bytes), RetryableFailure> {
         let request = Request::post(path)
             .header(header::HOST, self.control_plane.authority())
             .header(ursa_runtime::clock::HEADER, ursa_runtime::clock::now_ms())
@@ -437,45 +446,45 @@ impl Session {
 
 /// Classifies an error that occurred after the TLS handshake. It may still be a TLS error: a server that requires a client certificate
 /// rejects the connection only at this stage.
-fn exchange_failure(control_plane: &ControlPlane, error: http1::Error) -> Failure {
+fn exchange_failure(control_plane: &ControlPlaneAddress, error: http1::Error) -> RetryableFailure {
     match tls::cause(&error) {
-        Cause::Protocol => Failure::OtherServer(control_plane.clone()),
-        _ => Failure::Exchange(error),
+        TlsFailureCause::Protocol => RetryableFailure::OtherServer(control_plane.clone()),
+        _ => RetryableFailure::Exchange(error),
     }
 }
 
-fn handshake_failure(control_plane: &ControlPlane, error: &std::io::Error) -> Failure {
+fn handshake_failure(control_plane: &ControlPlaneAddress, error: &std::io::Error) -> RetryableFailure {
     match tls::cause(error) {
-        Cause::Certificate => Failure::Certificate(tls::reason(error)),
-        Cause::Protocol => Failure::OtherServer(control_plane.clone()),
-        Cause::Other => Failure::Handshake(tls::reason(error)),
+        TlsFailureCause::Certificate => RetryableFailure::Certificate(tls::reason(error)),
+        TlsFailureCause::Protocol => RetryableFailure::OtherServer(control_plane.clone()),
+        TlsFailureCause::Other => RetryableFailure::Handshake(tls::reason(error)),
     }
 }
 
 /// Interprets a bootstrap response as a success, a final error, or a failure to retry.
-fn judge(control_plane: &ControlPlane, status: StatusCode, body: &[u8]) -> Outcome<Bootstrap> {
+fn judge(control_plane: &ControlPlaneAddress, status: StatusCode, body: &[u8]) -> Outcome<FetchedBootstrap> {
     let control_plane = || control_plane.clone();
     match status {
-        StatusCode::OK => match Bootstrap::from_answer(body) {
+        StatusCode::OK => match FetchedBootstrap::from_answer(body) {
             Ok(bootstrap) => Outcome::Done(bootstrap),
             Err(source) => Outcome::Final(Error::Answer {
                 control_plane: control_plane(),
                 source,
             }),
         },
-        StatusCode::NOT_FOUND if body.is_empty() => Outcome::Again(Failure::UnknownDataplane),
+        StatusCode::NOT_FOUND if body.is_empty() => Outcome::Again(RetryableFailure::UnknownDataplane),
         // A 404 with a body comes from a server that lacks this route, such as the REST API.
         StatusCode::NOT_FOUND => Outcome::Final(Error::OtherServer {
             control_plane: control_plane(),
         }),
         // These two statuses mean that a later request may succeed.
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Outcome::Again(Failure::Status(status, reason(body))),
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Outcome::Again(RetryableFailure::Status(status, reason(body))),
         status if status.is_client_error() => Outcome::Final(Error::Refused {
             control_plane: control_plane(),
             status,
             reason: reason(body),
         }),
-        status => Outcome::Again(Failure::Status(status, reason(body))),
+        status => Outcome::Again(RetryableFailure::Status(status, reason(body))),
     }
 }
 
@@ -496,12 +505,12 @@ struct RetryLog {
 }
 
 impl RetryLog {
-    fn failed(&mut self, what: &str, control_plane: &ControlPlane, failure: &Failure) {
+    fn failed(&mut self, what: &str, control_plane: &ControlPlaneAddress, failure: &RetryableFailure) {
         self.tries = self.tries.saturating_add(1);
-        let text = format!("{control_plane}: {}", Chain(failure));
+        let text = format!("{control_plane}: {}", ErrorChain(failure));
         self.same = if text == self.text { self.same.saturating_add(1) } else { 0 };
         if self.same.is_multiple_of(REPEAT_EVERY) {
-            warn!(%control_plane, tries = self.tries, error = %Chain(failure), "no {what} yet, asking again");
+            warn!(%control_plane, tries = self.tries, error = %ErrorChain(failure), "no {what} yet, asking again");
         }
         self.text = text;
     }
@@ -512,7 +521,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<String, InvalidAddress> {
-        text.parse::<ControlPlane>().map(|address| address.to_string())
+        text.parse::<ControlPlaneAddress>().map(|address| address.to_string())
     }
 
     #[test]
@@ -530,7 +539,7 @@ mod tests {
 
     #[test]
     fn bootstrap_statuses_are_retried_or_final_as_in_kuma() {
-        let cp: ControlPlane = "https://cp".parse().unwrap();
+        let cp: ControlPlaneAddress = "https://cp".parse().unwrap();
         let outcome = |status: u16, body: &str| match judge(&cp, StatusCode::from_u16(status).unwrap(), body.as_bytes()) {
             Outcome::Done(_) => "done".to_owned(),
             Outcome::Final(error) => format!("final: {error}"),

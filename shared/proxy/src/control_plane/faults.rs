@@ -22,11 +22,11 @@ use ursa_runtime::{CancellationToken, heartbeat};
 
 use self::address::OwnAddress;
 use self::application::{Application, Fault};
-use super::client::Client;
+use super::client::ControlPlaneClient;
 use super::sockets;
-use crate::admin::{self, Admin};
-use crate::readiness::Phase;
-use crate::token::Token;
+use crate::admin::{self, EnvoyAdminClient};
+use crate::readiness::SupervisorPhase;
+use crate::token::DataplaneToken;
 
 mod address;
 mod application;
@@ -75,8 +75,8 @@ struct Report {
 
 /// Watches and reports the faults of one sidecar.
 pub(crate) struct Faults {
-    client: Client,
-    token: Token,
+    client: ControlPlaneClient,
+    token: DataplaneToken,
     /// The fields of a report that identify the sidecar.
     sender: serde_json::Value,
     is_redirected: bool,
@@ -97,10 +97,10 @@ pub(crate) struct Faults {
 impl Faults {
     /// Creates the watcher for the proxy `name`. `instance` identifies this process. `is_redirected` says that it is a transparent proxy.
     pub(crate) fn new(
-        client: Client,
+        client: ControlPlaneClient,
         [mesh, name, instance]: [&str; 3],
         dataplane: Option<&str>,
-        token: Token,
+        token: DataplaneToken,
         is_redirected: bool,
     ) -> Self {
         Self {
@@ -124,13 +124,15 @@ impl Faults {
     }
 
     /// Checks the applications while Envoy runs and does not drain, until `cancel` fires.
-    pub(crate) fn run(mut self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    pub(crate) fn run(mut self, phases: watch::Receiver<SupervisorPhase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut ticker = heartbeat::every(INTERVAL, &cancel);
             let (mut checks, mut confirmed) = (0_u64, Some(Report::default()));
             let (mut retry, mut repeat) = (Deadline::after(Duration::ZERO), Deadline::after(REPEAT_HEALTHY));
             while ticker.tick().await {
-                let Phase::Running(admin) = phases.borrow().clone() else { continue };
+                let SupervisorPhase::Running(admin) = phases.borrow().clone() else {
+                    continue;
+                };
                 checks += 1;
                 let step = async {
                     if let Err(error) = self.read_envoy(&admin, checks).await {
@@ -166,7 +168,7 @@ impl Faults {
     }
 
     /// Updates the applications and the failed handshakes from Envoy, if that is due at the check with this number.
-    async fn read_envoy(&mut self, admin: &Admin, check: u64) -> Result<(), admin::Error> {
+    async fn read_envoy(&mut self, admin: &EnvoyAdminClient, check: u64) -> Result<(), admin::Error> {
         let is_due = check.is_multiple_of(CHECKS_PER_READING);
         let is_starting = check < CHECKS_PER_READING && self.applications.is_empty();
         if is_due || is_starting || self.applications.values().any(Application::is_unseen) {

@@ -21,12 +21,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::client::{Client, ControlPlane, Failure, reason};
-use crate::token::Token;
+use super::client::{ControlPlaneAddress, ControlPlaneClient, RetryableFailure, reason};
+use crate::token::DataplaneToken;
 
 mod on_demand;
 
@@ -81,20 +81,20 @@ const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
 /// The DNS table of a proxy: the hostnames that its applications can call, and their IP addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Names {
+pub struct DnsTable {
     /// TTL of DNS answers, in seconds.
     #[serde(default = "default_ttl")]
     pub ttl: u32,
     /// One record for each name.
-    pub records: Vec<NameRecord>,
-    /// Whether `records` is incomplete. If so, the mesh has more names under `mesh.local`, which [`NamesFeed::look_up`] resolves on demand.
+    pub records: Vec<DnsRecord>,
+    /// Whether `records` is incomplete. If so, the mesh has more names under `mesh.local`, which [`DnsTableWatcher::look_up`] resolves on demand.
     #[serde(default)]
     pub partial: bool,
 }
 
 /// A name and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NameRecord {
+pub struct DnsRecord {
     /// The name, without a trailing dot.
     pub name: String,
     /// The IPv4 and IPv6 addresses of the name.
@@ -128,7 +128,7 @@ struct Answer<T> {
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
     #[error(transparent)]
-    Failure(#[from] Failure),
+    Failure(#[from] RetryableFailure),
     #[error("it does not know this proxy yet, or its version does not have this route")]
     Unknown,
     #[error("it refuses this proxy ({0}): {1}")]
@@ -141,11 +141,11 @@ enum Interruption {
 
 /// Watches the control plane for changes to one proxy's DNS table.
 #[derive(Clone)]
-pub struct NamesFeed {
-    client: Client,
+pub struct DnsTableWatcher {
+    client: ControlPlaneClient,
     mesh: String,
     name: String,
-    token: Token,
+    token: DataplaneToken,
     declined: Arc<Notify>,
     /// Cancelled when a control plane lacks the route [`ACCEPTANCE`].
     lacks_acceptance: CancellationToken,
@@ -154,9 +154,9 @@ pub struct NamesFeed {
     lookups: Arc<on_demand::Lookups>,
 }
 
-impl NamesFeed {
+impl DnsTableWatcher {
     /// Creates the feed of the proxy `name`.
-    pub fn new(client: Client, mesh: impl Into<String>, name: impl Into<String>, token: Token) -> Self {
+    pub fn new(client: ControlPlaneClient, mesh: impl Into<String>, name: impl Into<String>, token: DataplaneToken) -> Self {
         Self {
             client,
             mesh: mesh.into(),
@@ -182,7 +182,7 @@ impl NamesFeed {
 
     /// Calls `changed` with each new DNS table, until `cancel` fires. Polls the control planes that Envoy connects to, and keeps using the
     /// same one as long as it responds.
-    pub fn follow<'a>(&'a self, changed: impl FnMut(Names) + Send + 'a, cancel: &'a CancellationToken) -> BoxFuture<'a, ()> {
+    pub fn follow<'a>(&'a self, changed: impl FnMut(DnsTable) + Send + 'a, cancel: &'a CancellationToken) -> BoxFuture<'a, ()> {
         self.follow_topic(&NAMES, changed, cancel)
     }
 
@@ -241,13 +241,13 @@ impl NamesFeed {
     /// Long-polls one control plane over one connection, until that fails.
     async fn listen<T: DeserializeOwned + Send>(
         &self,
-        control_plane: &ControlPlane,
+        control_plane: &ControlPlaneAddress,
         version: &mut Option<String>,
         changed: &mut (impl FnMut(T) + Send),
         pauses: &mut RetryState,
     ) -> Interruption {
         let connected = within(CONNECT_DEADLINE, self.client.connect(control_plane)).await;
-        let mut session = match connected.unwrap_or(Err(Failure::Timeout(CONNECT_DEADLINE))) {
+        let mut session = match connected.unwrap_or(Err(RetryableFailure::Timeout(CONNECT_DEADLINE))) {
             Ok(session) => session,
             Err(failure) => return failure.into(),
         };
@@ -267,11 +267,11 @@ impl NamesFeed {
                 asked = asking => asked,
                 never = held => never,
             };
-            let (status, body) = match asked.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))) {
+            let (status, body) = match asked.unwrap_or(Err(RetryableFailure::Timeout(ANSWER_DEADLINE))) {
                 Ok(answer) => answer,
                 Err(failure) => {
                     // The long poll was open until now, so the control plane was reachable. Restart the timer that delays the warning.
-                    if hold.has_passed() && matches!(failure, Failure::Exchange(_)) {
+                    if hold.has_passed() && matches!(failure, RetryableFailure::Exchange(_)) {
                         pauses.silence = None;
                     }
                     return failure.into();
@@ -323,9 +323,9 @@ fn judge<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<Option<
         StatusCode::OK => serde_json::from_slice(body).map(Some).map_err(|_| Interruption::Answer),
         StatusCode::NOT_MODIFIED => Ok(None),
         StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Err(Interruption::Unknown),
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Err(Failure::Status(status, reason(body)).into()),
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Err(RetryableFailure::Status(status, reason(body)).into()),
         status if status.is_client_error() => Err(Interruption::Refused(status, reason(body))),
-        status => Err(Failure::Status(status, reason(body)).into()),
+        status => Err(RetryableFailure::Status(status, reason(body)).into()),
     }
 }
 
@@ -352,7 +352,7 @@ impl RetryState {
     }
 
     /// Resets the state after a successful response.
-    fn reset(&mut self, control_plane: &ControlPlane) {
+    fn reset(&mut self, control_plane: &ControlPlaneAddress) {
         self.soon.reset();
         self.late.reset();
         self.silence = None;
@@ -363,8 +363,8 @@ impl RetryState {
 
     /// Logs a warning for an error, unless the same error was already logged for this control plane. Logs no warning until the failures
     /// have lasted for `WARN_AFTER`.
-    fn warn_once(&mut self, control_plane: &ControlPlane, interruption: &Interruption) {
-        let error = Chain(interruption).to_string();
+    fn warn_once(&mut self, control_plane: &ControlPlaneAddress, interruption: &Interruption) {
+        let error = ErrorChain(interruption).to_string();
         debug!(%control_plane, error, "no {}", self.topic.what);
         self.silence.get_or_insert_with(|| Deadline::after(WARN_AFTER));
         let lasts = self.lasts() || matches!(interruption, Interruption::Refused(..));
@@ -395,23 +395,23 @@ mod tests {
     #[test]
     fn names_responses_are_interpreted_by_status_and_body() {
         let body = br#"{"version": "9f", "ttl": 60, "records": [{"name": "a.mesh.local", "ips": ["241.0.1.1", "fd00::1"]}], "new": 1}"#;
-        let answer = judge::<Names>(StatusCode::OK, body).unwrap().unwrap();
-        let names = Names {
+        let answer = judge::<DnsTable>(StatusCode::OK, body).unwrap().unwrap();
+        let names = DnsTable {
             partial: false,
             ttl: 60,
-            records: vec![NameRecord {
+            records: vec![DnsRecord {
                 name: "a.mesh.local".into(),
                 ips: vec!["241.0.1.1".parse().unwrap(), "fd00::1".parse().unwrap()],
             }],
         };
         assert_eq!((answer.version.as_str(), &answer.content), ("9f", &names));
-        let answer = judge::<Names>(StatusCode::OK, br#"{"version": "9f", "records": []}"#)
+        let answer = judge::<DnsTable>(StatusCode::OK, br#"{"version": "9f", "records": []}"#)
             .unwrap()
             .unwrap();
         assert_eq!(answer.content.ttl, 30);
-        assert!(judge::<Names>(StatusCode::NOT_MODIFIED, b"").unwrap().is_none());
+        assert!(judge::<DnsTable>(StatusCode::NOT_MODIFIED, b"").unwrap().is_none());
         let interruption = |status: u16, body: &str| {
-            let judged = judge::<Names>(StatusCode::from_u16(status).unwrap(), body.as_bytes());
+            let judged = judge::<DnsTable>(StatusCode::from_u16(status).unwrap(), body.as_bytes());
             judged.err().map(|why| why.to_string()).unwrap_or_default()
         };
         assert!(interruption(404, "404: Page Not Found").contains("does not know this proxy yet"));

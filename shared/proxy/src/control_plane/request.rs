@@ -37,7 +37,7 @@ pub struct BootstrapRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_resource: Option<String>,
     /// Versions of this program and of Envoy.
-    pub version: Version,
+    pub version: ProxyVersion,
     /// PEM of the CA with which Envoy verifies the control plane. If it is empty, the control plane chooses the CA.
     pub ca_cert: String,
     /// Extra entries for the metadata of the Envoy node, which the control plane reads.
@@ -76,17 +76,17 @@ pub struct BootstrapRequest {
 /// Versions of this program and of Envoy.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Version {
+pub struct ProxyVersion {
     /// The build of this program, which takes the place of kuma-dp.
-    pub kuma_dp: KumaDpVersion,
+    pub kuma_dp: SidecarBuild,
     /// The build of Envoy.
-    pub envoy: EnvoyVersion,
+    pub envoy: EnvoyBuild,
 }
 
 /// Build of our program.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct KumaDpVersion {
+pub struct SidecarBuild {
     /// Semantic version.
     pub version: String,
     /// Tag it was built from.
@@ -100,7 +100,7 @@ pub struct KumaDpVersion {
 /// Build of the Envoy binary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct EnvoyVersion {
+pub struct EnvoyBuild {
     /// The version, such as `1.40.0`.
     pub version: String,
     /// Envoy's build string, in the form `revision/version/status/type/ssl`.
@@ -181,12 +181,12 @@ mod tests {
             dataplane_token: Some("t".into()),
             dataplane_token_path: Some("/t".into()),
             dataplane_resource: Some("{}".into()),
-            version: Version {
-                kuma_dp: KumaDpVersion {
+            version: ProxyVersion {
+                kuma_dp: SidecarBuild {
                     version: "0.1.0".into(),
-                    ..KumaDpVersion::default()
+                    ..SidecarBuild::default()
                 },
-                envoy: EnvoyVersion {
+                envoy: EnvoyBuild {
                     version: "1.40.0".into(),
                     build: "a/1.40.0/c/d/e".into(),
                     kuma_dp_compatible: true,

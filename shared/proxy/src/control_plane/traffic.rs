@@ -13,18 +13,18 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
-use ursa_traffic::outcome::{Outcome, PASSTHROUGH};
-use ursa_traffic::pool::{Pool, Reading};
-use ursa_traffic::report::{Cluster, MAX_INTERVAL_SECONDS, Received, Report, limit};
+use ursa_traffic::outcome::{CallOutcome, PASSTHROUGH};
+use ursa_traffic::pool::{TcpActivitySample, TcpPoolDetector};
+use ursa_traffic::report::{ClusterTraffic, MAX_INTERVAL_SECONDS, TrafficReport, TrafficReportAck, limit};
 
-use super::client::{Client, Failure, Session, reason};
+use super::client::{ControlPlaneClient, RetryableFailure, Session, reason};
 use super::exchange::{self, Exchange};
 use super::sockets;
-use crate::admin::Admin;
+use crate::admin::EnvoyAdminClient;
 use crate::call_log::OutsideHosts;
-use crate::counters::{self, Total, Totals};
-use crate::readiness::Phase;
-use crate::token::Token;
+use crate::counters::{self, ClusterCounters, CountersByCluster};
+use crate::readiness::SupervisorPhase;
+use crate::token::DataplaneToken;
 
 const PATH: &str = "/traffic";
 /// Interval between reports, unless the control plane asks for a longer one.
@@ -50,7 +50,7 @@ const MAX_ANSWER: usize = 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Interruption {
     #[error(transparent)]
-    Failure(#[from] Failure),
+    Failure(#[from] RetryableFailure),
     #[error("it refuses this proxy's report, or takes none ({0}): {1}")]
     Refused(StatusCode, String),
     #[error(transparent)]
@@ -58,10 +58,10 @@ pub(super) enum Interruption {
 }
 
 /// Reports the calls of one proxy.
-pub struct Traffic {
-    client: Client,
-    report: Report,
-    token: Token,
+pub struct TrafficReporter {
+    client: ControlPlaneClient,
+    report: TrafficReport,
+    token: DataplaneToken,
     state: State,
     /// Whether the warning about unreadable statistics has been logged.
     has_warned: bool,
@@ -71,7 +71,7 @@ pub struct Traffic {
 #[derive(Default)]
 struct State {
     /// The sum of all reports so far.
-    known: Totals,
+    known: CountersByCluster,
     since: Option<Instant>,
     /// When the counters were last read.
     read: Option<Instant>,
@@ -85,14 +85,14 @@ struct State {
     /// count the report during which its change arrived, so its rollback waits for the next one.
     is_urgent: bool,
     /// A report that may or may not have arrived. It is resent with the same counts and number, so that nothing is counted twice.
-    unconfirmed: Option<Report>,
+    unconfirmed: Option<TrafficReport>,
     number: u64,
     /// The new Envoy clusters that were left out of the last report, because Envoy had no latency data for their calls yet.
     postponed: BTreeSet<String>,
     /// Names of the Envoy clusters whose MeshServices fail over to other zones. The control plane provides this list.
     joined: BTreeSet<String>,
     /// The test for a hung service, for each cluster of a TCP port.
-    pools: BTreeMap<String, Pool>,
+    pools: BTreeMap<String, TcpPoolDetector>,
     outside: OutsideHosts,
     /// The number of requests that Envoy has answered itself, at the previous reading and at the newest one.
     intercepted: (u64, u64),
@@ -102,11 +102,11 @@ impl State {
     /// Leaves a new Envoy cluster out of this report, by removing it from `now`, if its calls succeeded but have no latency data yet.
     /// Otherwise the traffic graph would show the calls without a latency. Latency data can lag, because Envoy merges its histograms only
     /// at each `stats_flush_interval`. A cluster is postponed only once, and never if it has failed calls.
-    fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
+    fn postpone_calls_without_latency(&mut self, now: &mut CountersByCluster) {
         let postponed = std::mem::take(&mut self.postponed);
-        now.retain(|name, Total { counts, outcomes, .. }| {
+        now.retain(|name, ClusterCounters { counts, outcomes, .. }| {
             let has_bad_calls =
-                counts.failed() > 0 || counts.refused() > 0 || outcomes.keys().any(|one| matches!(one, Outcome::BadRequest(_)));
+                counts.failed() > 0 || counts.refused() > 0 || outcomes.keys().any(|one| matches!(one, CallOutcome::BadRequest(_)));
             let lacks_latency = counts.requests > 0 && !has_bad_calls && counts.latency.is_empty();
             let waits = lacks_latency && !self.known.contains_key(name) && !postponed.contains(name);
             if waits {
@@ -117,8 +117,8 @@ impl State {
     }
 
     /// Tells the pools that need it on how many connections their application waits. A listener has the name of its port's cluster.
-    async fn read_sockets(&mut self, admin: &Admin) -> Result<(), crate::admin::Error> {
-        if !self.pools.values().any(Pool::needs_sockets) {
+    async fn read_sockets(&mut self, admin: &EnvoyAdminClient) -> Result<(), crate::admin::Error> {
+        if !self.pools.values().any(TcpPoolDetector::needs_sockets) {
             return Ok(());
         }
         let listeners = admin.get("/listeners").await?;
@@ -139,7 +139,7 @@ impl State {
     }
 
     /// Builds the next report, if there is something new. The previous report must have been confirmed.
-    fn next(&mut self, mut now: Totals, at: Instant) {
+    fn next(&mut self, mut now: CountersByCluster, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // Report open connections periodically, even without changes. Otherwise the control plane stops counting them as open.
         let mut is_due = seconds >= REPEAT_SECONDS;
@@ -152,11 +152,11 @@ impl State {
         self.pools.retain(|name, _| now.contains_key(name));
         let clusters = now.iter_mut().filter_map(|(name, total)| {
             let before = self.known.get(name);
-            let mut counts = total.since(before.unwrap_or(&Total::default()), name);
+            let mut counts = total.since(before.unwrap_or(&ClusterCounters::default()), name);
             if name == PASSTHROUGH {
                 counts.hosts = std::mem::take(&mut hosts);
             } else if total.is_tcp() {
-                let reading = Reading {
+                let reading = TcpActivitySample {
                     seconds: period.as_secs_f64(),
                     open: total.open(),
                     brief: total.brief.saturating_sub(before.map_or(0, |before| before.brief)),
@@ -164,7 +164,7 @@ impl State {
                 self.pools.entry(name.clone()).or_default().judge(&mut counts, reading);
             }
             is_due |= !counts.is_empty() || before.is_some_and(|before| before.open() != total.open());
-            (!counts.is_empty() || total.open() > 0).then(|| Cluster {
+            (!counts.is_empty() || total.open() > 0).then(|| ClusterTraffic {
                 name: name.clone(),
                 open: total.open(),
                 counts,
@@ -183,25 +183,25 @@ impl State {
         let failing: BTreeSet<String> = failing.map(|cluster| cluster.name.clone()).collect();
         (self.is_urgent, self.failing) = (!failing.is_subset(&self.failing), failing);
         (self.began, self.continues) = (began, clusters.iter().any(|cluster| !cluster.counts.is_empty()));
-        self.unconfirmed = Some(Report {
+        self.unconfirmed = Some(TrafficReport {
             number: self.number,
             continues: self.continues,
             clusters,
             intercepted,
-            ..Report::default()
+            ..TrafficReport::default()
         });
         (self.known, self.since) = (now, Some(at));
     }
 }
 
-impl Traffic {
+impl TrafficReporter {
     /// Creates the traffic reporter for the proxy `name`. `instance` identifies this proxy process, and changes with every restart.
-    pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str, outside: OutsideHosts) -> Self {
-        let report = Report {
+    pub fn new(client: ControlPlaneClient, mesh: &str, name: &str, token: DataplaneToken, instance: &str, outside: OutsideHosts) -> Self {
+        let report = TrafficReport {
             mesh: mesh.to_owned(),
             name: name.to_owned(),
             instance: instance.to_owned(),
-            ..Report::default()
+            ..TrafficReport::default()
         };
         Self {
             client,
@@ -217,7 +217,7 @@ impl Traffic {
 
     /// Sends traffic reports from the time that Envoy starts until `cancel` fires. Reconnects whenever the connection to the control plane
     /// is lost.
-    pub fn run(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    pub fn run(self, phases: watch::Receiver<SupervisorPhase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
     }
@@ -233,17 +233,17 @@ impl Traffic {
         Some(serde_json::to_vec(report).expect("texts and numbers are always JSON").into())
     }
 
-    async fn send(session: &mut Session, body: Bytes) -> Result<Received, Interruption> {
+    async fn send(session: &mut Session, body: Bytes) -> Result<TrafficReportAck, Interruption> {
         let answer = within(DEADLINE, session.post(PATH, body, MAX_ANSWER)).await;
-        match answer.unwrap_or(Err(Failure::Timeout(DEADLINE)))? {
+        match answer.unwrap_or(Err(RetryableFailure::Timeout(DEADLINE)))? {
             (StatusCode::OK, body) => Ok(serde_json::from_slice(&body).unwrap_or_default()),
             (status, body) if status.is_client_error() => Err(Interruption::Refused(status, reason(&body))),
-            (status, body) => Err(Failure::Status(status, reason(&body)).into()),
+            (status, body) => Err(RetryableFailure::Status(status, reason(&body)).into()),
         }
     }
 }
 
-impl Exchange for Traffic {
+impl Exchange for TrafficReporter {
     type Interruption = Interruption;
     const NAME: &'static str = "traffic";
     const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -252,7 +252,7 @@ impl Exchange for Traffic {
         matches!(interruption, Interruption::Refused(..))
     }
 
-    async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
+    async fn talk(&mut self, mut session: Session, admin: &EnvoyAdminClient, pause: &mut Backoff) -> Interruption {
         let (mut read_before, mut open_hosts) = (Duration::ZERO, Deadline::after(OPEN_HOSTS));
         loop {
             if open_hosts.has_passed() && self.state.outside.add_open(admin).await.is_ok() {
@@ -281,7 +281,7 @@ impl Exchange for Traffic {
             let next = match self.body() {
                 None => INTERVAL,
                 Some(body) => match Self::send(&mut session, body).await {
-                    Ok(Received { next, joined }) => {
+                    Ok(TrafficReportAck { next, joined }) => {
                         self.state.joined.retain(|name| self.state.known.contains_key(name));
                         self.state.joined.extend(joined);
                         self.state.unconfirmed = None;
@@ -310,20 +310,20 @@ impl Exchange for Traffic {
 
 #[cfg(test)]
 mod tests {
-    use ursa_traffic::Counts;
+    use ursa_traffic::CallCounts;
 
     use super::*;
 
-    fn totals(requests: u64) -> Totals {
-        let counts = Counts {
+    fn totals(requests: u64) -> CountersByCluster {
+        let counts = CallCounts {
             requests,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         [(
             "kri".to_owned(),
-            Total {
+            ClusterCounters {
                 counts,
-                ..Total::default()
+                ..ClusterCounters::default()
             },
         )]
         .into()
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn first_report_waits_for_latency_unless_calls_failed() {
-        let is_read = |state: &mut State, change: fn(&mut Counts)| {
+        let is_read = |state: &mut State, change: fn(&mut CallCounts)| {
             let mut now = totals(5);
             now.values_mut().for_each(|total| change(&mut total.counts));
             state.postpone_calls_without_latency(&mut now);
@@ -363,7 +363,7 @@ mod tests {
     async fn report_has_only_the_delta_since_the_last_one() {
         let mut state = State::default();
         let begin = Instant::now();
-        let requests = |report: &Report| report.clusters[0].counts.requests;
+        let requests = |report: &TrafficReport| report.clusters[0].counts.requests;
         let mut next = |requests, at| {
             state.next(totals(requests), at);
             state.unconfirmed.take()

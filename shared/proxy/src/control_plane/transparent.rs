@@ -14,7 +14,7 @@ pub struct TransparentProxy {
     /// The IP families that are redirected.
     pub ip_family_mode: IpFamilyMode,
     /// The proxy ports to which each type of traffic is redirected.
-    pub redirect: Redirect,
+    pub redirect: RedirectPorts,
 }
 
 /// The IP families that are redirected.
@@ -30,20 +30,20 @@ pub enum IpFamilyMode {
 
 /// The ports to which traffic is redirected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Redirect {
+pub struct RedirectPorts {
     /// The redirection of inbound connections to this machine.
-    pub inbound: Flow,
+    pub inbound: RedirectedFlow,
     /// The redirection of outbound connections from this machine's applications.
-    pub outbound: Flow,
+    pub outbound: RedirectedFlow,
     /// The redirection of DNS queries from this machine's applications.
-    pub dns: Flow,
+    pub dns: RedirectedFlow,
     /// Networks of virtual machines or containers behind this machine.
     pub vnet: VirtualNetworks,
 }
 
 /// The redirection of one type of traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Flow {
+pub struct RedirectedFlow {
     /// Whether this traffic is redirected.
     pub enabled: bool,
     /// The port that it is redirected to.
@@ -58,9 +58,9 @@ pub struct VirtualNetworks {
     pub networks: Vec<String>,
 }
 
-impl Default for Redirect {
+impl Default for RedirectPorts {
     fn default() -> Self {
-        let flow = |enabled, port| Flow { enabled, port };
+        let flow = |enabled, port| RedirectedFlow { enabled, port };
         Self {
             inbound: flow(true, 15006),
             outbound: flow(true, 15001),

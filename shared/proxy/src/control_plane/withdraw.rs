@@ -10,11 +10,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tracing::debug;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::client::{Client, reason};
+use super::client::{ControlPlaneClient, reason};
 
 /// Path of the request that takes this proxy out of load balancing. With `keep_last=true`, the control plane may keep the proxy and respond
 /// with `last`, if no other proxy can serve its traffic. Older control planes ignore this parameter.
@@ -25,7 +25,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// Body of the request. It carries the token, so it has no Debug.
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct DrainRequest {
+pub struct WithdrawRequest {
     /// Mesh of the proxy.
     pub mesh: String,
     /// Name of its Dataplane.
@@ -39,7 +39,7 @@ pub struct DrainRequest {
 
 /// The result of asking the control plane to withdraw this proxy, that is, to take it out of load balancing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Withdrawn {
+pub enum WithdrawOutcome {
     /// This proxy was taken out of load balancing. `proxies` counts the zone's proxies that have applied the new configuration. If this
     /// proxy is an ingress, the other zones have also received the change.
     Applied { proxies: u64 },
@@ -59,7 +59,7 @@ pub enum Withdrawn {
     Failed(String),
 }
 
-impl fmt::Display for Withdrawn {
+impl fmt::Display for WithdrawOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied { proxies } => write!(f, "applied by {proxies} proxies"),
@@ -106,10 +106,10 @@ impl OtherZones {
     }
 }
 
-impl Client {
+impl ControlPlaneClient {
     /// Asks the control plane to take this proxy out of load balancing. Tries each address in turn, until one responds or `limit` has
     /// passed.
-    pub async fn withdraw(&self, request: &DrainRequest, limit: Duration) -> Withdrawn {
+    pub async fn withdraw(&self, request: &WithdrawRequest, limit: Duration) -> WithdrawOutcome {
         let body = Bytes::from(serde_json::to_vec(request).expect("texts are always JSON"));
         let deadline = Deadline::after(limit);
         let mut pause = Backoff::new(PAUSE.0, PAUSE.1);
@@ -123,17 +123,17 @@ impl Client {
                         Ok(outcome) => return outcome,
                         Err(failure) => last = failure,
                     },
-                    Ok(Err(failure)) => last = Chain(&failure).to_string(),
+                    Ok(Err(failure)) => last = ErrorChain(&failure).to_string(),
                     Err(late) => last = late.to_string(),
                 }
                 debug!(%control_plane, error = last, "the proxy is not withdrawn from the endpoints yet");
                 if deadline.has_passed() {
-                    return Withdrawn::Failed(last);
+                    return WithdrawOutcome::Failed(last);
                 }
             }
             tokio::select! {
                 biased;
-                () = deadline.passed() => return Withdrawn::Failed(last),
+                () = deadline.passed() => return WithdrawOutcome::Failed(last),
                 _ = pause.wait(&never) => {}
             }
         }
@@ -141,23 +141,23 @@ impl Client {
 }
 
 /// Interprets an answer. An error means that a later try may succeed.
-fn judge(status: StatusCode, body: &[u8]) -> Result<Withdrawn, String> {
+fn judge(status: StatusCode, body: &[u8]) -> Result<WithdrawOutcome, String> {
     match status {
         StatusCode::OK => match serde_json::from_slice::<Answer>(body) {
-            Ok(answer) if answer.last => Ok(Withdrawn::Last),
-            Ok(answer) if !answer.applied => Ok(Withdrawn::Behind {
+            Ok(answer) if answer.last => Ok(WithdrawOutcome::Last),
+            Ok(answer) if !answer.applied => Ok(WithdrawOutcome::Behind {
                 proxies: [answer.behind, answer.refused].concat(),
             }),
             Ok(Answer {
                 elsewhere: Some(elsewhere),
                 ..
-            }) if !elsewhere.confirmed => Ok(Withdrawn::Unconfirmed(elsewhere.why())),
-            Ok(answer) => Ok(Withdrawn::Applied { proxies: answer.proxies }),
-            Err(_) => Ok(Withdrawn::Unknown),
+            }) if !elsewhere.confirmed => Ok(WithdrawOutcome::Unconfirmed(elsewhere.why())),
+            Ok(answer) => Ok(WithdrawOutcome::Applied { proxies: answer.proxies }),
+            Err(_) => Ok(WithdrawOutcome::Unknown),
         },
-        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Ok(Withdrawn::Unknown),
+        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Ok(WithdrawOutcome::Unknown),
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Err(format!("it answered {status}")),
-        status if status.is_client_error() => Ok(Withdrawn::Refused(reason(body))),
+        status if status.is_client_error() => Ok(WithdrawOutcome::Refused(reason(body))),
         status => Err(format!("it answered {status}: {}", reason(body))),
     }
 }
@@ -171,33 +171,33 @@ mod tests {
         let ok = |text: &str| judge(StatusCode::OK, text.as_bytes()).unwrap();
         assert_eq!(
             ok(r#"{"revision": 9, "applied": true, "proxies": 3, "behind": []}"#),
-            Withdrawn::Applied { proxies: 3 }
+            WithdrawOutcome::Applied { proxies: 3 }
         );
         assert_eq!(
             ok(r#"{"revision": 9, "applied": false, "proxies": 3, "behind": ["default.x"]}"#),
-            Withdrawn::Behind {
+            WithdrawOutcome::Behind {
                 proxies: vec!["default.x".into()]
             }
         );
         assert_eq!(
             ok(r#"{"revision": 9, "applied": false, "proxies": 3, "behind": ["default.x"], "refused": ["default.y"]}"#),
-            Withdrawn::Behind {
+            WithdrawOutcome::Behind {
                 proxies: vec!["default.x".into(), "default.y".into()]
             }
         );
         let confirmed = r#"{"revision": 9, "applied": true, "proxies": 3, "behind": [], "elsewhere": {"confirmed": true}}"#;
-        assert_eq!(ok(confirmed), Withdrawn::Applied { proxies: 3 });
+        assert_eq!(ok(confirmed), WithdrawOutcome::Applied { proxies: 3 });
         let not = r#"{"applied": true, "proxies": 3, "elsewhere": {"confirmed": false, "behind": ["east"], "reason": "late"}}"#;
-        assert_eq!(ok(not), Withdrawn::Unconfirmed("zones that are behind: east; late".into()));
+        assert_eq!(ok(not), WithdrawOutcome::Unconfirmed("zones that are behind: east; late".into()));
         assert_eq!(
             ok(r#"{"revision": 9, "applied": true, "proxies": 0, "behind": [], "last": true}"#),
-            Withdrawn::Last
+            WithdrawOutcome::Last
         );
-        assert_eq!(ok("<html>"), Withdrawn::Unknown);
-        assert_eq!(judge(StatusCode::NOT_FOUND, b"404 page not found"), Ok(Withdrawn::Unknown));
+        assert_eq!(ok("<html>"), WithdrawOutcome::Unknown);
+        assert_eq!(judge(StatusCode::NOT_FOUND, b"404 page not found"), Ok(WithdrawOutcome::Unknown));
         assert_eq!(
             judge(StatusCode::CONFLICT, b"another run"),
-            Ok(Withdrawn::Refused("another run".into()))
+            Ok(WithdrawOutcome::Refused("another run".into()))
         );
         assert!(judge(StatusCode::SERVICE_UNAVAILABLE, b"no quorum").is_err());
     }

@@ -3,7 +3,7 @@
 //! Source: Envoy, `source/server/admin/clusters_handler.cc`. Each line of the text is `CLUSTER::ADDRESS::NAME::VALUE`.
 use std::collections::BTreeMap;
 
-use ursa_traffic::{Counts, counts::Tries};
+use ursa_traffic::{CallCounts, counts::AttemptCounts};
 
 /// Name prefix of the clusters of MeshMultiZoneServices.
 pub(super) const MULTI_ZONE: &str = "kri_mzsvc_";
@@ -14,14 +14,14 @@ const MAX_NAMED: usize = 100;
 
 /// The counters of one endpoint, cumulative since Envoy added that endpoint to its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Host {
+pub struct EndpointCounters {
     zone: String,
-    requests: Tries,
-    connections: Tries,
+    requests: AttemptCounts,
+    connections: AttemptCounts,
 }
 
 /// The endpoints of one cluster, by address.
-pub type Hosts = BTreeMap<String, Host>;
+pub type CountersByEndpoint = BTreeMap<String, EndpointCounters>;
 
 /// Returns the admin path that lists the endpoints of these clusters. `None` if there are none.
 pub(super) fn path<'a>(clusters: impl Iterator<Item = &'a String>) -> Option<String> {
@@ -36,8 +36,8 @@ pub(super) fn path<'a>(clusters: impl Iterator<Item = &'a String>) -> Option<Str
 }
 
 /// Parses the response into endpoints by cluster. An Envoy that does not support the filter returns all clusters.
-pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
-    let mut clusters: BTreeMap<&str, Hosts> = BTreeMap::new();
+pub(super) fn parse(text: &str) -> BTreeMap<&str, CountersByEndpoint> {
+    let mut clusters: BTreeMap<&str, CountersByEndpoint> = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with(PREFIX)) {
         // Split from both ends, because an IPv6 address may contain `::` too.
         let parts = line.split_once("::").and_then(|(cluster, rest)| {
@@ -63,8 +63,8 @@ pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
 
 /// Adds to `counts` the attempts made since `before`, grouped by destination zone. An attempt is a request if `is_http`, and a connection
 /// otherwise. If an endpoint's counters have decreased, they were reset, and are counted from zero.
-pub(super) fn add_since(counts: &mut Counts, now: &Hosts, before: &Hosts, is_http: bool) {
-    let tries = |host: &Host| if is_http { host.requests } else { host.connections };
+pub(super) fn add_since(counts: &mut CallCounts, now: &CountersByEndpoint, before: &CountersByEndpoint, is_http: bool) {
+    let tries = |host: &EndpointCounters| if is_http { host.requests } else { host.connections };
     for (address, host) in now.iter().filter(|(_, host)| !host.zone.is_empty()) {
         let now = tries(host);
         let then = before
@@ -72,7 +72,7 @@ pub(super) fn add_since(counts: &mut Counts, now: &Hosts, before: &Hosts, is_htt
             .map(tries)
             .filter(|then| then.calls <= now.calls && then.failed <= now.failed)
             .unwrap_or_default();
-        let since = Tries {
+        let since = AttemptCounts {
             calls: now.calls - then.calls,
             failed: now.failed - then.failed,
         };
@@ -86,7 +86,7 @@ mod tests {
 
     const CLUSTER: &str = "kri_mzsvc_default___backend_http";
 
-    fn hosts(all: &[(&str, &str, u64, u64)]) -> Hosts {
+    fn hosts(all: &[(&str, &str, u64, u64)]) -> CountersByEndpoint {
         let lines = |(address, zone, good, bad): &(&str, &str, u64, u64)| {
             let values = format!("cx_total::2 rq_total::1 rq_error::{bad} rq_success::{good} zone::{zone} sub_zone:: hostname::");
             values
@@ -114,7 +114,7 @@ mod tests {
             ("[2001:db8::1]:80", "west", 3, 0),
         ]);
         let zones = |is_http| {
-            let mut counts = Counts::default();
+            let mut counts = CallCounts::default();
             add_since(&mut counts, &now, &before, is_http);
             counts
                 .zones

@@ -5,7 +5,7 @@
 //! (SO_REUSEPORT). The child process must set the signal (PR_SET_PDEATHSIG) between fork and exec. A separate subcommand can do that
 //! without `unsafe` code.
 //!
-//! The kernel watches the *thread* that forked, so that thread must run as long as Envoy; [`super::Process`] ensures it.
+//! The kernel watches the *thread* that forked, so that thread must run as long as Envoy; [`super::EnvoyProcess`] ensures it.
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -19,7 +19,7 @@ pub const GUARD_COMMAND: &str = "envoy-guard";
 
 /// Arguments of the hidden command.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Guarded {
+pub struct EnvoyGuardArgs {
     /// Keep SIGTERM from Envoy.
     #[arg(long)]
     block_sigterm: bool,
@@ -31,7 +31,7 @@ pub struct Guarded {
 }
 
 /// Replaces this process with Envoy. Returns only if that fails. Call it from `main` before any thread is started.
-pub fn run_guarded(guarded: &Guarded) -> std::io::Error {
+pub fn run_guarded(guarded: &EnvoyGuardArgs) -> std::io::Error {
     let Some((envoy, arguments)) = guarded.command.split_first() else {
         return std::io::Error::other("no command");
     };

@@ -95,7 +95,7 @@ fn has_ended(pid: Pid) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, state)
 }
 
-/// Lists all Envoys on this machine whose arguments match those of [`super::Launch`], each with its working folder.
+/// Lists all Envoys on this machine whose arguments match those of [`super::EnvoyCommandLine`], each with its working folder.
 fn running() -> impl Iterator<Item = (Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.filter_map(|process| {
@@ -188,17 +188,17 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::process::{Child, Command};
 
-    use crate::envoy::{Launch, Log, LogFile};
+    use crate::envoy::{EnvoyCommandLine, EnvoyLogTarget, LogFile};
 
     /// Starts a process that looks like an Envoy for the node `node`, with its bootstrap in `folder`.
     fn start(program: &Path, folder: &Path, node: &str) -> Child {
         std::fs::create_dir(folder).unwrap();
         let bootstrap = folder.join(BOOTSTRAP);
         std::fs::write(&bootstrap, format!("{{node: {{id: {node}}}, admin: {{}}}}")).unwrap();
-        let launch = Launch {
+        let launch = EnvoyCommandLine {
             envoy: program.to_owned(),
             bootstrap,
-            log: Log::File(LogFile::new(folder.join("envoy.log"))),
+            log: EnvoyLogTarget::File(LogFile::new(folder.join("envoy.log"))),
             drain_time: Duration::from_secs(1),
             log_level: "info".into(),
             component_log_level: None,

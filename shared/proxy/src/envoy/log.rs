@@ -22,14 +22,14 @@ pub(super) const REDACTED: &str = "***";
 
 /// Where Envoy's log, standard output and standard error go.
 #[derive(Clone, Debug)]
-pub enum Log {
+pub enum EnvoyLogTarget {
     /// A file in the working folder.
     File(LogFile),
     /// The standard output of this program.
     Stdout(LogRelay),
 }
 
-impl Log {
+impl EnvoyLogTarget {
     /// The value of Envoy's `--log-path`. With a path, a thread of its own writes the log, and no worker waits for it.
     pub fn path(&self) -> &Path {
         match self {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tracing::{debug, warn};
-use ursa_runtime::throttle::Throttle;
+use ursa_runtime::throttle::LogThrottle;
 use ursa_runtime::{CancellationToken, heartbeat};
 
 /// The working folder of a proxy in a Pod. Its parent is a volume of 100 MiB, which only the proxy mounts.
@@ -44,7 +44,7 @@ impl LogLimits {
 
     /// Enforces the limits until `cancel` fires.
     pub(crate) async fn run(self, cancel: CancellationToken) {
-        let (mut ticker, warnings) = (heartbeat::every(PERIOD, &cancel), Throttle::default());
+        let (mut ticker, warnings) = (heartbeat::every(PERIOD, &cancel), LogThrottle::default());
         while ticker.tick().await {
             let Some(limits) = self.next_cut().map(|_| self.clone()) else {
                 continue;

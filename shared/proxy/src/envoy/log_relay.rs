@@ -15,12 +15,12 @@ use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use tracing::warn;
 use ursa_runtime::lease::within;
-use ursa_runtime::throttle::Throttle;
-use ursa_runtime::{CancellationToken, OnExit, Tasks};
+use ursa_runtime::throttle::LogThrottle;
+use ursa_runtime::{CancellationToken, OnExit, TaskGroup};
 
 use super::log::{LINE_CHARS, REDACTED, TAIL_LINES, quote};
 use super::refusal;
-use crate::token::Token;
+use crate::token::DataplaneToken;
 
 /// Maximum size of the lines that wait for the output. As much again may be in the write that blocks.
 const QUEUE_BYTES: usize = 4 * 1024 * 1024;
@@ -73,7 +73,7 @@ impl LogRelay {
     ///
     /// # Errors
     /// Envoy could not open the pipe as `/dev/stdout` on this system, or a thread cannot start.
-    pub fn start(tasks: &Tasks, output: impl Write + Send + 'static, token: Token, dropped: Counter) -> io::Result<Self> {
+    pub fn start(tasks: &TaskGroup, output: impl Write + Send + 'static, token: DataplaneToken, dropped: Counter) -> io::Result<Self> {
         let (reader, writer) = crate::pipe::open()?;
         let shared = Arc::new(Shared {
             dropped,
@@ -115,7 +115,7 @@ impl LogRelay {
 }
 
 impl Shared {
-    fn read(&self, pipe: impl Read, first_token: Option<String>, token: &Token) {
+    fn read(&self, pipe: impl Read, first_token: Option<String>, token: &DataplaneToken) {
         let (mut pipe, mut line) = (BufReader::with_capacity(BUFFER, pipe), Vec::new());
         while let Ok(1..) = pipe.by_ref().take(LINE_BYTES as u64).read_until(b'\n', &mut line) {
             if line.len() == LINE_BYTES && !line.ends_with(b"\n") {
@@ -158,7 +158,7 @@ impl Shared {
     }
 
     fn write(&self, mut output: impl Write) {
-        let (mut reported, warnings) = (0, Throttle::default());
+        let (mut reported, warnings) = (0, LogThrottle::default());
         while let Some(batch) = self.next_batch() {
             if output.write_all(&batch).is_err() {
                 self.dropped.inc_by(batch.split_inclusive(|byte| *byte == b'\n').count() as u64);
@@ -186,21 +186,21 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use ursa_runtime::config::Secret;
+    use ursa_runtime::config::RedactedValue;
     use ursa_test_kit::wait;
 
     use super::*;
 
     /// Starts a relay. Returns it with the reading end of its output.
-    fn start(tasks: &Tasks) -> (LogRelay, io::PipeReader) {
+    fn start(tasks: &TaskGroup) -> (LogRelay, io::PipeReader) {
         let (output, writer) = io::pipe().unwrap();
-        let token = Token::new(Some(Secret::new("ey.J.w".to_owned())));
+        let token = DataplaneToken::new(Some(RedactedValue::new("ey.J.w".to_owned())));
         (LogRelay::start(tasks, writer, token, Counter::default()).unwrap(), output)
     }
 
     #[tokio::test]
     async fn lines_reach_the_output_without_the_token() {
-        let (relay, output) = start(&Tasks::new());
+        let (relay, output) = start(&TaskGroup::new());
         let refusal = "Delta gRPC config stream to system_ads closed: 16, revoked";
         let long = "x".repeat(LINE_BYTES - 3);
         write!(relay.take_pipe().unwrap(), "token: ey.J.w\n{long}ey.J.w\n{refusal}\n\nno newline").unwrap();
@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn blocked_output_loses_whole_lines_and_never_blocks_envoy() {
-        let (relay, output) = start(&Tasks::new());
+        let (relay, output) = start(&TaskGroup::new());
         let (line, count) = ("x".repeat(9_999), 3 * QUEUE_BYTES / 10_000);
         writeln!(relay.take_pipe().unwrap(), "{}why it died", format!("{line}\n").repeat(count)).unwrap();
         wait::until("the last line", async || relay.tail().ends_with("why it died")).await;
@@ -238,7 +238,7 @@ mod tests {
 
     #[tokio::test]
     async fn closed_output_counts_its_lines_as_dropped() {
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let (relay, _) = start(&tasks);
         writeln!(relay.take_pipe().unwrap(), "one\ntwo").unwrap();
         tasks.idle().await;

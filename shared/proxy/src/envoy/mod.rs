@@ -11,8 +11,8 @@ mod process;
 pub(crate) mod refusal;
 mod version;
 
-pub use guard::{GUARD_COMMAND, Guarded, run_guarded};
-pub use log::{Log, LogFile};
+pub use guard::{EnvoyGuardArgs, GUARD_COMMAND, run_guarded};
+pub use log::{EnvoyLogTarget, LogFile};
 pub use log_relay::LogRelay;
-pub use process::{Epoch, Exit, KillSwitch, Launch, Process, StartError};
+pub use process::{EnvoyCommandLine, EnvoyExit, EnvoyProcess, HotRestartEpoch, KillSwitch, StartError};
 pub use version::{VersionError, counts_its_cpus, find, hot_restart_version, version};

@@ -1,7 +1,7 @@
 //! One running Envoy process: starts it, sends signals, and waits for its end.
 //!
 //! A signal never reaches another process that reuses the pid, because the pid is cleared under a lock before Envoy is reaped. Dropping a
-//! [`Process`] kills Envoy. Envoy has its own process group, so that Ctrl-C in a terminal does not reach it and this program can drain it
+//! [`EnvoyProcess`] kills Envoy. Envoy has its own process group, so that Ctrl-C in a terminal does not reach it and this program can drain it
 //! first. [`crate::supervisor`] decides when to stop Envoy.
 use std::ffi::OsString;
 use std::fmt;
@@ -19,23 +19,23 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use ursa_runtime::{OnExit, Tasks};
+use ursa_runtime::{OnExit, TaskGroup};
 
 use super::guard::GUARD_COMMAND;
-use super::log::Log;
+use super::log::EnvoyLogTarget;
 
 /// Path of the running program. It works even if the program's file has been replaced.
 const SELF: &str = "/proc/self/exe";
 
 /// The command line of an Envoy.
 #[derive(Clone, Debug)]
-pub struct Launch {
+pub struct EnvoyCommandLine {
     /// The Envoy binary; a bare name is looked for on PATH.
     pub envoy: PathBuf,
     /// Path of Envoy's bootstrap.
     pub bootstrap: PathBuf,
     /// Envoy's log, which also receives its standard output and error.
-    pub log: Log,
+    pub log: EnvoyLogTarget,
     /// Sent on as `--drain-time-s`: how long old listeners drain after an update.
     pub drain_time: Duration,
     /// `--log-level`.
@@ -51,7 +51,7 @@ pub struct Launch {
     /// must implement that subcommand.
     pub guarded: bool,
     /// Set if Envoy takes part in hot restarts.
-    pub epoch: Option<Epoch>,
+    pub epoch: Option<HotRestartEpoch>,
     /// The pipe of the [`crate::call_log`], which becomes Envoy's standard input.
     pub call_log: Option<Arc<File>>,
 }
@@ -62,7 +62,7 @@ pub struct Launch {
 /// (`source/server/hot_restarting_{base,child,parent}.cc`). So the time is zero, SIGTERM is blocked, and this program decides when its
 /// Envoy ends. Such an Envoy outlives a killed program, so it needs a service manager that ends it.
 #[derive(Clone, Debug)]
-pub struct Epoch {
+pub struct HotRestartEpoch {
     /// `--base-id`, which all Envoys of the series share.
     pub base_id: u32,
     /// `--restart-epoch`: the number of hot restarts so far.
@@ -71,7 +71,7 @@ pub struct Epoch {
     pub sockets: PathBuf,
 }
 
-impl Launch {
+impl EnvoyCommandLine {
     /// Envoy's arguments.
     pub fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = vec!["--config-path".into(), self.bootstrap.clone().into()];
@@ -159,16 +159,16 @@ pub enum StartError {
 
 /// How Envoy ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Exit(ExitStatus);
+pub struct EnvoyExit(ExitStatus);
 
-impl Exit {
+impl EnvoyExit {
     /// Whether Envoy exited with code 0.
     pub fn is_success(&self) -> bool {
         self.0.success()
     }
 }
 
-impl fmt::Display for Exit {
+impl fmt::Display for EnvoyExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0.code(), self.0.signal().map(Signal::try_from)) {
             (Some(code), _) => write!(f, "exit code {code}"),
@@ -217,21 +217,21 @@ impl KillSwitch {
 
 /// A running Envoy. Dropping it kills Envoy.
 #[derive(Debug)]
-pub struct Process {
+pub struct EnvoyProcess {
     pid: Pid,
     switch: KillSwitch,
     /// The signal that makes Envoy exit.
     stop: Signal,
-    ended: watch::Receiver<Option<Exit>>,
+    ended: watch::Receiver<Option<EnvoyExit>>,
 }
 
-impl Process {
+impl EnvoyProcess {
     /// Starts Envoy. The thread that forks Envoy and waits for its exit runs in the task group `tasks`. Envoy's process id is stored in
     /// `switch`.
     ///
     /// # Errors
-    /// Envoy cannot be started. If Envoy starts and then rejects its configuration, it exits: see [`Process::ended`].
-    pub async fn start(tasks: &Tasks, launch: Launch, switch: KillSwitch) -> Result<Self, StartError> {
+    /// Envoy cannot be started. If Envoy starts and then rejects its configuration, it exits: see [`EnvoyProcess::ended`].
+    pub async fn start(tasks: &TaskGroup, launch: EnvoyCommandLine, switch: KillSwitch) -> Result<Self, StartError> {
         let (started, start) = oneshot::channel();
         let (end, ended) = watch::channel(None);
         let envoy = launch.envoy.clone();
@@ -248,7 +248,7 @@ impl Process {
                 of_thread.kill(); // the caller is gone
             }
             match of_thread.reap(&mut child, pid) {
-                Ok(status) => drop(end.send_replace(Some(Exit(status)))),
+                Ok(status) => drop(end.send_replace(Some(EnvoyExit(status)))),
                 Err(error) => tracing::error!(%pid, %error, "cannot wait for Envoy"),
             }
         };
@@ -276,12 +276,12 @@ impl Process {
     }
 
     /// Waits for Envoy to exit. Returns `None` if the exit status is unknown. Cancel-safe, and can be called again.
-    pub async fn ended(&mut self) -> Option<Exit> {
+    pub async fn ended(&mut self) -> Option<EnvoyExit> {
         self.ended.wait_for(Option::is_some).await.ok().and_then(|exit| *exit)
     }
 }
 
-impl Drop for Process {
+impl Drop for EnvoyProcess {
     fn drop(&mut self) {
         self.switch.kill();
     }
@@ -292,11 +292,11 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    fn launch(dir: &Path) -> Launch {
-        Launch {
+    fn launch(dir: &Path) -> EnvoyCommandLine {
+        EnvoyCommandLine {
             envoy: "/bin/sleep".into(),
             bootstrap: dir.join("b.yaml"),
-            log: Log::File(crate::envoy::LogFile::new(dir.join("envoy.log"))),
+            log: EnvoyLogTarget::File(crate::envoy::LogFile::new(dir.join("envoy.log"))),
             drain_time: Duration::from_millis(300),
             log_level: "info".into(),
             component_log_level: Some("upstream:debug".into()),
@@ -309,8 +309,8 @@ mod tests {
     }
 
     /// A program that ignores its arguments and runs `script`.
-    fn script(dir: &Path, script: &str) -> Launch {
-        Launch {
+    fn script(dir: &Path, script: &str) -> EnvoyCommandLine {
+        EnvoyCommandLine {
             envoy: crate::testing::script(dir, "fake-envoy", script),
             ..launch(dir)
         }
@@ -328,7 +328,7 @@ mod tests {
             "--config-path /w/b.yaml --disable-hot-restart --drain-strategy immediate --drain-time-s 1 --log-level info \
              --log-path /w/envoy.log --component-log-level upstream:debug --concurrency 2"
         );
-        let mut launch = Launch {
+        let mut launch = EnvoyCommandLine {
             concurrency: None,
             component_log_level: None,
             ..launch(Path::new("/w"))
@@ -341,10 +341,10 @@ mod tests {
     #[tokio::test]
     async fn envoy_exit_code_is_reported_and_its_output_logged() {
         let dir = tempfile::tempdir().unwrap();
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let launch = script(dir.path(), "echo out; echo err >&2; exit 3");
         let log = launch.log.clone();
-        let mut process = Process::start(&tasks, launch, KillSwitch::default()).await.unwrap();
+        let mut process = EnvoyProcess::start(&tasks, launch, KillSwitch::default()).await.unwrap();
         let exit = process.ended().await.unwrap();
         assert_eq!((exit.to_string().as_str(), exit.is_success()), ("exit code 3", false));
         assert_eq!(process.ended().await, Some(exit), "asked again");
@@ -356,14 +356,14 @@ mod tests {
     #[tokio::test]
     async fn envoy_is_terminated_on_request_and_reaped_on_drop() {
         let dir = tempfile::tempdir().unwrap();
-        let tasks = Tasks::new();
-        let mut process = Process::start(&tasks, script(dir.path(), "exec sleep 600"), KillSwitch::default())
+        let tasks = TaskGroup::new();
+        let mut process = EnvoyProcess::start(&tasks, script(dir.path(), "exec sleep 600"), KillSwitch::default())
             .await
             .unwrap();
         process.terminate();
         assert_eq!(process.ended().await.unwrap().to_string(), "signal SIGTERM");
         let switch = KillSwitch::default();
-        let process = Process::start(&tasks, script(dir.path(), "exec sleep 600"), switch.clone())
+        let process = EnvoyProcess::start(&tasks, script(dir.path(), "exec sleep 600"), switch.clone())
             .await
             .unwrap();
         let pid = process.pid;
@@ -376,11 +376,13 @@ mod tests {
     #[tokio::test]
     async fn missing_binary_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        let launch = Launch {
+        let launch = EnvoyCommandLine {
             envoy: "/nonexistent/envoy".into(),
             ..launch(dir.path())
         };
-        let error = Process::start(&Tasks::new(), launch, KillSwitch::default()).await.unwrap_err();
+        let error = EnvoyProcess::start(&TaskGroup::new(), launch, KillSwitch::default())
+            .await
+            .unwrap_err();
         assert_eq!(error.to_string(), "cannot start Envoy at /nonexistent/envoy");
     }
 }

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
-use super::Log;
+use super::EnvoyLogTarget;
 
 /// Text in every log line about a closed configuration stream.
 const STREAM: &str = " gRPC config stream to ";
@@ -21,22 +21,22 @@ const MAX_REASON: usize = 600;
 
 /// Tails Envoy's log to find the messages with which the control plane rejected this proxy.
 #[derive(Debug)]
-pub struct Refusals {
-    log: Log,
+pub struct RejectionLogTail {
+    log: EnvoyLogTarget,
     /// Number of bytes read so far from a file.
     read: u64,
 }
 
-impl Refusals {
+impl RejectionLogTail {
     /// Follows the log from its start. Its file need not exist yet.
-    pub fn new(log: Log) -> Self {
+    pub fn new(log: EnvoyLogTarget) -> Self {
         Self { log, read: 0 }
     }
 
     /// Returns the control plane's latest rejection message that Envoy has logged since the last call. Returns `None` if there is none or
     /// the log cannot be read.
     pub fn newest(&mut self) -> Option<String> {
-        if let Log::Stdout(relay) = &self.log {
+        if let EnvoyLogTarget::Stdout(relay) = &self.log {
             return relay.take_refusal();
         }
         let added = self.added().ok()?;
@@ -133,7 +133,7 @@ mod tests {
     fn each_logged_rejection_is_found_once_across_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("envoy.log");
-        let mut refusals = Refusals::new(Log::File(crate::envoy::LogFile::new(path.clone())));
+        let mut refusals = RejectionLogTail::new(EnvoyLogTarget::File(crate::envoy::LogFile::new(path.clone())));
         assert_eq!(refusals.newest(), None, "there is no log yet");
         let mut file = File::create(&path).unwrap();
         let (first, second) = (line(": 16, first"), line(": 16, second"));

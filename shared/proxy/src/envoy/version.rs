@@ -8,7 +8,7 @@ use tokio::process::Command;
 use ursa_runtime::lease::within;
 
 use crate::ENVOY_LINE;
-use crate::control_plane::EnvoyVersion;
+use crate::control_plane::EnvoyBuild;
 
 /// Timeout of `--version`. It takes milliseconds, unless 100 MB must first be read from a cold disk.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub fn find(configured: Option<&Path>, from_environment: Option<&Path>) -> PathB
 ///
 /// # Errors
 /// The binary cannot be run, or is not Envoy.
-pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
+pub async fn version(path: &Path) -> Result<EnvoyBuild, VersionError> {
     let printed = ask(path, "--version").await?;
     parse(&printed).ok_or_else(|| VersionError::Format {
         path: path.to_owned(),
@@ -75,18 +75,18 @@ async fn ask(path: &Path, flag: &str) -> Result<String, VersionError> {
 
 /// Whether this Envoy version starts one worker per usable CPU even without `--cpuset-threads`. Envoy 1.40 and later do, and log a warning
 /// if that flag is given.
-pub fn counts_its_cpus(version: &EnvoyVersion) -> bool {
+pub fn counts_its_cpus(version: &EnvoyBuild) -> bool {
     let mut numbers = version.version.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
     (numbers.next(), numbers.next()) >= (Some(1), Some(40))
 }
 
-fn parse(printed: &str) -> Option<EnvoyVersion> {
+fn parse(printed: &str) -> Option<EnvoyBuild> {
     let build = printed.lines().find_map(|line| line.split_once("version:"))?.1.trim();
     let [_, version, _, _, _] = build.split('/').collect::<Vec<_>>()[..] else {
         return None;
     };
     let line = version.splitn(3, '.').take(2).collect::<Vec<_>>().join(".");
-    Some(EnvoyVersion {
+    Some(EnvoyBuild {
         version: version.to_owned(),
         build: build.to_owned(),
         kuma_dp_compatible: line == ENVOY_LINE,

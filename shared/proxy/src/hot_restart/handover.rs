@@ -1,7 +1,7 @@
 //! Starts a successor, and passes it the state and the descriptors of this process. Each side may be of another release, so only add
 //! optional fields.
 //!
-//! The successor's standard input is a Unix socket. It gets one message there, and answers with an [`Outcome`] on one line.
+//! The successor's standard input is a Unix socket. It gets one message there, and answers with an [`HotRestartOutcome`] on one line.
 use std::ffi::OsString;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -13,7 +13,7 @@ use std::process::Command;
 use nix::unistd::Pid;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 use serde::{Deserialize, Serialize};
-use ursa_runtime::hot_restart::Outcome;
+use ursa_runtime::hot_restart::HotRestartOutcome;
 
 use super::sockets::Named;
 
@@ -60,13 +60,13 @@ pub(super) struct Inheritance {
 
 /// Arguments of the hidden subcommand.
 #[derive(Clone, Debug, clap::Args)]
-pub struct TakeOver {
+pub struct TakeOverArgs {
     /// The arguments of the successor.
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
 
-impl TakeOver {
+impl TakeOverArgs {
     /// Starts the successor, and does not wait for it. When this process exits, the successor becomes a child of systemd. systemd waits
     /// only for a main process that is its child, so it would otherwise kill the sidecar at a stop, without a drain.
     ///
@@ -84,8 +84,8 @@ pub(super) async fn start(
     generation: Generation,
     envoy_protocol: String,
     descriptors: Named,
-) -> Result<(Pid, tokio::net::UnixStream), Outcome> {
-    let failed = |error: io::Error| Outcome::Failed(format!("cannot start {}: {error}", program.display()));
+) -> Result<(Pid, tokio::net::UnixStream), HotRestartOutcome> {
+    let failed = |error: io::Error| HotRestartOutcome::Failed(format!("cannot start {}: {error}", program.display()));
     let (ours, theirs) = UnixStream::pair().map_err(failed)?;
     let message = Message {
         generation,
@@ -105,8 +105,11 @@ pub(super) async fn start(
     let status = starter.wait().await.map_err(failed)?;
     match (status.code(), group) {
         (Some(0), Some(group)) => Ok((group, asynchronous(ours).map_err(failed)?)),
-        (Some(UNKNOWN_COMMAND), _) => Err(Outcome::Impossible("the installed program is older than 0.5".to_owned())),
-        _ => Err(Outcome::Failed(format!("{} has ended at once ({status})", program.display()))),
+        (Some(UNKNOWN_COMMAND), _) => Err(HotRestartOutcome::Impossible("the installed program is older than 0.5".to_owned())),
+        _ => Err(HotRestartOutcome::Failed(format!(
+            "{} has ended at once ({status})",
+            program.display()
+        ))),
     }
 }
 

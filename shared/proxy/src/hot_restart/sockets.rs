@@ -16,7 +16,7 @@ pub(super) type Named = BTreeMap<String, OwnedFd>;
 
 /// Opens sockets, or takes them from the predecessor. The default only opens them. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Sockets(Option<Arc<Shared>>);
+pub struct InheritableSockets(Option<Arc<Shared>>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -28,7 +28,7 @@ struct Shared {
     begun: CancellationToken,
 }
 
-impl Sockets {
+impl InheritableSockets {
     pub(super) fn inheriting(inherited: Named) -> Self {
         Self(Some(Arc::new(Shared {
             inherited: inherited.into(),

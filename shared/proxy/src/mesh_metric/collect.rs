@@ -16,15 +16,15 @@ use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::sync::watch;
 use tracing::warn;
 use ursa_runtime::SharedRegistry;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
-use ursa_runtime::throttle::Throttle;
+use ursa_runtime::throttle::LogThrottle;
 
-use super::exposition::{self, Family, Part};
-use super::profile::Profile;
-use super::settings::{Metrics, Sidecar, Source};
-use crate::admin::{Admin, AdminAddress};
-use crate::readiness::Phase;
+use super::exposition::{self, MetricFamily, SourceScrape};
+use super::profile::MetricFilter;
+use super::settings::{ScrapeSettings, ScrapeTarget, SidecarMetricSettings};
+use crate::admin::{AdminAddress, EnvoyAdminClient};
+use crate::readiness::SupervisorPhase;
 use crate::{app_probes, http1};
 
 /// Maximum response size of Envoy. It is enough for a few tens of thousands of clusters.
@@ -44,9 +44,9 @@ const UPTIME: &str = "envoy_server_uptime";
 const SAME_START_NANOS: u64 = 10_000_000_000;
 
 /// Scrapes metrics from Envoy and the applications. Runs one scrape at a time, because responses may be large.
-pub struct Collector {
-    pub settings: watch::Receiver<Arc<Metrics>>,
-    pub phases: watch::Receiver<Phase>,
+pub struct MetricsCollector {
+    pub settings: watch::Receiver<Arc<ScrapeSettings>>,
+    pub phases: watch::Receiver<SupervisorPhase>,
     /// This program's own metrics.
     pub registry: SharedRegistry,
     /// Whether connections to the application are redirected to Envoy. If so, a scrape must connect from Envoy's own source address to
@@ -54,11 +54,11 @@ pub struct Collector {
     pub redirected: bool,
     turn: tokio::sync::Mutex<()>,
     /// The admin client of the last running Envoy. A draining Envoy still responds.
-    admin: Mutex<Option<Admin>>,
+    admin: Mutex<Option<EnvoyAdminClient>>,
     /// When this program started. The next field holds the start time of the last Envoy that responded. Both are in nanoseconds since 1970.
     began: u64,
     envoy_began: Mutex<u64>,
-    log_limit: Throttle,
+    log_limit: LogThrottle,
 }
 
 /// The response of Envoy or of one application to a metrics scrape.
@@ -69,10 +69,10 @@ struct Answer {
     text: Result<String, String>,
 }
 
-impl Collector {
+impl MetricsCollector {
     pub fn new(
-        settings: watch::Receiver<Arc<Metrics>>,
-        phases: watch::Receiver<Phase>,
+        settings: watch::Receiver<Arc<ScrapeSettings>>,
+        phases: watch::Receiver<SupervisorPhase>,
         registry: SharedRegistry,
         redirected: bool,
     ) -> Self {
@@ -85,13 +85,17 @@ impl Collector {
             admin: Mutex::default(),
             began: now(),
             envoy_began: Mutex::default(),
-            log_limit: Throttle::default(),
+            log_limit: LogThrottle::default(),
         }
     }
 
     /// Scrapes Envoy and the applications, and passes their metrics to `make` on a blocking thread. `patience` is the timeout for each
     /// scrape.
-    pub async fn collect<R: Send + 'static>(&self, patience: Duration, make: impl FnOnce(&[Part<'_>]) -> R + Send + 'static) -> Option<R> {
+    pub async fn collect<R: Send + 'static>(
+        &self,
+        patience: Duration,
+        make: impl FnOnce(&[SourceScrape<'_>]) -> R + Send + 'static,
+    ) -> Option<R> {
         let _turn = self.turn.lock().await;
         let settings = self.settings.borrow().clone();
         let applications = settings.sources();
@@ -110,7 +114,7 @@ impl Collector {
         let made = tokio::task::spawn_blocking(move || {
             let (parts, up) = parts(&answers, &settings, &log_limit, envoy_began);
             let labels = labels(&settings, None);
-            let own = [own.as_str(), up.as_str()].map(|text| Part {
+            let own = [own.as_str(), up.as_str()].map(|text| SourceScrape {
                 families: exposition::parse(text).unwrap_or_default(),
                 labels: labels.clone(),
                 began,
@@ -136,11 +140,11 @@ impl Collector {
         *known
     }
 
-    async fn envoy(&self, sidecar: Option<&Sidecar>, patience: Duration) -> Answer {
+    async fn envoy(&self, sidecar: Option<&SidecarMetricSettings>, patience: Duration) -> Answer {
         let phase = self.phases.borrow().clone();
         let admin = match phase {
-            Phase::Running(admin) => Some(self.admin.lock().insert(admin).clone()),
-            Phase::Starting | Phase::Terminating => self.admin.lock().clone(),
+            SupervisorPhase::Running(admin) => Some(self.admin.lock().insert(admin).clone()),
+            SupervisorPhase::Starting | SupervisorPhase::Terminating => self.admin.lock().clone(),
         };
         let unused = sidecar.and_then(|sidecar| sidecar.include_unused).unwrap_or(false);
         let path = format!("/stats?format=prometheus&text_readouts{}", if unused { "" } else { "&usedonly" });
@@ -163,7 +167,7 @@ impl Collector {
         }
     }
 
-    async fn application(&self, source: &Source<'_>, limit: usize, patience: Duration) -> Answer {
+    async fn application(&self, source: &ScrapeTarget<'_>, limit: usize, patience: Duration) -> Answer {
         let (address, port, path) = (&source.application.address, source.application.port, &source.application.path);
         let text = ask(patience, async {
             let stream = self.connect(address, port).await;
@@ -203,7 +207,7 @@ fn nanos(seconds: f64) -> u64 {
 }
 
 /// Returns the start time that a source reports, or 0 if it is missing or in the future.
-fn began(families: &[Family<'_>]) -> u64 {
+fn began(families: &[MetricFamily<'_>]) -> u64 {
     let started = families.iter().find(|family| family.name == STARTED);
     let started = started
         .and_then(|family| family.samples.first())
@@ -232,12 +236,12 @@ where
     match http1::exchange(stream, request, limit).await {
         Ok((StatusCode::OK, body)) => Ok(body),
         Ok((status, _)) => Err(format!("it answers {status}")),
-        Err(error) => Err(format!("{} (the limit is {limit} bytes)", Chain(&error))),
+        Err(error) => Err(format!("{} (the limit is {limit} bytes)", ErrorChain(&error))),
     }
 }
 
 /// Returns the labels that are added to a source's metrics.
-fn labels(settings: &Metrics, application: Option<&str>) -> Vec<(String, String)> {
+fn labels(settings: &ScrapeSettings, application: Option<&str>) -> Vec<(String, String)> {
     let all = settings
         .extra_labels
         .iter()
@@ -248,8 +252,13 @@ fn labels(settings: &Metrics, application: Option<&str>) -> Vec<(String, String)
 }
 
 /// Parses the responses. Returns the valid ones, and the text of the [`UP`] series.
-fn parts<'a>(answers: &'a [Answer], settings: &Metrics, log_limit: &Throttle, envoy_began: u64) -> (Vec<Part<'a>>, String) {
-    let profile = Profile::new(settings.sidecar.as_ref());
+fn parts<'a>(
+    answers: &'a [Answer],
+    settings: &ScrapeSettings,
+    log_limit: &LogThrottle,
+    envoy_began: u64,
+) -> (Vec<SourceScrape<'a>>, String) {
+    let profile = MetricFilter::new(settings.sidecar.as_ref());
     let (mut parts, mut up) = (
         Vec::new(),
         format!("# HELP {UP} Whether a source of metrics has answered\n# TYPE {UP} gauge\n"),
@@ -266,7 +275,7 @@ fn parts<'a>(answers: &'a [Answer], settings: &Metrics, log_limit: &Throttle, en
                 if index == 0 {
                     profile.apply(&mut families);
                 }
-                parts.push(Part {
+                parts.push(SourceScrape {
                     began,
                     families,
                     labels: labels(settings, answer.application.as_deref()),

@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     Counter,
     Gauge,
     Histogram,
@@ -21,7 +21,7 @@ pub enum Kind {
 /// Suffix of the OpenMetrics sample that holds a series' creation time. The Prometheus text format has no such sample.
 const CREATED: &str = "_created";
 
-impl Kind {
+impl MetricKind {
     fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "counter" => Self::Counter,
@@ -56,16 +56,16 @@ impl Kind {
 
 /// A metric with all of its series.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Family<'a> {
+pub struct MetricFamily<'a> {
     pub name: &'a str,
     /// The help text, still escaped.
     pub help: &'a str,
-    pub kind: Kind,
-    pub samples: Vec<Sample<'a>>,
+    pub kind: MetricKind,
+    pub samples: Vec<MetricSample<'a>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Sample<'a> {
+pub struct MetricSample<'a> {
     pub name: &'a str,
     /// The text between the braces. [`labels`] parses it.
     labels: &'a str,
@@ -74,7 +74,7 @@ pub struct Sample<'a> {
     pub timestamp: Option<i64>,
 }
 
-impl<'a> Sample<'a> {
+impl<'a> MetricSample<'a> {
     /// Returns the label names and values. Values are still escaped.
     pub fn labels(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let mut rest = self.labels;
@@ -89,7 +89,7 @@ impl<'a> Sample<'a> {
 /// The error for a line that is not valid in the Prometheus text format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is not in Prometheus' text format: {text:?}")]
-pub struct Invalid {
+pub struct InvalidMetricLine {
     line: usize,
     /// The start of the line.
     text: String,
@@ -104,7 +104,7 @@ const MAX_QUOTED: usize = 80;
 ///
 /// # Errors
 /// Returns the first invalid line.
-pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
+pub fn parse(text: &str) -> Result<Vec<MetricFamily<'_>>, InvalidMetricLine> {
     let mut reader = Reader {
         families: Vec::new(),
         by_name: HashMap::new(),
@@ -113,14 +113,14 @@ pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
     };
     for (index, line) in text.lines().enumerate() {
         if reader.read(line.trim()).is_none() {
-            return Err(Invalid {
+            return Err(InvalidMetricLine {
                 line: index + 1,
                 text: line.chars().take(MAX_QUOTED).collect(),
             });
         }
     }
     reader.families.retain(|family| !family.samples.is_empty());
-    for family in reader.families.iter_mut().filter(|family| family.kind == Kind::Counter) {
+    for family in reader.families.iter_mut().filter(|family| family.kind == MetricKind::Counter) {
         // In the Prometheus text format, a counter's name includes the suffix `_total`, as the names of its samples do. In OpenMetrics it
         // does not.
         let mut names = family.samples.iter().map(|sample| sample.name);
@@ -134,7 +134,7 @@ pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
 }
 
 struct Reader<'a> {
-    families: Vec<Family<'a>>,
+    families: Vec<MetricFamily<'a>>,
     by_name: HashMap<&'a str, usize>,
     /// Index of the metric family that the most recent lines belong to.
     current: Option<usize>,
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
             let mut words = comment.trim_start().splitn(3, [' ', '\t']);
             match (words.next(), words.next()) {
                 (Some("HELP"), Some(name)) => self.family(name)?.help = words.next().unwrap_or_default(),
-                (Some("TYPE"), Some(name)) => self.family(name)?.kind = Kind::parse(words.next()?.trim())?,
+                (Some("TYPE"), Some(name)) => self.family(name)?.kind = MetricKind::parse(words.next()?.trim())?,
                 _ => {}
             }
             return Some(());
@@ -178,7 +178,7 @@ impl<'a> Reader<'a> {
         if !is_name(name) || words.next().is_some() {
             return None;
         }
-        let sample = Sample {
+        let sample = MetricSample {
             name,
             labels,
             value,
@@ -199,17 +199,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the metric family with this name, and records it as the family that the following lines belong to.
-    fn family(&mut self, name: &'a str) -> Option<&mut Family<'a>> {
+    fn family(&mut self, name: &'a str) -> Option<&mut MetricFamily<'a>> {
         if !is_name(name) {
             return None;
         }
         let next = self.families.len();
         let index = *self.by_name.entry(name).or_insert(next);
         if index == next {
-            self.families.push(Family {
+            self.families.push(MetricFamily {
                 name,
                 help: "",
-                kind: Kind::default(),
+                kind: MetricKind::default(),
                 samples: Vec::new(),
             });
         }
@@ -288,10 +288,10 @@ pub fn escape(value: &str) -> String {
 
 /// The metrics scraped from one source (Envoy, an application or this program), and the labels to add to each of them.
 #[derive(Clone, Debug, Default)]
-pub struct Part<'a> {
+pub struct SourceScrape<'a> {
     /// Start time of the source's counters, in nanoseconds since 1970. 0 if unknown.
     pub began: u64,
-    pub families: Vec<Family<'a>>,
+    pub families: Vec<MetricFamily<'a>>,
     /// Labels to add to every sample. They replace a sample's own labels of the same name. Dots in names, which OpenTelemetry allows,
     /// become underscores in the text format.
     pub labels: Vec<(String, String)>,
@@ -305,7 +305,7 @@ struct ExtraLabels {
 }
 
 impl ExtraLabels {
-    fn of(part: &Part<'_>) -> Self {
+    fn of(part: &SourceScrape<'_>) -> Self {
         let plain = |name: &str| name.replace(|c: char| !is_of_name(c, false), "_");
         let names: Vec<String> = part.labels.iter().map(|(name, _)| plain(name)).collect();
         let values = part.labels.iter().map(|(_, value)| escape(value));
@@ -322,9 +322,9 @@ impl ExtraLabels {
 }
 
 /// Merges all parts into one text, in which each metric appears once.
-pub fn write(parts: &[Part<'_>]) -> String {
+pub fn write(parts: &[SourceScrape<'_>]) -> String {
     let own: Vec<ExtraLabels> = parts.iter().map(ExtraLabels::of).collect();
-    let mut metrics: BTreeMap<&str, Vec<(&Family<'_>, &ExtraLabels)>> = BTreeMap::new();
+    let mut metrics: BTreeMap<&str, Vec<(&MetricFamily<'_>, &ExtraLabels)>> = BTreeMap::new();
     for (part, own) in parts.iter().zip(&own) {
         for family in &part.families {
             metrics.entry(family.name).or_default().push((family, own));
@@ -351,7 +351,7 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     let _ = writeln!(out, "{text}");
 }
 
-fn write_sample(out: &mut String, sample: &Sample<'_>, own: &ExtraLabels) {
+fn write_sample(out: &mut String, sample: &MetricSample<'_>, own: &ExtraLabels) {
     out.push_str(sample.name);
     let mut separator = '{';
     for (name, value) in sample.labels().filter(|(name, _)| own.names.iter().all(|own| own != name)) {
@@ -388,10 +388,10 @@ mod tests {
 
     fn written(text: &str, labels: &[(&str, &str)]) -> String {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        write(&[Part {
+        write(&[SourceScrape {
             families: parse(text).unwrap(),
             labels: labels.collect(),
-            ..Part::default()
+            ..SourceScrape::default()
         }])
     }
 
@@ -413,10 +413,10 @@ mod tests {
 
     #[test]
     fn metric_family_from_several_sources_is_written_once() {
-        let of = |source: &str, text: &'static str| Part {
+        let of = |source: &str, text: &'static str| SourceScrape {
             families: parse(text).unwrap(),
             labels: vec![("source".to_owned(), source.to_owned())],
-            ..Part::default()
+            ..SourceScrape::default()
         };
         let parts = [of("a", "# TYPE x gauge\nx 1\ny 1\n"), of("b", "# TYPE x counter\nx 2\n")];
         let want = "# TYPE x gauge\nx{source=\"a\"} 1\nx{source=\"b\"} 2\n# TYPE y untyped\ny{source=\"a\"} 1\n";
@@ -455,9 +455,9 @@ mod tests {
         #[test]
         fn any_parsed_exposition_round_trips(text in "([a#]|TYPE|HELP|a_total|_created|[ {}=\",\\\\1\n]|gauge|counter|b=\"c\"){0,40}") {
             if let Ok(families) = parse(&text) {
-                let once = write(&[Part { families, ..Part::default() }]);
+                let once = write(&[SourceScrape { families, ..SourceScrape::default() }]);
                 let families = parse(&once).unwrap();
-                prop_assert_eq!(write(&[Part { families, ..Part::default() }]), once);
+                prop_assert_eq!(write(&[SourceScrape { families, ..SourceScrape::default() }]), once);
             }
         }
     }

@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_runtime::{CancellationToken, OnExit, SharedRegistry, Tasks};
+use ursa_runtime::{CancellationToken, OnExit, SharedRegistry, TaskGroup};
 
-use crate::control_plane::{METRICS, NamesFeed};
-use crate::hot_restart::Sockets;
-use crate::readiness::Phase;
+use crate::control_plane::{DnsTableWatcher, METRICS};
+use crate::hot_restart::InheritableSockets;
+use crate::readiness::SupervisorPhase;
 
 mod collect;
 mod exposition;
@@ -26,22 +26,22 @@ mod push;
 mod serve;
 mod settings;
 
-use collect::Collector;
-use push::Pushes;
-use settings::{Metrics, Settings};
+use collect::MetricsCollector;
+use push::PushCounters;
+use settings::{MeshMetricSettings, ScrapeSettings};
 
 /// The parts of the process that [`start`] needs.
 pub struct MetricsContext {
     /// The task group for the metrics tasks. At shutdown, it stops after Envoy has exited.
-    pub tasks: Tasks,
+    pub tasks: TaskGroup,
     pub registry: SharedRegistry,
     /// Source of the MeshMetric settings.
-    pub feed: NamesFeed,
+    pub feed: DnsTableWatcher,
     /// The supervisor's current phase.
-    pub phases: watch::Receiver<Phase>,
+    pub phases: watch::Receiver<SupervisorPhase>,
     /// The working folder.
     pub folder: PathBuf,
-    pub sockets: Sockets,
+    pub sockets: InheritableSockets,
     /// Whether inbound connections to the application are redirected to Envoy.
     pub redirected: bool,
 }
@@ -57,7 +57,7 @@ pub fn start(site: MetricsContext) {
         sockets,
         redirected,
     } = site;
-    let pushes = Pushes::default();
+    let pushes = PushCounters::default();
     {
         let mut registry = registry.lock();
         registry.register("proxy_metrics_pushes", "Reports of metrics to collectors", pushes.sent.clone());
@@ -68,7 +68,7 @@ pub fn start(site: MetricsContext) {
         );
     }
     let (newest, settings) = watch::channel(Arc::default());
-    let collector = Arc::new(Collector::new(settings, phases.clone(), registry, redirected));
+    let collector = Arc::new(MetricsCollector::new(settings, phases.clone(), registry, redirected));
     let (mesh, name) = feed.proxy();
     let (socket, service) = (serve::socket(&folder, mesh, name), name.to_owned());
     match sockets.unix(&socket) {
@@ -88,16 +88,21 @@ pub fn start(site: MetricsContext) {
 }
 
 /// Watches the settings once Envoy has started. The control plane knows a proxy only after its Envoy connects.
-async fn follow(feed: NamesFeed, mut phases: watch::Receiver<Phase>, newest: watch::Sender<Arc<Metrics>>, cancel: CancellationToken) {
+async fn follow(
+    feed: DnsTableWatcher,
+    mut phases: watch::Receiver<SupervisorPhase>,
+    newest: watch::Sender<Arc<ScrapeSettings>>,
+    cancel: CancellationToken,
+) {
     let started = tokio::select! {
         biased;
         () = cancel.cancelled() => return,
-        started = phases.wait_for(|phase| !matches!(phase, Phase::Starting)) => started.is_ok(),
+        started = phases.wait_for(|phase| !matches!(phase, SupervisorPhase::Starting)) => started.is_ok(),
     };
     if !started {
         return; // the supervisor ended before Envoy started
     }
-    let changed = |settings: Settings| {
+    let changed = |settings: MeshMetricSettings| {
         let metrics = settings.observability.metrics;
         info!(
             applications = metrics.applications.as_ref().map_or(0, Vec::len),

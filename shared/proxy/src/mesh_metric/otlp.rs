@@ -12,7 +12,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 
-use super::exposition::{Family, Kind, Part, Sample, unescape};
+use super::exposition::{MetricFamily, MetricKind, MetricSample, SourceScrape, unescape};
 
 /// The instrumentation scope that Kuma's proxies use.
 const SCOPE: &str = "kuma";
@@ -22,7 +22,7 @@ const MAX_POINTS: usize = 1000;
 const MAX_REQUEST: usize = 1024 * 1024;
 
 /// Builds the export requests for all of `parts`. `now` is in nanoseconds since 1970. `service` becomes `service.name`.
-pub fn requests(parts: &[Part<'_>], now: u64, service: &str) -> Vec<ExportMetricsServiceRequest> {
+pub fn requests(parts: &[SourceScrape<'_>], now: u64, service: &str) -> Vec<ExportMetricsServiceRequest> {
     let mut requests = Vec::new();
     let (mut metrics, mut size) = (Vec::new(), 0);
     for part in parts {
@@ -82,14 +82,14 @@ fn attribute(name: &str, value: String) -> KeyValue {
 /// The values that are the same for all OTLP metrics from one scraped source.
 struct Context<'a> {
     own: &'a [KeyValue],
-    part: &'a Part<'a>,
+    part: &'a SourceScrape<'a>,
     now: u64,
 }
 
 /// The histogram buckets of one series. Each has its upper bound and its cumulative count.
 #[derive(Default)]
 struct Buckets<'a> {
-    first: Option<&'a Sample<'a>>,
+    first: Option<&'a MetricSample<'a>>,
     counts: Vec<(f64, f64)>,
     sum: f64,
     count: f64,
@@ -97,22 +97,22 @@ struct Buckets<'a> {
 
 impl Context<'_> {
     /// Splits a metric's samples into chunks. A histogram stays in one chunk.
-    fn pieces<'b>(&self, family: &'b Family<'b>) -> Vec<Vec<&'b Sample<'b>>> {
+    fn pieces<'b>(&self, family: &'b MetricFamily<'b>) -> Vec<Vec<&'b MetricSample<'b>>> {
         let all = || family.samples.iter();
         match family.kind {
-            Kind::Histogram => vec![all().collect()],
+            MetricKind::Histogram => vec![all().collect()],
             _ => family.samples.chunks(MAX_POINTS).map(|piece| piece.iter().collect()).collect(),
         }
     }
 
-    fn metrics(&self, family: &Family<'_>, samples: &[&Sample<'_>]) -> Vec<Metric> {
+    fn metrics(&self, family: &MetricFamily<'_>, samples: &[&MetricSample<'_>]) -> Vec<Metric> {
         let of = |name: &str, data: metric::Data| Metric {
             name: name.to_owned(),
             description: unescape(family.help),
             data: Some(data),
             ..Metric::default()
         };
-        if family.kind == Kind::Histogram {
+        if family.kind == MetricKind::Histogram {
             let points = self.histogram(samples);
             return points
                 .chunks(MAX_POINTS)
@@ -127,7 +127,7 @@ impl Context<'_> {
         }
         // Counters only increase, and so do a summary's `_sum` and `_count` samples. These two are recognised by a name that differs from
         // the summary's name.
-        let grows = |name: &str| family.kind == Kind::Counter || (family.kind == Kind::Summary && name != family.name);
+        let grows = |name: &str| family.kind == MetricKind::Counter || (family.kind == MetricKind::Summary && name != family.name);
         let mut by_name: BTreeMap<&str, Vec<NumberDataPoint>> = BTreeMap::new();
         for sample in samples {
             let point = self.number(sample, grows(sample.name));
@@ -147,21 +147,21 @@ impl Context<'_> {
         metrics.collect()
     }
 
-    fn time(&self, sample: &Sample<'_>) -> u64 {
+    fn time(&self, sample: &MetricSample<'_>) -> u64 {
         let reported = sample
             .timestamp
             .and_then(|millis| u64::try_from(millis).ok()?.checked_mul(1_000_000));
         reported.unwrap_or(self.now)
     }
 
-    fn attributes(&self, sample: &Sample<'_>, but: Option<&str>) -> Vec<KeyValue> {
+    fn attributes(&self, sample: &MetricSample<'_>, but: Option<&str>) -> Vec<KeyValue> {
         let is_own = |name: &str| self.part.labels.iter().any(|(own, _)| own == name);
         let of_sample = sample.labels().filter(|(name, _)| !is_own(name) && Some(*name) != but);
         let of_sample = of_sample.map(|(name, value)| attribute(name, unescape(value)));
         of_sample.chain(self.own.iter().cloned()).collect()
     }
 
-    fn number(&self, sample: &Sample<'_>, grows: bool) -> NumberDataPoint {
+    fn number(&self, sample: &MetricSample<'_>, grows: bool) -> NumberDataPoint {
         NumberDataPoint {
             attributes: self.attributes(sample, None),
             start_time_unix_nano: if grows { self.part.began } else { 0 },
@@ -171,7 +171,7 @@ impl Context<'_> {
         }
     }
 
-    fn histogram(&self, samples: &[&Sample<'_>]) -> Vec<HistogramDataPoint> {
+    fn histogram(&self, samples: &[&MetricSample<'_>]) -> Vec<HistogramDataPoint> {
         let mut series: BTreeMap<Vec<(&str, &str)>, Buckets<'_>> = BTreeMap::new();
         for sample in samples {
             let mut key: Vec<(&str, &str)> = sample.labels().filter(|(name, _)| *name != "le").collect();
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     fn told(text: &str) -> Vec<Metric> {
-        let parts = [Part {
+        let parts = [SourceScrape {
             families: parse(text).unwrap(),
             labels: vec![("kuma.workload".to_owned(), "web".to_owned())],
             began: 3,
@@ -268,9 +268,9 @@ mod tests {
     #[test]
     fn large_export_is_split_into_bounded_requests() {
         let text: String = (0..50_000).map(|n| format!("a{{n=\"{n}\"}} 1\n")).collect();
-        let parts = [Part {
+        let parts = [SourceScrape {
             families: parse(&text).unwrap(),
-            ..Part::default()
+            ..SourceScrape::default()
         }];
         let requests = requests(&parts, 7, "web");
         assert!(requests.len() > 1 && requests.iter().all(|request| request.encoded_len() < 2 * MAX_REQUEST));

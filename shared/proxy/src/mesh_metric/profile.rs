@@ -2,8 +2,8 @@
 use regex::Regex;
 use tracing::warn;
 
-use super::exposition::Family;
-use super::settings::{Selector, Sidecar};
+use super::exposition::MetricFamily;
+use super::settings::{MetricNameSelector, SidecarMetricSettings};
 
 /// The basic profile exports the metrics whose names contain one of these strings. It is meant for dashboards and alerts.
 const BASIC: [&str; 32] = [
@@ -49,7 +49,7 @@ const SYSTEM: &str = "system_";
 
 /// Filter that selects the Envoy metrics to export.
 #[derive(Debug)]
-pub struct Profile {
+pub struct MetricFilter {
     base: Base,
     exclude: Vec<NameMatcher>,
     include: Vec<NameMatcher>,
@@ -71,7 +71,7 @@ enum NameMatcher {
 }
 
 impl NameMatcher {
-    fn of(selector: &Selector) -> Option<Self> {
+    fn of(selector: &MetricNameSelector) -> Option<Self> {
         let text = selector.matching.clone();
         match selector.kind.as_str() {
             "Prefix" => Some(Self::Prefix(text)),
@@ -104,13 +104,13 @@ impl NameMatcher {
     }
 }
 
-impl Profile {
+impl MetricFilter {
     /// Builds the filter from a MeshMetric policy. If the policy lists several profiles, the one that selects the most metrics applies.
-    pub fn new(sidecar: Option<&Sidecar>) -> Self {
+    pub fn new(sidecar: Option<&SidecarMetricSettings>) -> Self {
         let profiles = sidecar.and_then(|sidecar| sidecar.profiles.clone()).unwrap_or_default();
         let names = profiles.append_profiles.unwrap_or_default();
         let has = |name: &str| names.iter().any(|profile| profile.name == name);
-        let tests = |selectors: Option<Vec<Selector>>| selectors.iter().flatten().filter_map(NameMatcher::of).collect();
+        let tests = |selectors: Option<Vec<MetricNameSelector>>| selectors.iter().flatten().filter_map(NameMatcher::of).collect();
         Self {
             base: if has("All") {
                 Base::All
@@ -139,7 +139,7 @@ impl Profile {
 
     /// Removes the metrics that the profile does not select. The basic profile also drops the series of the Envoy clusters and listeners
     /// that the control plane adds for its own use.
-    pub fn apply(&self, families: &mut Vec<Family<'_>>) {
+    pub fn apply(&self, families: &mut Vec<MetricFamily<'_>>) {
         families.retain(|family| self.takes(family.name));
         if self.base == Base::Basic {
             for family in &mut *families {
@@ -164,10 +164,10 @@ mod tests {
         envoy_cluster_assignment_stale 3\nenvoy_server_live 1\nenvoy_listener_manager_lds_version 4\n";
 
     fn left(sidecar: Value) -> Vec<(String, usize)> {
-        let sidecar: Sidecar = serde_json::from_value(sidecar).unwrap();
+        let sidecar: SidecarMetricSettings = serde_json::from_value(sidecar).unwrap();
         let mut families = exposition::parse(TEXT).unwrap();
-        Profile::new(Some(&sidecar)).apply(&mut families);
-        let short = |family: &Family<'_>| (family.name.replace("envoy_", ""), family.samples.len());
+        MetricFilter::new(Some(&sidecar)).apply(&mut families);
+        let short = |family: &MetricFamily<'_>| (family.name.replace("envoy_", ""), family.samples.len());
         families.iter().map(short).collect()
     }
 

@@ -18,16 +18,16 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tonic::transport::Endpoint;
 use tracing::{info, warn};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
-use ursa_runtime::throttle::Throttle;
+use ursa_runtime::throttle::LogThrottle;
 use ursa_runtime::{CancellationToken, heartbeat};
 
-use super::collect::Collector;
+use super::collect::MetricsCollector;
 use super::otlp;
-use super::settings::Metrics;
+use super::settings::ScrapeSettings;
 use crate::http1;
-use crate::readiness::Phase;
+use crate::readiness::SupervisorPhase;
 
 /// Timeout for scraping a source, and for each request to a collector.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ const MAX_ANSWER: usize = 64 * 1024;
 
 /// Counters of successful and failed pushes.
 #[derive(Clone, Debug, Default)]
-pub struct Pushes {
+pub struct PushCounters {
     pub sent: Counter,
     pub failed: Counter,
 }
@@ -57,7 +57,7 @@ struct Target {
 }
 
 impl Target {
-    fn all(settings: &Metrics) -> Vec<Self> {
+    fn all(settings: &ScrapeSettings) -> Vec<Self> {
         let backends = settings.backends.iter().flatten();
         let of_otel = backends.filter_map(|backend| {
             let otel = backend.open_telemetry.as_ref()?;
@@ -74,9 +74,9 @@ impl Target {
 }
 
 /// Sends to all collectors that the settings name, until `cancel`.
-pub async fn run(collector: Arc<Collector>, service: String, pushes: Pushes, cancel: CancellationToken) {
+pub async fn run(collector: Arc<MetricsCollector>, service: String, pushes: PushCounters, cancel: CancellationToken) {
     let mut settings = collector.settings.clone();
-    let log_limit = Throttle::default();
+    let log_limit = LogThrottle::default();
     let mut targets = Target::all(&settings.borrow_and_update());
     loop {
         let pusher = |target| Pusher {
@@ -101,7 +101,7 @@ pub async fn run(collector: Arc<Collector>, service: String, pushes: Pushes, can
 }
 
 /// Waits until the list of collectors changes, and returns it. `None` if the channel is closed.
-async fn others(settings: &mut watch::Receiver<Arc<Metrics>>, now: &[Target]) -> Option<Vec<Target>> {
+async fn others(settings: &mut watch::Receiver<Arc<ScrapeSettings>>, now: &[Target]) -> Option<Vec<Target>> {
     loop {
         settings.changed().await.ok()?;
         let next = Target::all(&settings.borrow_and_update());
@@ -112,10 +112,10 @@ async fn others(settings: &mut watch::Receiver<Arc<Metrics>>, now: &[Target]) ->
 }
 
 struct Pusher<'a> {
-    collector: &'a Collector,
+    collector: &'a MetricsCollector,
     service: &'a str,
-    pushes: &'a Pushes,
-    log_limit: &'a Throttle,
+    pushes: &'a PushCounters,
+    log_limit: &'a LogThrottle,
     target: &'a Target,
 }
 
@@ -127,7 +127,7 @@ impl Pusher<'_> {
         loop {
             let is_last = tokio::select! {
                 biased;
-                _ = phases.wait_for(|phase| matches!(phase, Phase::Terminating)) => true,
+                _ = phases.wait_for(|phase| matches!(phase, SupervisorPhase::Terminating)) => true,
                 _ = ticker.tick() => false,
             };
             match self.push().await {
@@ -177,7 +177,7 @@ impl Pusher<'_> {
                 async move { UnixStream::connect(socket).await.map(TokioIo::new) }
             });
             let channel = Endpoint::from_static("http://collector").connect_with_connector(connector).await;
-            let mut client = MetricsServiceClient::new(channel.map_err(|error| Chain(&error).to_string())?);
+            let mut client = MetricsServiceClient::new(channel.map_err(|error| ErrorChain(&error).to_string())?);
             let answer = client.export(request).await;
             return answer
                 .map(tonic::Response::into_inner)
@@ -194,7 +194,7 @@ impl Pusher<'_> {
         match http1::exchange(stream, request, MAX_ANSWER).await {
             Ok((StatusCode::OK, body)) => Ok(ExportMetricsServiceResponse::decode(body).unwrap_or_default()),
             Ok((status, _)) => Err(format!("it answers {status}")),
-            Err(error) => Err(Chain(&error).to_string()),
+            Err(error) => Err(ErrorChain(&error).to_string()),
         }
     }
 }

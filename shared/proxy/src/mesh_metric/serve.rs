@@ -14,9 +14,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
-use ursa_runtime::{Backoff, CancellationToken, OnExit, Tasks};
+use ursa_runtime::{Backoff, CancellationToken, OnExit, TaskGroup};
 
-use super::collect::Collector;
+use super::collect::MetricsCollector;
 use super::exposition;
 
 /// Request header with Prometheus' scrape timeout, in seconds.
@@ -42,7 +42,7 @@ pub fn socket(folder: &Path, mesh: &str, name: &str) -> PathBuf {
 }
 
 /// Serves scrape requests until `cancel`.
-pub async fn run(listener: UnixListener, collector: Arc<Collector>, tasks: Tasks, cancel: CancellationToken) {
+pub async fn run(listener: UnixListener, collector: Arc<MetricsCollector>, tasks: TaskGroup, cancel: CancellationToken) {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
     loop {
@@ -74,7 +74,7 @@ pub async fn run(listener: UnixListener, collector: Arc<Collector>, tasks: Tasks
     }
 }
 
-async fn answer(stream: UnixStream, collector: Arc<Collector>) {
+async fn answer(stream: UnixStream, collector: Arc<MetricsCollector>) {
     let service = service_fn(|request: Request<Incoming>| {
         let collector = collector.clone();
         async move { Ok::<_, Infallible>(metrics(&request, &collector).await) }
@@ -88,7 +88,7 @@ async fn answer(stream: UnixStream, collector: Arc<Collector>) {
     }
 }
 
-async fn metrics(request: &Request<Incoming>, collector: &Collector) -> Response<Full<Bytes>> {
+async fn metrics(request: &Request<Incoming>, collector: &MetricsCollector) -> Response<Full<Bytes>> {
     let requested = request
         .headers()
         .get(TIMEOUT)

@@ -6,36 +6,36 @@ use serde::Deserialize;
 /// The control plane's response to `POST /meshmetric`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Settings {
-    pub observability: Observability,
+pub struct MeshMetricSettings {
+    pub observability: ObservabilitySettings,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Observability {
-    pub metrics: Metrics,
+pub struct ObservabilitySettings {
+    pub metrics: ScrapeSettings,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Metrics {
-    pub applications: Option<Vec<Application>>,
-    pub backends: Option<Vec<Backend>>,
-    pub sidecar: Option<Sidecar>,
+pub struct ScrapeSettings {
+    pub applications: Option<Vec<ScrapedApplication>>,
+    pub backends: Option<Vec<MetricBackendSettings>>,
+    pub sidecar: Option<SidecarMetricSettings>,
     /// Labels that are added to every exported series.
     pub extra_labels: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Application {
+pub struct ScrapedApplication {
     pub name: Option<String>,
     pub address: String,
     pub port: u16,
     pub path: String,
 }
 
-impl Application {
+impl ScrapedApplication {
     /// The display name: the configured name, or `address:port`.
     pub fn title(&self) -> String {
         match &self.name {
@@ -51,24 +51,24 @@ impl Application {
 
 /// An application to scrape.
 #[derive(Clone, Copy, Debug)]
-pub struct Source<'a> {
-    pub application: &'a Application,
+pub struct ScrapeTarget<'a> {
+    pub application: &'a ScrapedApplication,
     /// Whether another application to scrape has the same name as this one. Two applications without a name count as having the same name.
     pub has_namesakes: bool,
 }
 
-impl Metrics {
+impl ScrapeSettings {
     /// Returns the applications to scrape, without duplicate URLs.
-    pub fn sources(&self) -> Vec<Source<'_>> {
+    pub fn sources(&self) -> Vec<ScrapeTarget<'_>> {
         let all = self.applications.as_deref().unwrap_or_default();
         let first = |place: &str| all.iter().position(|other| other.place() == place);
-        let once: Vec<&Application> = (0..)
+        let once: Vec<&ScrapedApplication> = (0..)
             .zip(all)
             .filter(|(i, a)| first(&a.place()) == Some(*i))
             .map(|(_, a)| a)
             .collect();
-        let name = |application: &Application| application.name.clone().unwrap_or_default();
-        let sources = once.iter().map(|application| Source {
+        let name = |application: &ScrapedApplication| application.name.clone().unwrap_or_default();
+        let sources = once.iter().map(|application| ScrapeTarget {
             application,
             has_namesakes: once.iter().filter(|other| name(other) == name(application)).count() > 1,
         });
@@ -76,7 +76,7 @@ impl Metrics {
     }
 }
 
-impl Source<'_> {
+impl ScrapeTarget<'_> {
     /// Returns a unique name of this application, for the log and for [`super::collect`].
     pub fn title(&self) -> String {
         match (&self.application.name, self.has_namesakes) {
@@ -95,15 +95,15 @@ impl Source<'_> {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Backend {
+pub struct MetricBackendSettings {
     pub name: Option<String>,
     /// Settings of an OpenTelemetry backend. `None` for a Prometheus backend, which scrapes the proxy.
-    pub open_telemetry: Option<OpenTelemetry>,
+    pub open_telemetry: Option<OtelPushSettings>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct OpenTelemetry {
+pub struct OtelPushSettings {
     /// Path of the unix socket on which Envoy accepts the metrics and forwards them to the OpenTelemetry collector.
     pub endpoint: String,
     /// Interval at which metrics are pushed to the collector.
@@ -114,29 +114,29 @@ pub struct OpenTelemetry {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Sidecar {
-    pub profiles: Option<Profiles>,
+pub struct SidecarMetricSettings {
+    pub profiles: Option<MetricProfileSettings>,
     pub include_unused: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Profiles {
-    pub append_profiles: Option<Vec<Named>>,
-    pub exclude: Option<Vec<Selector>>,
-    pub include: Option<Vec<Selector>>,
+pub struct MetricProfileSettings {
+    pub append_profiles: Option<Vec<NamedMetricProfile>>,
+    pub exclude: Option<Vec<MetricNameSelector>>,
+    pub include: Option<Vec<MetricNameSelector>>,
 }
 
 /// The name of a profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Named {
+pub struct NamedMetricProfile {
     pub name: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Selector {
+pub struct MetricNameSelector {
     #[serde(rename = "type")]
     pub kind: String,
     #[serde(rename = "match")]
@@ -152,9 +152,9 @@ mod tests {
     #[test]
     fn scraped_applications_always_get_distinct_labels() {
         let labels = |applications: serde_json::Value| {
-            let metrics: Metrics = serde_json::from_value(json!({ "applications": applications })).unwrap();
+            let metrics: ScrapeSettings = serde_json::from_value(json!({ "applications": applications })).unwrap();
             let sources = metrics.sources();
-            sources.iter().map(Source::label).collect::<Vec<_>>()
+            sources.iter().map(ScrapeTarget::label).collect::<Vec<_>>()
         };
         let at = |name: &str, port: u16, path: &str| json!({"name": name, "address": "10.0.0.1", "port": port, "path": path});
         let some = |label: &str| Some(label.to_owned());

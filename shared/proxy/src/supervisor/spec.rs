@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::VERSION;
-use crate::control_plane::{BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, TransparentProxy, Version};
+use crate::control_plane::{BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResources, ProxyVersion, SidecarBuild, TransparentProxy};
 use crate::{host, token};
 
 /// Feature flag: inbounds refuse ports that the Dataplane does not list. It affects only Envoy's configuration.
@@ -115,7 +115,7 @@ impl ProxySpec {
     }
 
     /// Builds the parts of the request that depend on the proxy and its host.
-    pub(super) fn request(&self, envoy: EnvoyVersion) -> BootstrapRequest {
+    pub(super) fn request(&self, envoy: EnvoyBuild) -> BootstrapRequest {
         let (cert, key) = self.metrics_certificate.clone().unwrap_or_default();
         let system_ca = self.system_ca_path.as_deref().or_else(|| host::system_ca_path());
         let max_heap_size_bytes = if self.max_memory_bytes > 0 {
@@ -130,7 +130,7 @@ impl ProxySpec {
             name: self.name.clone(),
             proxy_type: self.proxy_type.clone(),
             dataplane_resource: self.dataplane.clone(),
-            version: Version { kuma_dp: build(), envoy },
+            version: ProxyVersion { kuma_dp: build(), envoy },
             dynamic_metadata,
             dns_port: self.dns_port.unwrap_or_default().into(),
             operating_system: std::env::consts::OS.to_owned(),
@@ -152,9 +152,9 @@ impl ProxySpec {
 }
 
 /// Describes this build. The commit and the date are set only in a release.
-fn build() -> KumaDpVersion {
+fn build() -> SidecarBuild {
     let known = |value: Option<&str>| value.unwrap_or("unknown").to_owned();
-    KumaDpVersion {
+    SidecarBuild {
         version: VERSION.to_owned(),
         git_tag: known(option_env!("URSA_GIT_TAG")),
         git_commit: known(option_env!("URSA_GIT_COMMIT")),

@@ -5,13 +5,13 @@ use axum::Router;
 use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use ursa_runtime::{OnExit, Tasks, serve};
+use ursa_runtime::{OnExit, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
 
 /// Body of every answer.
 pub const BODY: &str = "whole";
 
-/// An HTTP server that answers `/` at once, and `/slow` only after [`App::release`]. Ends with the [`Tasks`] it was started in.
+/// An HTTP server that answers `/` at once, and `/slow` only after [`App::release`]. Ends with the [`TaskGroup`] it was started in.
 pub struct App {
     /// The address that the server listens on.
     pub address: SocketAddr,
@@ -24,7 +24,7 @@ impl App {
     ///
     /// # Panics
     /// There is no free port.
-    pub async fn start(tasks: &Tasks) -> Self {
+    pub async fn start(tasks: &TaskGroup) -> Self {
         let listener = TcpListener::bind(network::next_address()).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (arrived, waiting) = watch::channel(0);
@@ -40,7 +40,7 @@ impl App {
         let app = Router::new().route("/", get(|| async { BODY })).route("/slow", get(slow));
         let owner = tasks.clone();
         tasks.spawn("app", OnExit::Ignore, |cancel| {
-            serve::http(listener, app, serve::Limits::default(), owner, cancel)
+            serve::http(listener, app, serve::ListenerLimits::default(), owner, cancel)
         });
         Self { address, waiting, release }
     }

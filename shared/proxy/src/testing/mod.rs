@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use ursa_runtime::tls::ServerTls;
-use ursa_runtime::{OnExit, Tasks, serve, tls};
+use ursa_runtime::{OnExit, TaskGroup, serve, tls};
 use ursa_test_kit::network;
 
 mod app;
@@ -72,7 +72,7 @@ struct NamesRoute {
     requests: Mutex<Vec<Value>>,
 }
 
-/// A control plane that knows `POST /bootstrap`. Ends with the [`Tasks`] it was started in.
+/// A control plane that knows `POST /bootstrap`. Ends with the [`TaskGroup`] it was started in.
 #[derive(Clone)]
 pub struct FakeControlPlane {
     /// `https://127.0.0.1:<port>`.
@@ -90,7 +90,7 @@ impl FakeControlPlane {
     ///
     /// # Panics
     /// Any step of the setup fails.
-    pub async fn start(tasks: &Tasks, dir: &Path, replies: impl IntoIterator<Item = Reply>) -> Self {
+    pub async fn start(tasks: &TaskGroup, dir: &Path, replies: impl IntoIterator<Item = Reply>) -> Self {
         tls::install_provider();
         let server = ServerTls::load_or_create(dir, &tls::local_names()).expect("a TLS folder");
         let listener = TcpListener::bind(network::next_address()).await.expect("a free port");
@@ -110,9 +110,9 @@ impl FakeControlPlane {
         });
         let app = app.merge(Router::new().route("/names", post(answer_names)).with_state(names.clone()));
         // Use a very short drain timeout, so that shutdown closes open connections abruptly, as a crash would.
-        let limits = serve::Limits {
+        let limits = serve::ListenerLimits {
             drain_timeout: Duration::from_millis(50),
-            ..serve::Limits::default()
+            ..serve::ListenerLimits::default()
         };
         let (config, owner) = (server.server_config(&["http/1.1"]), tasks.clone());
         tasks.spawn("fake-control-plane", OnExit::Ignore, |cancel| {

@@ -7,13 +7,13 @@ use crate::testing::{FakeControlPlane, Reply};
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use ursa_proxy::control_plane::{BootstrapRequest, Client, Error, Failure, Retry};
-use ursa_runtime::error::Chain;
-use ursa_runtime::{CancellationToken, OnExit, Tasks, serve, tls};
+use ursa_proxy::control_plane::{BootstrapRequest, ControlPlaneClient, Error, RetrySchedule, RetryableFailure};
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::{CancellationToken, OnExit, TaskGroup, serve, tls};
 use ursa_test_kit::network;
 
 const YAML: &str = "admin: {address: {pipe: {path: /run/w/a.sock}}}\n";
-const QUICK: Retry = Retry {
+const QUICK: RetrySchedule = RetrySchedule {
     backoff: Duration::from_millis(20),
     max_duration: Duration::from_secs(20),
 };
@@ -21,13 +21,13 @@ const QUICK: Retry = Retry {
 struct Fixture {
     cp: FakeControlPlane,
     retries: Counter,
-    tasks: Tasks,
+    tasks: TaskGroup,
     _dir: TempDir,
 }
 
 impl Fixture {
     async fn new(replies: impl IntoIterator<Item = Reply>) -> Self {
-        let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
+        let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
         let cp = FakeControlPlane::start(&tasks, dir.path(), replies).await;
         Self {
             cp,
@@ -37,9 +37,9 @@ impl Fixture {
         }
     }
 
-    fn client(&self, urls: &[&str], ca_pem: &str, retry: Retry) -> Client {
+    fn client(&self, urls: &[&str], ca_pem: &str, retry: RetrySchedule) -> ControlPlaneClient {
         let control_planes = urls.iter().map(|url| url.parse().unwrap()).collect();
-        Client::new(control_planes, ca_pem.as_bytes(), retry, self.retries.clone()).unwrap()
+        ControlPlaneClient::new(control_planes, ca_pem.as_bytes(), retry, self.retries.clone()).unwrap()
     }
 
     async fn fetch(&self) -> Result<String, Error> {
@@ -134,7 +134,7 @@ async fn non_bootstrap_response_gives_a_clear_error() {
     let fixture = Fixture::new([Reply::new(200, "<html>hello</html>")]).await;
     let error = fixture.fetch().await.unwrap_err();
     assert!(matches!(error, Error::Answer { .. }));
-    let told = Chain(&error).to_string();
+    let told = ErrorChain(&error).to_string();
     assert!(told.ends_with("it is not the JSON of a bootstrap answer"), "{told}");
 }
 
@@ -148,14 +148,21 @@ async fn wrong_port_is_named_in_the_error() {
     let url = format!("https://{}", listener.local_addr().unwrap());
     let (config, owner) = (server.server_config(&["h2"]), fixture.tasks.clone());
     fixture.tasks.spawn("zone-sync", OnExit::Ignore, |cancel| {
-        serve::https(listener, config, axum::Router::new(), serve::Limits::default(), owner, cancel)
+        serve::https(
+            listener,
+            config,
+            axum::Router::new(),
+            serve::ListenerLimits::default(),
+            owner,
+            cancel,
+        )
     });
-    let retry = Retry {
+    let retry = RetrySchedule {
         max_duration: Duration::from_millis(200),
         ..QUICK
     };
     let client = fixture.client(&[&url], server.ca_pem(), retry);
-    let told = Chain(&client.fetch(&request(), &CancellationToken::new()).await.err().unwrap()).to_string();
+    let told = ErrorChain(&client.fetch(&request(), &CancellationToken::new()).await.err().unwrap()).to_string();
     let wanted = format!("{url} is not the proxy port of a zone control plane; by default that is 5678");
     assert!(told.ends_with(&wanted), "{told}");
 }
@@ -164,7 +171,7 @@ async fn wrong_port_is_named_in_the_error() {
 async fn control_plane_with_an_untrusted_ca_gets_no_token() {
     let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
     let other = Fixture::new([]).await;
-    let retry = Retry {
+    let retry = RetrySchedule {
         max_duration: Duration::from_millis(200),
         ..QUICK
     };
@@ -174,13 +181,13 @@ async fn control_plane_with_an_untrusted_ca_gets_no_token() {
         matches!(
             error,
             Error::GaveUp {
-                source: Failure::Certificate(_),
+                source: RetryableFailure::Certificate(_),
                 ..
             }
         ),
         "{error:?}"
     );
-    let text = Chain(&error).to_string();
+    let text = ErrorChain(&error).to_string();
     assert!(text.contains("--ca-cert-file") && text.contains("not signed by the CA"), "{text}");
     assert!(error.source().is_some());
     assert!(fixture.cp.requests().is_empty(), "the token was not sent");
@@ -191,7 +198,7 @@ async fn several_control_planes_are_tried_in_turn() {
     let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
     let dead = dead_url();
     // The backoff is a minute, so the test proves that the second address is tried without waiting.
-    let retry = Retry {
+    let retry = RetrySchedule {
         backoff: Duration::from_secs(60),
         max_duration: Duration::from_secs(120),
     };
@@ -205,13 +212,13 @@ async fn several_control_planes_are_tried_in_turn() {
 async fn fetch_gives_up_at_its_deadline_with_the_last_error() {
     let fixture = Fixture::new([]).await;
     let dead = dead_url();
-    let retry = Retry {
+    let retry = RetrySchedule {
         max_duration: Duration::from_millis(100),
         ..QUICK
     };
     let client = fixture.client(&[&dead], &fixture.cp.ca_pem, retry);
     let error = client.fetch(&request(), &CancellationToken::new()).await.err().unwrap();
-    let text = Chain(&error).to_string();
+    let text = ErrorChain(&error).to_string();
     assert!(
         text.contains(&dead) && text.contains("cannot connect: Connection refused"),
         "{text}"
@@ -223,7 +230,7 @@ async fn unresponsive_control_plane_times_out() {
     let fixture = Fixture::new([]).await;
     let silent = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let url = format!("https://{}", silent.local_addr().unwrap());
-    let retry = Retry {
+    let retry = RetrySchedule {
         max_duration: Duration::from_millis(100),
         ..QUICK
     };
@@ -236,7 +243,7 @@ async fn unresponsive_control_plane_times_out() {
         matches!(
             error,
             Some(Error::GaveUp {
-                source: Failure::Timeout(_),
+                source: RetryableFailure::Timeout(_),
                 ..
             })
         ),
@@ -251,7 +258,7 @@ async fn cancellation_stops_the_retries() {
     let client = fixture.client(
         &[&fixture.cp.url],
         &fixture.cp.ca_pem,
-        Retry {
+        RetrySchedule {
             backoff: Duration::from_secs(60),
             ..QUICK
         },
@@ -269,7 +276,7 @@ async fn cancellation_stops_the_retries() {
 
 #[test]
 fn invalid_ca_file_is_rejected_at_once() {
-    let refused = Client::new(Vec::new(), b"not PEM", QUICK, Counter::default()).err();
+    let refused = ControlPlaneClient::new(Vec::new(), b"not PEM", QUICK, Counter::default()).err();
     assert!(matches!(refused, Some(Error::Ca(_))));
 }
 
@@ -279,5 +286,5 @@ fn system_ca_bundle_is_accepted() {
         return ursa_test_kit::skip("this machine has no CA bundle");
     };
     let pem = std::fs::read(path).unwrap();
-    Client::new(Vec::new(), &pem, QUICK, Counter::default()).unwrap();
+    ControlPlaneClient::new(Vec::new(), &pem, QUICK, Counter::default()).unwrap();
 }

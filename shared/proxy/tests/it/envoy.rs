@@ -9,64 +9,64 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use ursa_proxy::control_plane::{Client, Retry};
+use ursa_proxy::control_plane::{ControlPlaneClient, RetrySchedule};
 use ursa_proxy::envoy::KillSwitch;
-use ursa_proxy::metrics::Metrics;
-use ursa_proxy::readiness::{self, Phase};
+use ursa_proxy::metrics::SupervisorMetrics;
+use ursa_proxy::readiness::{self, SupervisorPhase};
 use ursa_proxy::supervisor::Error;
-use ursa_proxy::token::Token;
-use ursa_proxy::{Admin, ProxyConfig, ProxySpec, Supervisor};
-use ursa_runtime::config::Secret;
-use ursa_runtime::error::Chain;
-use ursa_runtime::{CancellationToken, OnExit, Readiness, Tasks, serve};
+use ursa_proxy::token::DataplaneToken;
+use ursa_proxy::{EnvoyAdminClient, EnvoySupervisor, ProxyConfig, ProxySpec};
+use ursa_runtime::config::RedactedValue;
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::{CancellationToken, OnExit, Readiness, TaskGroup, serve};
 use ursa_test_kit::{network, patience, wait};
 
 struct Proxy {
-    tasks: Tasks,
+    tasks: TaskGroup,
     cp: FakeControlPlane,
     dir: TempDir,
-    phases: watch::Receiver<Phase>,
+    phases: watch::Receiver<SupervisorPhase>,
     readiness: Readiness,
-    metrics: Metrics,
+    metrics: SupervisorMetrics,
     switch: KillSwitch,
     ready: SocketAddr,
 }
 
 impl Proxy {
     /// Creates a supervisor without starting it. Its readiness endpoint is already served.
-    async fn new(envoy: PathBuf, bootstrap: impl FnOnce(&std::path::Path) -> String, drain: Duration) -> (Self, Supervisor) {
-        let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
+    async fn new(envoy: PathBuf, bootstrap: impl FnOnce(&std::path::Path) -> String, drain: Duration) -> (Self, EnvoySupervisor) {
+        let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
         let work_dir = dir.path().join("w");
         ursa_runtime::fs::create_dir(&work_dir, 0o700).unwrap();
         let yaml = bootstrap(&work_dir);
         let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [Reply::bootstrap(&yaml)]).await;
-        let (phase, phases) = watch::channel(Phase::Starting);
-        let (readiness, metrics, switch) = (Readiness::new(), Metrics::default(), KillSwitch::default());
+        let (phase, phases) = watch::channel(SupervisorPhase::Starting);
+        let (readiness, metrics, switch) = (Readiness::new(), SupervisorMetrics::default(), KillSwitch::default());
 
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let ready = listener.local_addr().unwrap();
         let (router, owner) = (readiness::router(phases.clone(), Readiness::new()), tasks.clone());
         tasks.spawn("readiness", OnExit::Ignore, |cancel| {
-            serve::http(listener, router, serve::Limits::default(), owner, cancel)
+            serve::http(listener, router, serve::ListenerLimits::default(), owner, cancel)
         });
 
         let mut config = ProxyConfig::default();
         config.drain.time = drain;
         config.drain.quiet = Duration::from_millis(300);
         config.envoy.concurrency = Some(1);
-        let retry = Retry {
+        let retry = RetrySchedule {
             backoff: Duration::from_millis(50),
             max_duration: Duration::from_secs(10),
         };
-        let client = Client::new(vec![cp.url.parse().unwrap()], cp.ca_pem.as_bytes(), retry, Counter::default()).unwrap();
-        let supervisor = Supervisor {
+        let client = ControlPlaneClient::new(vec![cp.url.parse().unwrap()], cp.ca_pem.as_bytes(), retry, Counter::default()).unwrap();
+        let supervisor = EnvoySupervisor {
             config,
             spec: ProxySpec::new("default", "test"),
             client,
             envoy,
             work_dir,
             given_ca: None,
-            token: Token::new(Some(Secret::new(TOKEN.to_owned()))),
+            token: DataplaneToken::new(Some(RedactedValue::new(TOKEN.to_owned()))),
             tasks: tasks.clone(),
             switch: switch.clone(),
             guarded: false,
@@ -100,9 +100,9 @@ impl Proxy {
         wait::until("readiness 200", async || self.readiness().await.starts_with("HTTP/1.1 200")).await;
     }
 
-    fn admin(&self) -> Admin {
+    fn admin(&self) -> EnvoyAdminClient {
         match &*self.phases.borrow() {
-            Phase::Running(admin) => admin.clone(),
+            SupervisorPhase::Running(admin) => admin.clone(),
             other => panic!("{other:?}"),
         }
     }
@@ -113,7 +113,7 @@ async fn running_request_is_not_cut_by_the_drain() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
-    let workload = Tasks::new();
+    let workload = TaskGroup::new();
     let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     // The drain limit is far longer than the test's own timeout. So the drain can only end because the last connection closes.
@@ -171,7 +171,7 @@ async fn drain_cuts_open_connections_at_the_time_limit() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
-    let workload = Tasks::new();
+    let workload = TaskGroup::new();
     let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     let limit = Duration::from_millis(700);
@@ -196,7 +196,7 @@ async fn unresponsive_control_plane_leaves_drain_time_for_open_connections() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
-    let workload = Tasks::new();
+    let workload = TaskGroup::new();
     let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     let limit = Duration::from_secs(16);
@@ -237,7 +237,7 @@ async fn bootstrap_rejection_error_quotes_envoys_log() {
     let (proxy, supervisor) = Proxy::new(envoy, bootstrap, Duration::from_secs(1)).await;
     let result = wait::within("the supervisor ends", supervisor.run(CancellationToken::new())).await;
     let error = result.unwrap_err();
-    let text = Chain(&error).to_string();
+    let text = ErrorChain(&error).to_string();
     assert!(matches!(error, Error::Died { was_live: false, .. }), "{text}");
     assert!(text.contains("exit code 1") && text.contains("no_such_field"), "{text}");
     assert!(!text.contains(TOKEN), "{text}");
@@ -249,7 +249,7 @@ async fn envoy_that_is_killed_ends_the_proxy() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
-    let workload = Tasks::new();
+    let workload = TaskGroup::new();
     let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     let (proxy, supervisor) = Proxy::new(

@@ -6,31 +6,31 @@ use crate::testing::{FakeControlPlane, Reply};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
-use ursa_proxy::control_plane::{BootstrapRequest, Client, Names, NamesFeed, Retry};
-use ursa_proxy::token::Token;
-use ursa_runtime::config::Secret;
-use ursa_runtime::{CancellationToken, OnExit, Tasks};
+use ursa_proxy::control_plane::{BootstrapRequest, ControlPlaneClient, DnsTable, DnsTableWatcher, RetrySchedule};
+use ursa_proxy::token::DataplaneToken;
+use ursa_runtime::config::RedactedValue;
+use ursa_runtime::{CancellationToken, OnExit, TaskGroup};
 use ursa_test_kit::wait;
 
 const BACKEND: &str = "backend.svc.mesh.local";
 
 struct Fixture {
-    tasks: Tasks,
+    tasks: TaskGroup,
     dir: TempDir,
-    tables: Arc<Mutex<Vec<Names>>>,
+    tables: Arc<Mutex<Vec<DnsTable>>>,
 }
 
 impl Fixture {
     fn new() -> Self {
         Self {
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
             dir: tempfile::tempdir().unwrap(),
             tables: Arc::default(),
         }
     }
 
     /// Starts a fake control plane. All control planes of this fixture share one CA.
-    async fn control_plane(&self, tasks: &Tasks) -> FakeControlPlane {
+    async fn control_plane(&self, tasks: &TaskGroup) -> FakeControlPlane {
         FakeControlPlane::start(tasks, self.dir.path(), [Reply::new(503, "")]).await
     }
 
@@ -38,17 +38,22 @@ impl Fixture {
         self.follow_by(Self::client(control_planes));
     }
 
-    fn client(control_planes: &[&FakeControlPlane]) -> Client {
+    fn client(control_planes: &[&FakeControlPlane]) -> ControlPlaneClient {
         let urls = control_planes.iter().map(|cp| cp.url.parse().unwrap()).collect();
-        let retry = Retry {
+        let retry = RetrySchedule {
             backoff: Duration::from_millis(20),
             max_duration: Duration::from_secs(20),
         };
-        Client::new(urls, control_planes[0].ca_pem.as_bytes(), retry, Counter::default()).unwrap()
+        ControlPlaneClient::new(urls, control_planes[0].ca_pem.as_bytes(), retry, Counter::default()).unwrap()
     }
 
-    fn follow_by(&self, client: Client) {
-        let feed = NamesFeed::new(client, "default", "web-1", Token::new(Some(Secret::new("ey.J.w".to_owned()))));
+    fn follow_by(&self, client: ControlPlaneClient) {
+        let feed = DnsTableWatcher::new(
+            client,
+            "default",
+            "web-1",
+            DataplaneToken::new(Some(RedactedValue::new("ey.J.w".to_owned()))),
+        );
         let tables = self.tables.clone();
         self.tasks.spawn("names", OnExit::Ignore, |cancel| async move {
             feed.follow(|names| tables.lock().push(names), &cancel).await;
@@ -110,7 +115,7 @@ async fn unknown_proxy_retries_until_it_is_registered() {
 async fn only_an_http_response_counts_as_declining_the_feed() {
     let fixture = Fixture::new();
     let cp = fixture.control_plane(&fixture.tasks).await;
-    let feed = |cp: &FakeControlPlane| NamesFeed::new(Fixture::client(&[cp]), "default", "web-1", Token::new(None));
+    let feed = |cp: &FakeControlPlane| DnsTableWatcher::new(Fixture::client(&[cp]), "default", "web-1", DataplaneToken::new(None));
     let cancel = ursa_runtime::CancellationToken::new();
     let answered = feed(&cp);
     tokio::select! {
@@ -149,7 +154,7 @@ async fn only_an_http_response_counts_as_declining_the_feed() {
 #[tokio::test]
 async fn lost_control_plane_is_replaced_by_the_next_one() {
     let fixture = Fixture::new();
-    let first_tasks = Tasks::new();
+    let first_tasks = TaskGroup::new();
     let first = fixture.control_plane(&first_tasks).await;
     let second = fixture.control_plane(&fixture.tasks).await;
     first.give_names("1", &[(BACKEND, "241.0.0.1")]);
@@ -211,7 +216,7 @@ async fn another_node_of_the_zone_is_asked_when_one_is_lost() {
         "admin": {"address": {"pipe": {"path": "/run/w/a.sock"}}},
         "static_resources": {"clusters": [{"name": "system_ads", "load_assignment": {"endpoints": endpoints}}]},
     });
-    let lost = Tasks::new();
+    let lost = TaskGroup::new();
     let origin = FakeControlPlane::start(&lost, fixture.dir.path(), [Reply::bootstrap(&yaml.to_string())]).await;
     origin.give_names("1", &[(BACKEND, "241.0.0.1")]);
     let client = Fixture::client(&[&origin]);

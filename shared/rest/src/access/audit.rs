@@ -7,10 +7,10 @@ use http::{Method, StatusCode};
 use tracing::info;
 use ursa_state::{
     Revision,
-    events::{Reason, Recorder, Report, Subject},
+    events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 
-use super::auth::Caller;
+use super::auth::ApiCaller;
 
 /// The tracing target of all audit log events.
 pub(crate) const TARGET: &str = "audit";
@@ -27,7 +27,7 @@ impl fmt::Display for Address {
 }
 
 /// Logs that a token was accepted.
-pub(crate) fn token_used(caller: &Caller, method: &Method, path: &str) {
+pub(crate) fn token_used(caller: &ApiCaller, method: &Method, path: &str) {
     if let Some(jti) = &caller.jti {
         info!(target: TARGET, event = "token_used", user = %caller.user.name, jti, peer = %Address(caller.peer), %method, path);
     }
@@ -39,16 +39,20 @@ pub(crate) fn token_refused(peer: Option<SocketAddr>, method: &Method, path: &st
 }
 
 /// Logs that the caller lacks permission, and records an event.
-pub(crate) fn denied(caller: &Caller, method: &Method, path: &str, what: &dyn fmt::Display, events: &Recorder) {
+pub(crate) fn denied(caller: &ApiCaller, method: &Method, path: &str, what: &dyn fmt::Display, events: &EventRecorder) {
     info!(target: TARGET, event = "denied", user = %caller.user.name, peer = %Address(caller.peer), %method, path, %what);
     // Leave the request path out of the event. Otherwise a client that tries many paths would flood the event log.
     let message = format!("cannot access {what}");
-    events.record(Report::new(Reason::AccessDenied, Subject::user(&caller.user.name), message));
+    events.record(NewEvent::new(
+        EventReason::AccessDenied,
+        EventSubject::user(&caller.user.name),
+        message,
+    ));
 }
 
 /// Logs the result of a write.
 pub(crate) fn written(
-    caller: &Caller,
+    caller: &ApiCaller,
     method: &Method,
     subject: &str,
     revision: Revision,
@@ -62,7 +66,7 @@ pub(crate) fn written(
 }
 
 /// Logs that the store refused a write, or that the write's outcome is unknown.
-pub(crate) fn write_failed(caller: &Caller, method: &Method, subject: &str, reason: &dyn fmt::Display, request_id: &dyn fmt::Display) {
+pub(crate) fn write_failed(caller: &ApiCaller, method: &Method, subject: &str, reason: &dyn fmt::Display, request_id: &dyn fmt::Display) {
     info!(
         target: TARGET, event = "write_failed", user = %caller.user.name, jti = caller.jti.as_deref().unwrap_or_default(),
         peer = %Address(caller.peer), %method, subject, %reason, %request_id
@@ -71,20 +75,20 @@ pub(crate) fn write_failed(caller: &Caller, method: &Method, subject: &str, reas
 
 /// Logs that a token was issued, and records an event.
 pub(crate) fn token_issued(
-    caller: &Caller,
+    caller: &ApiCaller,
     kind: &dyn fmt::Display,
     subject: &str,
     jti: &str,
     expires: time::OffsetDateTime,
     revision: Revision,
-    events: &Recorder,
+    events: &EventRecorder,
 ) {
     let end = ursa_model::Timestamp(u64::try_from(expires.unix_timestamp()).unwrap_or_default() * 1000).rfc3339();
     let message = format!(
         "{} created a {kind} token for {subject}, with id {jti}, which expires at {end}",
         caller.user.name
     );
-    let report = Report::new(Reason::TokenIssued, Subject::user(&caller.user.name), message);
+    let report = NewEvent::new(EventReason::TokenIssued, EventSubject::user(&caller.user.name), message);
     events.record(report);
     info!(
         target: TARGET, event = "token_issued", user = %caller.user.name, peer = %Address(caller.peer), %kind, subject, issued = jti, %expires,
@@ -100,15 +104,15 @@ pub(crate) struct Tap {
 
 impl Tap {
     /// Logs that a user has begun a tap, and records an event.
-    pub(crate) fn start(caller: &Caller, request: &ursa_traffic::tap::Request, events: &Recorder) -> Self {
+    pub(crate) fn start(caller: &ApiCaller, request: &ursa_traffic::tap::TapRequest, events: &EventRecorder) -> Self {
         let (user, mesh, service) = (caller.user.name.clone(), &request.mesh, &request.service);
         info!(
             target: TARGET, event = "tap_started", %user, jti = caller.jti.as_deref().unwrap_or_default(), peer = %Address(caller.peer),
             tap = request.id, mesh, service, from = request.from, path = request.path, failed = request.failed
         );
-        events.record(Report::new(
-            Reason::TapStarted,
-            Subject::user(&user),
+        events.record(NewEvent::new(
+            EventReason::TapStarted,
+            EventSubject::user(&user),
             format!("{user} taps the service {service} of mesh {mesh}"),
         ));
         Self { user, id: request.id }

@@ -1,6 +1,6 @@
 //! Authentication and authorisation of API requests.
 //!
-//! Input: the Authorization header and the secrets in a [`Catalog`]. Output: a [`Caller`], or the reason why the token is not accepted. The address
+//! Input: the Authorization header and the secrets in a [`ResourceCatalog`]. Output: a [`ApiCaller`], or the reason why the token is not accepted. The address
 //! of the caller decides nothing, not even loopback. A request without a token is anonymous; one with an invalid token gets 401.
 //!
 //! Source: Kuma, `pkg/plugins/authn/api-server/tokens` and `pkg/core/resources/access`. Stricter than Kuma: there is no localhost administrator, and
@@ -12,8 +12,8 @@ use http::{HeaderMap, header};
 use time::OffsetDateTime;
 use tracing::warn;
 use ursa_backend::{ADMIN, keys};
-use ursa_pki::token::{self, Family, UserClaims, Verifier, Verifiers, Version};
-use ursa_state::Catalog;
+use ursa_pki::token::{self, SecretsVersion, TokenSecretFamily, TokenVerifier, UserClaims, VerifierCache};
+use ursa_state::ResourceCatalog;
 
 /// Prefix of the user and group names that only this control plane may assign.
 pub(crate) const OWN: &str = "mesh-system:";
@@ -25,12 +25,12 @@ const BEARER: &str = "Bearer ";
 
 /// A user of the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct User {
+pub struct ApiUser {
     pub name: String,
     pub groups: Vec<String>,
 }
 
-impl User {
+impl ApiUser {
     /// Whether the request had no token.
     pub fn is_anonymous(&self) -> bool {
         self.name == ANONYMOUS
@@ -44,7 +44,7 @@ impl User {
     }
 }
 
-impl fmt::Display for User {
+impl fmt::Display for ApiUser {
     /// Formats the user as `name/group,group`, as in Kuma's error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.name, self.groups.join(","))
@@ -53,8 +53,8 @@ impl fmt::Display for User {
 
 /// The user and the address that a request came from.
 #[derive(Clone, Debug)]
-pub struct Caller {
-    pub user: User,
+pub struct ApiCaller {
+    pub user: ApiUser,
     /// Id of the token, if there was one.
     pub jti: Option<String>,
     /// Remote address of the connection; `None` if the server does not provide it.
@@ -63,14 +63,14 @@ pub struct Caller {
 
 /// Who is an administrator, and who may read.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct AccessConfig {
     pub admin_users: BTreeSet<String>,
     pub admin_groups: BTreeSet<String>,
     /// Whether requests without a token may read. Even then, some reads need a token, such as those of secrets and of `/config`.
     pub anonymous_reads: bool,
 }
 
-impl Default for Access {
+impl Default for AccessConfig {
     fn default() -> Self {
         Self {
             admin_users: [ADMIN.to_owned()].into(),
@@ -80,15 +80,15 @@ impl Default for Access {
     }
 }
 
-impl Access {
-    pub fn is_admin(&self, user: &User) -> bool {
+impl AccessConfig {
+    pub fn is_admin(&self, user: &ApiUser) -> bool {
         self.admin_users.contains(&user.name) || user.groups.iter().any(|g| self.admin_groups.contains(g))
     }
 }
 
 /// Checks user tokens with the keys in the store.
 #[derive(Debug, Default)]
-pub(crate) struct Authenticator(Verifiers<UserClaims>);
+pub(crate) struct Authenticator(VerifierCache<UserClaims>);
 
 /// The token of a request.
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -100,16 +100,16 @@ impl Authenticator {
     /// Returns the request's user and the id of the token. A request without a Bearer token gets the anonymous user.
     pub(crate) fn authenticate(
         &self,
-        catalog: &Catalog,
+        catalog: &ResourceCatalog,
         headers: &HeaderMap,
         now: OffsetDateTime,
-    ) -> Result<(User, Option<String>), token::Error> {
+    ) -> Result<(ApiUser, Option<String>), token::Error> {
         let Some(token) = bearer(headers) else {
-            return Ok((User::anonymous(), None));
+            return Ok((ApiUser::anonymous(), None));
         };
         let keys = self.keys(catalog);
         let valid = keys.validate(token, now)?;
-        let mut user = User {
+        let mut user = ApiUser {
             name: valid.claims.name,
             groups: valid.claims.groups,
         };
@@ -117,10 +117,10 @@ impl Authenticator {
         Ok((user, Some(valid.jti)))
     }
 
-    fn keys(&self, catalog: &Catalog) -> Arc<Verifier<UserClaims>> {
-        let family = Family::user();
+    fn keys(&self, catalog: &ResourceCatalog) -> Arc<TokenVerifier<UserClaims>> {
+        let family = TokenSecretFamily::user();
         let secrets = keys::of_family(catalog, &family, "");
-        let version = Version {
+        let version = SecretsVersion {
             history: catalog.durable.history_id().0,
             revisions: secrets.iter().map(|secret| secret.mod_revision).collect(),
         };

@@ -4,5 +4,5 @@ pub(crate) mod auth;
 pub mod oidc;
 mod roles;
 
-pub(crate) use auth::{Authenticator, Caller, User, bearer};
+pub(crate) use auth::{ApiCaller, ApiUser, Authenticator, bearer};
 pub(crate) use roles::Roles;

@@ -16,15 +16,15 @@ use time::OffsetDateTime;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 use ursa_backend::ADMIN;
-use ursa_pki::token::{self, provider::Keys};
+use ursa_pki::token::{self, provider::ProviderKeys};
 use ursa_runtime::{
-    error::Chain,
+    error::ErrorChain,
     lease::Deadline,
     tls,
-    web::{self, Web},
+    web::{self, HttpsFetcher},
 };
 
-use super::auth::{AUTHENTICATED, OWN, User, bearer};
+use super::auth::{AUTHENTICATED, ApiUser, OWN, bearer};
 
 /// How long keys are used before they are fetched again.
 const REFRESH: Duration = Duration::from_secs(10 * 60);
@@ -39,7 +39,7 @@ const UNVERIFIED: &str = "unverified:";
 /// The settings of an OpenID Connect provider. The names follow kube-apiserver's flags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct OidcSettings {
     /// The issuer URL, as in the provider's tokens, such as `https://login.example.com`. A trailing slash is ignored. The keys are discovered through
     /// `/.well-known/openid-configuration` below it.
     pub issuer_url: String,
@@ -57,7 +57,7 @@ pub struct Settings {
     pub ca_file: Option<std::path::PathBuf>,
 }
 
-impl Default for Settings {
+impl Default for OidcSettings {
     fn default() -> Self {
         Self {
             issuer_url: String::new(),
@@ -85,10 +85,10 @@ enum NoKeys {
 
 /// Verifies the ID tokens of one OpenID Connect provider, and caches its keys.
 #[derive(Debug)]
-pub struct Provider {
-    settings: Settings,
-    web: Web,
-    keys: RwLock<Keys>,
+pub struct OidcVerifier {
+    settings: OidcSettings,
+    web: HttpsFetcher,
+    keys: RwLock<ProviderKeys>,
     /// When the keys may be fetched again. The lock is held during a fetch.
     next: Mutex<Next>,
     /// The users for whom a missing groups claim was logged since the provider's keys were last fetched.
@@ -102,17 +102,17 @@ struct Next {
     regular: Deadline,
 }
 
-impl Provider {
+impl OidcVerifier {
     /// Creates a provider. Its keys are fetched on first use.
     ///
     /// # Errors
     /// `ca_file` cannot be read, or has no certificate.
-    pub fn new(settings: Settings) -> Result<Self, tls::Error> {
+    pub fn new(settings: OidcSettings) -> Result<Self, tls::Error> {
         let ca = settings.ca_file.as_deref().map(tls::read_pem).transpose()?;
         let trust = tls::public_client_config(ca.as_ref().map(|pem| pem.as_bytes()))?;
         Ok(Self {
             settings,
-            web: Web::new(trust),
+            web: HttpsFetcher::new(trust),
             keys: RwLock::default(),
             next: Mutex::new(Next {
                 early: Deadline::after(Duration::ZERO),
@@ -124,9 +124,9 @@ impl Provider {
 
     /// A provider with preloaded keys, so that tests fetch nothing.
     #[cfg(test)]
-    pub(crate) fn knowing(settings: Settings, keys: &Value) -> Self {
+    pub(crate) fn knowing(settings: OidcSettings, keys: &Value) -> Self {
         let provider = Self::new(settings).expect("it needs no file");
-        *provider.keys.write() = Keys::read(keys.to_string().as_bytes()).expect("a set of keys");
+        *provider.keys.write() = ProviderKeys::read(keys.to_string().as_bytes()).expect("a set of keys");
         provider.next.try_lock().expect("nobody asks yet").regular = Deadline::after(REFRESH);
         provider
     }
@@ -178,13 +178,13 @@ impl Provider {
                 next.regular = Deadline::after(REFRESH);
             }
             Err(error) => {
-                warn!(issuer = self.settings.issuer_url, error = %Chain(&error), "cannot get the keys of the identity provider");
+                warn!(issuer = self.settings.issuer_url, error = %ErrorChain(&error), "cannot get the keys of the identity provider");
                 next.regular = Deadline::after(PAUSE);
             }
         }
     }
 
-    async fn fetch(&self) -> Result<Keys, NoKeys> {
+    async fn fetch(&self) -> Result<ProviderKeys, NoKeys> {
         let issuer = &self.settings.issuer_url;
         let at = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let about: Value = serde_json::from_slice(&self.web.get(&at).await?).unwrap_or_default();
@@ -197,11 +197,11 @@ impl Provider {
             return Err(NoKeys::Issuer { at, named, configured });
         }
         let document = self.web.get(keys).await?;
-        Keys::read(&document).map_err(|error| NoKeys::Set(keys.to_owned(), error))
+        ProviderKeys::read(&document).map_err(|error| NoKeys::Set(keys.to_owned(), error))
     }
 
     /// The user that a token of the provider names.
-    pub(crate) fn user(&self, token: &str, now: OffsetDateTime) -> Result<User, token::Error> {
+    pub(crate) fn user(&self, token: &str, now: OffsetDateTime) -> Result<ApiUser, token::Error> {
         let settings = &self.settings;
         // The caller has checked that this is the configured issuer, apart from a trailing slash.
         let issuer = token::provider::issuer(token).unwrap_or_default();
@@ -236,7 +236,7 @@ fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
 }
 
 /// Returns an explanation if `claims` lacks the configured groups claim.
-fn without_groups(settings: &Settings, claims: &Map<String, Value>) -> Option<String> {
+fn without_groups(settings: &OidcSettings, claims: &Map<String, Value>) -> Option<String> {
     let name = &settings.groups_claim;
     if claim(claims, name).is_some() {
         return None;
@@ -251,7 +251,7 @@ fn without_groups(settings: &Settings, claims: &Map<String, Value>) -> Option<St
     })
 }
 
-fn user(settings: &Settings, claims: &Map<String, Value>) -> Result<User, token::Error> {
+fn user(settings: &OidcSettings, claims: &Map<String, Value>) -> Result<ApiUser, token::Error> {
     let is_own = |name: &str| name.starts_with(OWN);
     let name = claim(claims, &settings.username_claim).and_then(Value::as_str);
     let name = name.filter(|name| !name.is_empty() && !is_own(name));
@@ -270,7 +270,7 @@ fn user(settings: &Settings, claims: &Map<String, Value>) -> Result<User, token:
     let is_admin = given.iter().any(|group| settings.admin_groups.iter().any(|admin| admin == group));
     let groups = given.into_iter().filter(|group| !is_own(group));
     let ours = is_admin.then_some(ADMIN).into_iter().chain([AUTHENTICATED]);
-    Ok(User {
+    Ok(ApiUser {
         name,
         groups: groups.chain(ours).map(str::to_owned).collect(),
     })
@@ -284,10 +284,10 @@ mod tests {
 
     #[test]
     fn only_configured_oidc_groups_become_administrators() {
-        let settings = Settings {
+        let settings = OidcSettings {
             username_claim: "email".into(),
             admin_groups: vec!["platform".into()],
-            ..Settings::default()
+            ..OidcSettings::default()
         };
         let named = |claims: Value| {
             let user = user(&settings, claims.as_object().unwrap());
@@ -338,11 +338,11 @@ mod tests {
 
     #[test]
     fn token_of_another_issuer_is_refused_with_both_addresses() {
-        let settings = Settings {
+        let settings = OidcSettings {
             issuer_url: "https://a.example/".into(),
-            ..Settings::default()
+            ..OidcSettings::default()
         };
-        let provider = Provider::new(settings).unwrap();
+        let provider = OidcVerifier::new(settings).unwrap();
         let token = |issuer: &str| format!("x.{}.x", URL_SAFE_NO_PAD.encode(json!({ "iss": issuer }).to_string()));
         let why = provider.explain(&token("https://b.example")).unwrap();
         assert!(why.contains("https://b.example") && why.contains("https://a.example/"), "{why}");
@@ -352,15 +352,15 @@ mod tests {
 
     #[test]
     fn missing_groups_claim_is_explained() {
-        let settings = Settings {
+        let settings = OidcSettings {
             groups_claim: "realm_access.roles".into(),
-            ..Settings::default()
+            ..OidcSettings::default()
         };
-        let reason = |settings: &Settings, claims: Value| without_groups(settings, claims.as_object().unwrap()).unwrap_or_default();
+        let reason = |settings: &OidcSettings, claims: Value| without_groups(settings, claims.as_object().unwrap()).unwrap_or_default();
         assert_eq!(reason(&settings, json!({"realm_access": {"roles": []}})), "");
         assert!(reason(&settings, json!({"groups": ["a"]})).contains("realm_access.roles"));
         for overage in [json!({"_claim_names": {"groups": "src1"}}), json!({"hasgroups": true})] {
-            assert!(reason(&Settings::default(), overage).contains("more groups than the token has room for"));
+            assert!(reason(&OidcSettings::default(), overage).contains("more groups than the token has room for"));
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use ursa_model::{
     Kind,
-    kind::access_role::{AccessRole, AccessRoleBinding, Action},
+    kind::access_role::{AccessRole, AccessRoleBinding, RequestedAction},
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
-use super::auth::User;
+use super::auth::ApiUser;
 
 /// The roles of one user.
 #[derive(Debug, Default)]
 pub(crate) struct Roles(pub(crate) Vec<AccessRole>);
 
 impl Roles {
-    pub(crate) fn of(catalog: &Catalog, user: &User) -> Self {
+    pub(crate) fn of(catalog: &ResourceCatalog, user: &ApiUser) -> Self {
         let bindings = catalog.list(Kind::AccessRoleBinding);
         let bound = bindings
             .iter()
@@ -29,7 +29,7 @@ impl Roles {
         Self(own.filter_map(|role| role.spec().ok()).collect())
     }
 
-    pub(crate) fn allow(&self, action: &Action<'_>) -> bool {
+    pub(crate) fn allow(&self, action: &RequestedAction<'_>) -> bool {
         self.0.iter().any(|role| role.allows(action))
     }
 }

@@ -2,7 +2,7 @@
 //! subresource that a kind does not have. Ursa has all kinds of Kuma 3.0. This module does no I/O.
 
 use ursa_api::kuma_2;
-use ursa_model::{Violations, read::CONVERTER};
+use ursa_model::{FieldViolations, read::CONVERTER};
 
 use super::error::Error;
 
@@ -16,7 +16,7 @@ pub(crate) fn explain(path: &str) -> Error {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let segment = match parts.as_slice() {
         ["meshes", _, kind, _, "_hostnames"] if !WITH_HOSTNAMES.contains(kind) => {
-            return Error::invalid(NO_HOSTNAMES, Violations::default());
+            return Error::invalid(NO_HOSTNAMES, FieldViolations::default());
         }
         ["meshes", _, segment, ..] => *segment,
         ["meshes", ..] | [] => "",

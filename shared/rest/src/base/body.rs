@@ -9,7 +9,7 @@ use ursa_runtime::{document, lease, text};
 
 use super::depth::{self, MAX_DEPTH};
 use super::error::Error;
-use crate::Limits;
+use crate::RequestLimits;
 
 /// Larger bodies are parsed on a blocking thread: a megabyte of YAML takes tens of milliseconds.
 const PARSE_INLINE: usize = 64 * 1024;
@@ -33,7 +33,7 @@ pub(crate) fn format(headers: &HeaderMap) -> Result<Format, Error> {
 }
 
 /// Reads a request body, within the limits on size and time.
-pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: &Limits) -> Result<Vec<u8>, Error> {
+pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: &RequestLimits) -> Result<Vec<u8>, Error> {
     let announced = headers
         .get(header::CONTENT_LENGTH)
         .and_then(|v| v.to_str().ok())
@@ -45,7 +45,7 @@ pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: &Limits) -> Re
         Ok(Ok(collected)) => Ok(collected.to_bytes().into()),
         Ok(Err(error)) if error.downcast_ref::<LengthLimitError>().is_some() => Err(Error::too_large(limits.max_body)),
         Ok(Err(_)) => Err(Error::bad_request("the body of the request ended early")),
-        Err(lease::Expired(_)) => Err(Error::body_timeout()),
+        Err(lease::DeadlineExpired(_)) => Err(Error::body_timeout()),
     }
 }
 

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Value, json};
-use ursa_diagnosis::health::{self, Health};
+use ursa_diagnosis::health::{self, HealthStatus};
 use ursa_model::{
-    Kind, Kri, Resource, ResourceKey, Scope, Timestamp,
-    kind::{Encoding, mesh_external_service::MeshExternalService, mesh_service::MeshService},
+    Kind, KindScope, Kri, Resource, ResourceKey, Timestamp,
+    kind::{SpecEncoding, mesh_external_service::MeshExternalService, mesh_service::MeshService},
     sni::sni,
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 /// Serializes a resource in the API's JSON form.
 pub(crate) struct Envelope<'a>(pub(crate) &'a Resource);
@@ -20,12 +20,12 @@ pub(crate) struct Envelope<'a>(pub(crate) &'a Resource);
 pub(crate) struct Overview<'a> {
     pub(crate) resource: &'a Resource,
     pub(crate) insight: Option<&'a Resource>,
-    pub(crate) health: Health,
+    pub(crate) health: HealthStatus,
 }
 
 impl<'a> Overview<'a> {
     /// Finds the insight of a Dataplane or Zone, and determines its health. `here` is the zone of this control plane.
-    pub(crate) fn of(resource: &'a Resource, catalog: &'a Catalog, here: Option<&str>) -> Self {
+    pub(crate) fn of(resource: &'a Resource, catalog: &'a ResourceCatalog, here: Option<&str>) -> Self {
         let key = insight_of(resource.kind()).and_then(|(kind, ..)| ResourceKey::new(kind, resource.mesh(), resource.name()).ok());
         let health = match resource.kind() {
             Kind::Zone => health::of_zone(catalog, here, resource),
@@ -50,7 +50,7 @@ pub(crate) fn insight_of(kind: Kind) -> Option<(Kind, &'static str, &'static str
 /// responses in which Kuma's OpenAPI schema requires that field.
 fn meta<M: SerializeMap>(map: &mut M, kind: &str, resource: &Resource, has_labels: bool) -> Result<(), M::Error> {
     map.serialize_entry("type", kind)?;
-    if resource.kind().descriptor().scope == Scope::Mesh {
+    if resource.kind().descriptor().scope == KindScope::Mesh {
         map.serialize_entry("mesh", resource.mesh())?;
     }
     map.serialize_entry("name", resource.name())?;
@@ -72,12 +72,12 @@ impl Serialize for Envelope<'_> {
         let mut map = s.serialize_map(None)?;
         meta(&mut map, descriptor.name, resource, false)?;
         match descriptor.encoding {
-            Encoding::Proto(_) => {
+            SpecEncoding::Proto(_) => {
                 for (key, value) in resource.spec.value().as_object().into_iter().flatten() {
                     map.serialize_entry(key, value)?;
                 }
             }
-            Encoding::Json => {
+            SpecEncoding::Json => {
                 let snis = snis(resource);
                 if !snis.is_empty() {
                     map.serialize_entry("snis", &snis)?;
@@ -213,7 +213,7 @@ mod tests {
         let alone = serde_json::to_value(Overview {
             resource: &dataplane,
             insight: None,
-            health: Health::default(),
+            health: HealthStatus::default(),
         })
         .unwrap();
         serde_json::to_value(Envelope(&dataplane)).unwrap();

@@ -8,9 +8,9 @@ use std::{borrow::Cow, fmt};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
-use ursa_backend::Unavailable;
-use ursa_model::{Violations, validate::Violation};
-use ursa_questions::question::NoAnswer;
+use ursa_backend::StoreUnavailable;
+use ursa_model::{FieldViolations, validate::FieldViolation};
+use ursa_questions::question::QueryError;
 
 /// Maximum length of request text that an error quotes, in bytes.
 const MAX_TEXT: usize = 512;
@@ -30,7 +30,7 @@ struct Problem {
     status: StatusCode,
     title: Text,
     detail: Text,
-    violations: Violations,
+    violations: FieldViolations,
     retry_after: Option<u32>,
     challenge: bool,
     etag: Option<HeaderValue>,
@@ -71,14 +71,14 @@ impl Error {
             status,
             title: title.into(),
             detail: short(detail.into()),
-            violations: Violations::default(),
+            violations: FieldViolations::default(),
             retry_after: None,
             challenge: false,
             etag: None,
         }))
     }
 
-    fn with(mut self, violations: Violations) -> Self {
+    fn with(mut self, violations: FieldViolations) -> Self {
         self.0.violations = violations;
         self.0.violations.0.truncate(MAX_VIOLATIONS);
         for violation in &mut self.0.violations.0 {
@@ -97,7 +97,7 @@ impl Error {
 
     fn with_field(self, field: impl Into<String>, reason: impl Into<String>) -> Self {
         let (field, reason) = (field.into(), reason.into());
-        self.with(Violations(vec![Violation { field, reason }]))
+        self.with(FieldViolations(vec![FieldViolation { field, reason }]))
     }
 
     /// The resource, or its mesh, does not exist.
@@ -120,18 +120,18 @@ impl Error {
     }
 
     /// 400: the request body cannot be parsed as a resource of `kind`. `violations` lists the fields that failed.
-    pub fn unreadable(kind: impl fmt::Display, violations: Violations) -> Self {
+    pub fn unreadable(kind: impl fmt::Display, violations: FieldViolations) -> Self {
         Self::unparsable(kind, violations.to_string()).with(violations)
     }
 
     /// 400: the resource has invalid fields.
-    pub fn invalid(title: &'static str, violations: Violations) -> Self {
+    pub fn invalid(title: &'static str, violations: FieldViolations) -> Self {
         Self::new(StatusCode::BAD_REQUEST, title, "Resource is not valid").with(violations)
     }
 
     /// 400: one field or parameter is invalid.
     pub fn invalid_field(title: &'static str, field: impl Into<String>, reason: impl Into<String>) -> Self {
-        Self::invalid(title, Violations::default()).with_field(field, reason)
+        Self::invalid(title, FieldViolations::default()).with_field(field, reason)
     }
 
     /// The mesh was deleted between the check and the write.
@@ -180,22 +180,22 @@ impl Error {
     }
 
     /// Converts the error into violations for a response about several resources. `of` names the resource that failed.
-    pub(crate) fn into_violations(self, of: &str) -> Violations {
+    pub(crate) fn into_violations(self, of: &str) -> FieldViolations {
         let Problem { detail, violations, .. } = *self.0;
         if violations.is_empty() {
-            return Violations(vec![Violation {
+            return FieldViolations(vec![FieldViolation {
                 field: of.to_owned(),
                 reason: detail.into_owned(),
             }]);
         }
-        let below = |violation: Violation| Violation {
+        let below = |violation: FieldViolation| FieldViolation {
             field: match violation.field.as_str() {
                 "" => of.to_owned(),
                 field => format!("{of}: {field}"),
             },
             ..violation
         };
-        Violations(violations.0.into_iter().map(below).collect())
+        FieldViolations(violations.0.into_iter().map(below).collect())
     }
 
     /// Another request changed the same resource at the same time.
@@ -225,7 +225,7 @@ impl Error {
     }
 
     /// The store cannot answer; nothing was changed.
-    pub fn unavailable(why: &Unavailable) -> Self {
+    pub fn unavailable(why: &StoreUnavailable) -> Self {
         let detail = match &why.leader {
             Some(leader) => format!("{why}; the leader is {leader}"),
             None => why.to_string(),
@@ -234,13 +234,13 @@ impl Error {
     }
 
     /// A proxy, or the control plane of its zone, did not respond. The status code and title are the same as in Kuma.
-    pub(crate) fn no_answer(why: &NoAnswer) -> Self {
+    pub(crate) fn no_answer(why: &QueryError) -> Self {
         let status = match why {
-            NoAnswer::Unanswered(_) | NoAnswer::ZoneOffline(_) => StatusCode::BAD_REQUEST,
-            NoAnswer::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            QueryError::Unanswered(_) | QueryError::ZoneOffline(_) => StatusCode::BAD_REQUEST,
+            QueryError::Busy => StatusCode::SERVICE_UNAVAILABLE,
         };
         let mut error = Self::new(status, "Could not execute admin operation", why.to_string());
-        error.0.retry_after = matches!(why, NoAnswer::Busy).then_some(RETRY_AFTER);
+        error.0.retry_after = matches!(why, QueryError::Busy).then_some(RETRY_AFTER);
         error
     }
 
@@ -444,9 +444,9 @@ mod tests {
     fn error_details_and_violations_are_truncated() {
         let error = Error::unparsable("Mesh", "ä".repeat(10_000));
         assert!(error.0.detail.len() <= MAX_TEXT + 3, "{}", error.0.detail.len());
-        let many = Violations(
+        let many = FieldViolations(
             (0..500)
-                .map(|i| Violation {
+                .map(|i| FieldViolation {
                     field: i.to_string(),
                     reason: "x".repeat(9_999),
                 })

@@ -3,7 +3,7 @@
 //! `pkg/api-server/resource_crud_endpoints.go`, and its CRDs.
 
 use serde_json::{Map, Value, json};
-use ursa_model::{Kind, Resource, Scope, Violations, kind::Encoding, labels};
+use ursa_model::{FieldViolations, Kind, KindScope, Resource, kind::SpecEncoding, labels};
 use ursa_runtime::document;
 
 /// Namespace of Kuma's resources unless configured otherwise.
@@ -14,7 +14,7 @@ const API_VERSION: &str = "kuma.io/v1alpha1";
 pub(crate) fn object(resource: &Resource, namespace: &str) -> Value {
     let descriptor = resource.kind().descriptor();
     let mut labels = resource.labels.clone();
-    if descriptor.scope == Scope::Mesh {
+    if descriptor.scope == KindScope::Mesh {
         labels.insert(labels::MESH.into(), resource.mesh().into());
     }
     let mut metadata = Map::new();
@@ -38,7 +38,7 @@ pub(crate) fn object(resource: &Resource, namespace: &str) -> Value {
     let mut object = Map::new();
     object.insert("apiVersion".into(), API_VERSION.into());
     object.insert("kind".into(), descriptor.name.into());
-    if descriptor.scope == Scope::Mesh && matches!(descriptor.encoding, Encoding::Proto(_)) {
+    if descriptor.scope == KindScope::Mesh && matches!(descriptor.encoding, SpecEncoding::Proto(_)) {
         object.insert("mesh".into(), resource.mesh().into());
     }
     object.insert("metadata".into(), metadata.into());
@@ -48,22 +48,22 @@ pub(crate) fn object(resource: &Resource, namespace: &str) -> Value {
 
 /// Returns an error that explains how to rewrite a Kubernetes object for this API, or `None` if the document is not such an object. The object is not
 /// converted automatically, because a policy's meaning in Kubernetes depends on its namespace.
-pub(crate) fn refusal(kind: Kind, document: &Map<String, Value>) -> Option<Violations> {
+pub(crate) fn refusal(kind: Kind, document: &Map<String, Value>) -> Option<FieldViolations> {
     let field = ["apiVersion", "metadata"].into_iter().find(|field| document.contains_key(*field))?;
     let metadata = document.get("metadata");
     let name = metadata.and_then(|m| m.get("name")).and_then(Value::as_str).unwrap_or("...");
     let label = || metadata?.get("labels")?.get(labels::MESH);
     let mesh = document.get("mesh").or_else(label).and_then(Value::as_str).unwrap_or("default");
     let identity = match kind.descriptor().scope {
-        Scope::Mesh => format!("`type: {kind}`, `mesh: {mesh}`, `name: {name}`"),
-        Scope::Global => format!("`type: {kind}`, `name: {name}`"),
+        KindScope::Mesh => format!("`type: {kind}`, `mesh: {mesh}`, `name: {name}`"),
+        KindScope::Global => format!("`type: {kind}`, `name: {name}`"),
     };
     let spec = match (kind, kind.descriptor().encoding) {
         (Kind::Secret | Kind::GlobalSecret, _) => "`data` is the base64 text itself",
-        (_, Encoding::Proto(_)) => "put the fields of `spec` at the top level",
-        (_, Encoding::Json) => "`spec` stays as it is",
+        (_, SpecEncoding::Proto(_)) => "put the fields of `spec` at the top level",
+        (_, SpecEncoding::Json) => "`spec` stays as it is",
     };
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     found.add(field, document::for_kubernetes(&identity, spec));
     Some(found)
 }

@@ -11,6 +11,6 @@ pub(crate) mod reply;
 
 pub(crate) use envelope::{Envelope, Overview, Sni, etag, insight_of};
 pub(crate) use error::{Error, ErrorBody, MAX_VIOLATIONS};
-pub(crate) use parameters::Parameter;
-pub(crate) use query::{Filter, Query};
-pub(crate) use reply::{Answer, EVENT_STREAM, LINES, RawAnswer, accepts, forward, json, ok, reply};
+pub(crate) use parameters::QueryParameter;
+pub(crate) use query::{Filter, QueryString};
+pub(crate) use reply::{EVENT_STREAM, HandlerResult, LINES, RawHandlerResult, accepts, forward, json, ok, reply};

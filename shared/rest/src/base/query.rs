@@ -3,7 +3,7 @@
 
 use http::Uri;
 use ursa_model::{
-    Kind, Labels, Resource, Violations,
+    FieldViolations, Kind, Labels, Resource,
     kind::dataplane::{Dataplane, GatewayType},
     labels,
 };
@@ -21,9 +21,9 @@ const MAX_PARAMETERS: usize = 64;
 
 /// The decoded query parameters, in the order of the URL.
 #[derive(Clone, Debug, Default)]
-pub struct Query(Vec<(String, String)>);
+pub struct QueryString(Vec<(String, String)>);
 
-impl Query {
+impl QueryString {
     pub(crate) fn parse(uri: &Uri) -> Result<Self, Error> {
         let all: Vec<(String, String)> = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
             .take(MAX_PARAMETERS + 1)
@@ -142,8 +142,8 @@ enum Gateway {
 
 impl Filter {
     /// Parses a list's filter from the query. `route` is the route's pattern, which becomes the prefix of the field names in violations.
-    pub(crate) fn parse(kind: Kind, query: &Query, route: &str) -> Result<Self, Error> {
-        let mut found = Violations::default();
+    pub(crate) fn parse(kind: Kind, query: &QueryString, route: &str) -> Result<Self, Error> {
+        let mut found = FieldViolations::default();
         let mut filter = Self {
             name: query.first("name").to_owned(),
             zone: query.first("zone").to_owned(),
@@ -170,7 +170,7 @@ impl Filter {
     }
 
     /// A filter by name only, for lists of items that are not resources.
-    pub(crate) fn by_name(query: &Query) -> Self {
+    pub(crate) fn by_name(query: &QueryString) -> Self {
         Self {
             name: query.first("name").to_owned(),
             ..Self::default()
@@ -198,7 +198,7 @@ fn zone_of(resource: &Resource) -> Option<&str> {
 }
 
 impl DataplaneFilter {
-    fn parse(query: &Query, route: &str) -> Result<Self, Error> {
+    fn parse(query: &QueryString, route: &str) -> Result<Self, Error> {
         let mode = query.first("gateway").to_lowercase();
         let gateway = match mode.as_str() {
             "" => Gateway::Any,
@@ -247,7 +247,7 @@ pub(crate) enum Format {
 }
 
 /// Parses the query parameter `format` of a request for a single resource.
-pub(crate) fn format(query: &Query) -> Result<Format, Error> {
+pub(crate) fn format(query: &QueryString) -> Result<Format, Error> {
     const TITLE: &str = "Could not retrieve a resource";
     match query.first("format") {
         "" | "universal" => Ok(Format::Universal),
@@ -260,8 +260,8 @@ pub(crate) fn format(query: &Query) -> Result<Format, Error> {
 mod tests {
     use super::*;
 
-    fn query(text: &str) -> Query {
-        Query::parse(&format!("/x?{text}").parse().unwrap()).unwrap()
+    fn query(text: &str) -> QueryString {
+        QueryString::parse(&format!("/x?{text}").parse().unwrap()).unwrap()
     }
 
     #[test]
@@ -305,6 +305,6 @@ mod tests {
         }
         assert!(Filter::parse(Kind::Mesh, &query("gateway=maybe"), route).is_ok());
         let many = (0..65).map(|i| format!("a{i}=1&")).collect::<String>();
-        assert!(Query::parse(&format!("/x?{many}").parse().unwrap()).is_err());
+        assert!(QueryString::parse(&format!("/x?{many}").parse().unwrap()).is_err());
     }
 }

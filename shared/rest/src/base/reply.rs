@@ -13,33 +13,33 @@ pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 pub(crate) const LINES: &str = "application/x-ndjson";
 
 /// The result of a handler. The OpenAPI document takes the schema of the response from `T`.
-pub type Answer<T> = Result<Reply<T>, Error>;
+pub type HandlerResult<T> = Result<JsonReply<T>, Error>;
 
 /// The result of a handler whose response has no single type. Its route declares `media` or `response`.
-pub type RawAnswer = Result<Response, Error>;
+pub type RawHandlerResult = Result<Response, Error>;
 
 /// A response whose JSON body is a `T`. If `T` borrows, write `'static` in the handler's signature: the body is serialized already.
-pub struct Reply<T>(pub(crate) Response, PhantomData<fn(T)>);
+pub struct JsonReply<T>(pub(crate) Response, PhantomData<fn(T)>);
 
-impl<T> IntoResponse for Reply<T> {
+impl<T> IntoResponse for JsonReply<T> {
     fn into_response(self) -> Response {
         self.0
     }
 }
 
 /// Responds with status 200.
-pub fn ok<T: Serialize>(body: &T) -> Answer<T> {
+pub fn ok<T: Serialize>(body: &T) -> HandlerResult<T> {
     reply(StatusCode::OK, body)
 }
 
 /// Responds with a status that the route declares.
-pub fn reply<T: Serialize>(status: StatusCode, body: &T) -> Answer<T> {
+pub fn reply<T: Serialize>(status: StatusCode, body: &T) -> HandlerResult<T> {
     forward(json(status, body))
 }
 
 /// Passes on a response that was built elsewhere. The compiler cannot check that its body is a `T`.
-pub(crate) fn forward<T>(response: Response) -> Answer<T> {
-    Ok(Reply(response, PhantomData))
+pub(crate) fn forward<T>(response: Response) -> HandlerResult<T> {
+    Ok(JsonReply(response, PhantomData))
 }
 
 /// Builds a JSON response.

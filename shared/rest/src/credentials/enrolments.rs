@@ -11,24 +11,24 @@ use http::{StatusCode, Uri, header};
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use ursa_api::writes::{Credential, EnrolmentToken};
+use ursa_api::writes::{EnrolmentToken, MachineCredential};
 use ursa_backend::keys;
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
+    FieldViolations, Kind, Labels, Resource, ResourceKey, Timestamp,
     kind::{
-        access_role::{Access, Action},
-        enrolment::{Enrolment, MAX_MACHINES, Purpose, Used},
+        access_role::{AccessVerb, RequestedAction},
+        enrolment::{Enrolment, EnrolmentPurpose, EnrolmentUse, MAX_MACHINES},
         zone_insight::ZoneInsight,
     },
     name,
 };
-use ursa_pki::token::{DataplaneClaims, Family, ZoneClaims};
-use ursa_state::{Expect, Op, Put};
+use ursa_pki::token::{DataplaneClaims, TokenSecretFamily, ZoneClaims};
+use ursa_state::{PutOp, WriteOp, WritePrecondition};
 use uuid::Uuid;
 
 use super::tokens::{MACHINE_LIFE, Subject, life, refuse, sign};
-use crate::base::{Answer, Error, ok, reply};
-use crate::routing::{Call, Input, Route};
+use crate::base::{Error, HandlerResult, ok, reply};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 use crate::writing::{Write, WriteId, commit_with, rejected};
 use crate::{EnrolmentEndpoint, routes};
 
@@ -48,7 +48,7 @@ const MAX_REMOVED: usize = 100;
 const MAX_ADDRESSES: usize = 16;
 const MAX_INSTALLATION: usize = 64;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Access", lenient: true]
         /// Create an enrolment token for one machine, or for several of a workload
         POST "/enrolments" => post, AnyRole(ACCESS), condition: "The role must allow issuing the machine's token.", status: [201],
@@ -66,9 +66,9 @@ fn digest(secret: &str) -> String {
     hex(&Sha256::digest(secret))
 }
 
-fn put(key: ResourceKey, labels: Labels, enrolment: &Enrolment, expect: Expect) -> Result<Op, Error> {
+fn put(key: ResourceKey, labels: Labels, enrolment: &Enrolment, expect: WritePrecondition) -> Result<WriteOp, Error> {
     let spec = serde_json::to_value(enrolment).map_err(|_| Error::internal(CREATE))?;
-    Ok(Op::Put(Put {
+    Ok(WriteOp::Put(PutOp {
         key,
         labels,
         spec,
@@ -78,7 +78,7 @@ fn put(key: ResourceKey, labels: Labels, enrolment: &Enrolment, expect: Expect) 
     }))
 }
 
-fn entrance(call: &Call) -> Result<&EnrolmentEndpoint, Error> {
+fn entrance(call: &RequestContext) -> Result<&EnrolmentEndpoint, Error> {
     let entrance = call.api().entrance.as_ref();
     entrance.ok_or_else(|| Error::bad_request("machines cannot enrol at this address"))
 }
@@ -101,13 +101,13 @@ struct EnrolmentRequest {
 
 impl EnrolmentRequest {
     /// Validates the request, and returns the enrolment to store. Fails if the caller lacks permission to create it.
-    fn enrolment(self, call: &Call, secret: &str, now: Timestamp) -> Result<Enrolment, Error> {
+    fn enrolment(self, call: &RequestContext, secret: &str, now: Timestamp) -> Result<Enrolment, Error> {
         let Self { kind, name, mesh, .. } = self;
         let machines = self.machines.filter(|machines| *machines != 1);
         let purpose = if call.api().site.is_global() {
-            Purpose::Zone
+            EnrolmentPurpose::Zone
         } else {
-            Purpose::Workload
+            EnrolmentPurpose::Workload
         };
         let claims = DataplaneClaims {
             mesh: if mesh.is_empty() { "default".to_owned() } else { mesh.clone() },
@@ -115,12 +115,12 @@ impl EnrolmentRequest {
             ..DataplaneClaims::default()
         };
         match purpose {
-            Purpose::Zone => call.require(&[Action::Other(Access::GenerateZoneToken)], ACCESS)?,
-            Purpose::Workload => call.require_token(&claims, ACCESS)?,
+            EnrolmentPurpose::Zone => call.require(&[RequestedAction::Other(AccessVerb::GenerateZoneToken)], ACCESS)?,
+            EnrolmentPurpose::Workload => call.require_token(&claims, ACCESS)?,
         }
-        let mut found = Violations::default();
+        let mut found = FieldViolations::default();
         match (kind.as_str(), purpose) {
-            ("" | "zone", Purpose::Zone) | ("" | "workload", Purpose::Workload) => {}
+            ("" | "zone", EnrolmentPurpose::Zone) | ("" | "workload", EnrolmentPurpose::Workload) => {}
             ("workload", _) => found.add("kind", "must be zone here: workloads are let in by the control plane of their zone"),
             ("zone", _) => found.add("kind", "must be workload here: zones are let in by the global control plane"),
             _ => found.add("kind", "must be zone or workload"),
@@ -134,7 +134,9 @@ impl EnrolmentRequest {
         let life = life(&self.valid_for, Some(HOUR), &mut found);
         match machines {
             None if life > LONGEST => found.add("validFor", "must be at most 720h"),
-            Some(_) if purpose == Purpose::Zone => found.add("machines", "is only for workloads: a zone's further machines join as nodes"),
+            Some(_) if purpose == EnrolmentPurpose::Zone => {
+                found.add("machines", "is only for workloads: a zone's further machines join as nodes")
+            }
             Some(count) if !(1..=MAX_MACHINES).contains(&count) => {
                 found.add("machines", format!("must be in the range [1, {MAX_MACHINES}]"))
             }
@@ -158,15 +160,15 @@ impl EnrolmentRequest {
 }
 
 /// The workload's mesh, or `None` for a zone. Adds a violation if the mesh does not exist.
-fn mesh_of(call: &Call, purpose: Purpose, given: &str, found: &mut Violations) -> Option<String> {
+fn mesh_of(call: &RequestContext, purpose: EnrolmentPurpose, given: &str, found: &mut FieldViolations) -> Option<String> {
     let mesh = match (purpose, given) {
-        (Purpose::Zone, "") => return None,
-        (Purpose::Zone, _) => {
+        (EnrolmentPurpose::Zone, "") => return None,
+        (EnrolmentPurpose::Zone, _) => {
             found.add("mesh", "must be left out: a zone belongs to all meshes");
             return None;
         }
-        (Purpose::Workload, "") => "default",
-        (Purpose::Workload, mesh) => mesh,
+        (EnrolmentPurpose::Workload, "") => "default",
+        (EnrolmentPurpose::Workload, mesh) => mesh,
     };
     if ResourceKey::mesh_itself(mesh).ok().and_then(|key| call.catalog.get(&key)).is_none() {
         found.add("mesh", format!("{mesh:?} does not exist"));
@@ -175,7 +177,7 @@ fn mesh_of(call: &Call, purpose: Purpose, given: &str, found: &mut Violations) -
 }
 
 /// Validates the URLs at which the machine will reach this control plane. If none are given, it uses the host of this request.
-fn addresses_of(call: &Call, mut addresses: Vec<String>, found: &mut Violations) -> Vec<String> {
+fn addresses_of(call: &RequestContext, mut addresses: Vec<String>, found: &mut FieldViolations) -> Vec<String> {
     if addresses.is_empty() {
         let host = call.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.or_else(|| call.uri.authority().map(|authority| authority.as_str()));
@@ -193,7 +195,7 @@ fn addresses_of(call: &Call, mut addresses: Vec<String>, found: &mut Violations)
 }
 
 /// Removes enrolments that expired more than [`KEPT`] before `now`.
-fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
+fn remove_old(call: &RequestContext, now: Timestamp) -> Vec<WriteOp> {
     let is_over = |resource: &&Arc<Resource>| {
         let stored = resource.spec::<Enrolment>();
         stored.is_ok_and(|stored| stored.has_ended(Timestamp(now.0.saturating_sub(KEPT))))
@@ -206,14 +208,14 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
         .filter(|resource| resource.owner.is_none() && resource.label(ursa_backend::fleet::MACHINE).is_none())
         .filter(is_over)
         .take(MAX_REMOVED)
-        .map(|resource| Op::Delete {
+        .map(|resource| WriteOp::Delete {
             key: resource.key.clone(),
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         });
     old.collect()
 }
 
-async fn post(call: Call, body: Input<EnrolmentRequest>) -> Answer<EnrolmentToken> {
+async fn post(call: RequestContext, body: TypedBody<EnrolmentRequest>) -> HandlerResult<EnrolmentToken> {
     let entrance = entrance(&call)?;
     let request = body.fields(&call).await?;
     // Two random UUIDs give a secret with 244 random bits.
@@ -228,7 +230,7 @@ async fn post(call: Call, body: Input<EnrolmentRequest>) -> Answer<EnrolmentToke
     });
     let token = format!("ursa1.{}", URL_SAFE_NO_PAD.encode(token.to_string()));
     let key = ResourceKey::new(Kind::Enrolment, "", &id).map_err(|_| Error::internal(CREATE))?;
-    let mut ops = vec![put(key.clone(), Labels::new(), &enrolment, Expect::Absent)?];
+    let mut ops = vec![put(key.clone(), Labels::new(), &enrolment, WritePrecondition::Absent)?];
     ops.extend(remove_old(&call, now));
     let write = Write::new(key.to_string(), ops, Vec::new(), WriteId::of(&call, secret.as_bytes())?, None);
     let answer = EnrolmentToken { id, expires, token };
@@ -259,16 +261,16 @@ fn token_id(enrolment: &str) -> String {
 }
 
 /// Refuses an enrolment whose token is revoked, or that a restore may have brought back. A zone takes its enrolments from its recovery kit.
-fn require_not_revoked(call: &Call, stored: &Resource, enrolment: &Enrolment) -> Result<(), Error> {
+fn require_not_revoked(call: &RequestContext, stored: &Resource, enrolment: &Enrolment) -> Result<(), Error> {
     let mesh = enrolment.mesh.as_deref().unwrap_or_default();
     let family = match enrolment.purpose {
-        Purpose::Zone if call.catalog.durable.is_from_backup(stored) => {
+        EnrolmentPurpose::Zone if call.catalog.durable.is_from_backup(stored) => {
             return Err(Error::not_enrolled(
                 "the token was made before the control plane was restored; have a new one made",
             ));
         }
-        Purpose::Zone => Family::zone(),
-        Purpose::Workload => Family::dataplane(mesh),
+        EnrolmentPurpose::Zone => TokenSecretFamily::zone(),
+        EnrolmentPurpose::Workload => TokenSecretFamily::dataplane(mesh),
     };
     match keys::known(&call.catalog, &family, mesh).revoked.contains(&token_id(stored.name())) {
         true => Err(Error::not_enrolled("the token was revoked; have a new one made")),
@@ -276,7 +278,7 @@ fn require_not_revoked(call: &Call, stored: &Resource, enrolment: &Enrolment) ->
     }
 }
 
-async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
+async fn redeem(call: RequestContext, body: TypedBody<RedeemRequest>) -> HandlerResult<MachineCredential> {
     entrance(&call)?;
     let RedeemRequest { secret, installation } = body.fields(&call).await?;
     if installation.is_empty()
@@ -315,12 +317,12 @@ async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
         .ok()
         .and_then(|key| call.catalog.get(&key));
     let is_online = is_online.is_some_and(|insight| insight.spec::<ZoneInsight>().is_ok_and(|insight| insight.is_online()));
-    if enrolment.purpose == Purpose::Zone && is_online && !enrolment.replace && enrolment.used.is_none() {
+    if enrolment.purpose == EnrolmentPurpose::Zone && is_online && !enrolment.replace && enrolment.used.is_none() {
         return Err(Error::not_enrolled(format!(
             "a zone {name} is online already; to put this machine in its place, have a token made with \"replace\": true"
         )));
     }
-    let used = Used {
+    let used = EnrolmentUse {
         installation: installation.clone(),
         at: Timestamp::now().rfc3339(),
         from: call.caller.peer.map(|peer| peer.ip().to_string()).unwrap_or_default(),
@@ -337,7 +339,12 @@ async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
         ..enrolment
     };
     // If two machines redeem the token concurrently, the version precondition lets only one of them succeed.
-    let op = put(stored.key.clone(), stored.labels.clone(), &used, Expect::Version(stored.version))?;
+    let op = put(
+        stored.key.clone(),
+        stored.labels.clone(),
+        &used,
+        WritePrecondition::Version(stored.version),
+    )?;
     let id = WriteId::of(&call, installation.as_bytes())?;
     let write = Write::new(stored.key.to_string(), vec![op], Vec::new(), id, None);
     commit_with(&call, write, |applied, _, _| match &applied.rejected {
@@ -351,19 +358,19 @@ async fn redeem(call: Call, body: Input<RedeemRequest>) -> Answer<Credential> {
 
 /// Signs the credential of an enrolled machine, and returns the response body that contains it. `machine` is the machine's name if it
 /// joined with a token that several machines share.
-async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>) -> Result<Credential, Error> {
+async fn credential(call: &RequestContext, enrolment: &Enrolment, machine: Option<String>) -> Result<MachineCredential, Error> {
     let (entrance, name) = (entrance(call)?, &enrolment.name);
     let mesh = enrolment.mesh.clone().unwrap_or_default();
     let id = Some(token_id(call.param("name")));
     let issued = match enrolment.purpose {
-        Purpose::Zone => {
+        EnrolmentPurpose::Zone => {
             let claims = ZoneClaims {
                 zone: name.clone(),
                 scope: vec!["cp".to_owned()],
             };
             sign(
                 call,
-                Family::zone(),
+                TokenSecretFamily::zone(),
                 String::new(),
                 claims,
                 MACHINE_LIFE,
@@ -371,7 +378,7 @@ async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>)
             )
             .await?
         }
-        Purpose::Workload => {
+        EnrolmentPurpose::Workload => {
             let claims = DataplaneClaims {
                 mesh: mesh.clone(),
                 workload: name.clone(),
@@ -382,14 +389,26 @@ async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>)
                 name: format!("{mesh}/{name}"),
                 id,
             };
-            sign(call, Family::dataplane(&mesh), mesh.clone(), claims, MACHINE_LIFE, subject).await?
+            sign(
+                call,
+                TokenSecretFamily::dataplane(&mesh),
+                mesh.clone(),
+                claims,
+                MACHINE_LIFE,
+                subject,
+            )
+            .await?
         }
     };
-    let scheme = if enrolment.purpose == Purpose::Zone { "grpcs" } else { "https" };
+    let scheme = if enrolment.purpose == EnrolmentPurpose::Zone {
+        "grpcs"
+    } else {
+        "https"
+    };
     let hosts = enrolment.addresses.iter().filter_map(|address| host(address));
     let addresses: Vec<String> = hosts.map(|host| format!("{scheme}://{host}:{}", entrance.port)).collect();
     let valid_until = Timestamp(u64::try_from(issued.expires_at.unix_timestamp()).unwrap_or_default() * 1000).rfc3339();
-    Ok(Credential {
+    Ok(MachineCredential {
         kind: enrolment.purpose,
         name: name.clone(),
         mesh: enrolment.mesh.clone(),

@@ -5,7 +5,7 @@ mod revocation;
 mod tokens;
 mod zone_keys;
 
-pub(crate) fn routes() -> Vec<crate::Route> {
+pub(crate) fn routes() -> Vec<crate::ApiRoute> {
     let all = [enrolments::routes(), tokens::routes(), records::routes(), revocation::routes()];
     all.into_iter().flatten().collect()
 }

@@ -9,14 +9,14 @@ use ursa_api::tokens::{TokenInfo, TokenKind, TokenList, TokenState, ZoneTokens};
 use ursa_backend::{bootstrap, keys};
 use ursa_diagnosis::check::tokens::{describe, of_users};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
-use ursa_pki::token::Family;
+use ursa_pki::token::TokenSecretFamily;
 use ursa_questions::question;
-use ursa_state::{Catalog, Changeset, Op, RequestId, View, records::StoredRecord};
+use ursa_state::{Changeset, RequestId, ResourceCatalog, StoreView, WriteOp, records::StoredRecord};
 use uuid::Uuid;
 
-use crate::base::{Answer, Error, ok};
+use crate::base::{Error, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 use crate::writing::propose_error;
 
 /// Maximum number of records for each kind of token. A further token replaces the record that expires first.
@@ -24,7 +24,7 @@ const MAX_RECORDS: usize = 10_000;
 /// Maximum number of records that the issuing of one token deletes.
 const MAX_PRUNED: usize = 100;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Access"]
         /// The tokens that this control plane has issued, and those that zones and proxies use
         GET "/tokens" => get, Admin("the list of tokens");
@@ -32,16 +32,16 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Returns the secrets that sign and revoke this kind of token.
-pub(super) fn family(kind: TokenKind, mesh: &str) -> Family {
+pub(super) fn family(kind: TokenKind, mesh: &str) -> TokenSecretFamily {
     match kind {
-        TokenKind::User => Family::user(),
-        TokenKind::Zone => Family::zone(),
-        TokenKind::Dataplane => Family::dataplane(mesh),
+        TokenKind::User => TokenSecretFamily::user(),
+        TokenKind::Zone => TokenSecretFamily::zone(),
+        TokenKind::Dataplane => TokenSecretFamily::dataplane(mesh),
     }
 }
 
 /// Returns the records of one kind of token, in the order of their expiry.
-fn records(view: &View, kind: TokenKind) -> impl Iterator<Item = &Resource> {
+fn records(view: &StoreView, kind: TokenKind) -> impl Iterator<Item = &Resource> {
     let prefix = TokenInfo::KIND.named(&format!("{kind}-"));
     view.list(Kind::Config)
         .map(AsRef::as_ref)
@@ -49,7 +49,7 @@ fn records(view: &View, kind: TokenKind) -> impl Iterator<Item = &Resource> {
 }
 
 /// Returns the operations that record a token, and that delete the records of expired tokens.
-pub(super) fn ops(call: &Call, token: &str) -> Vec<Op> {
+pub(super) fn ops(call: &RequestContext, token: &str) -> Vec<WriteOp> {
     let Some(mut info) = describe(token) else { return Vec::new() };
     info.issued_by.clone_from(&call.caller.user.name);
     let name = |expiry: i64| TokenInfo::KIND.named(&format!("{}-{expiry:012}-", info.kind));
@@ -58,14 +58,17 @@ pub(super) fn ops(call: &Call, token: &str) -> Vec<Op> {
     let old = records(view, info.kind)
         .enumerate()
         .take_while(|(index, record)| *index < excess || record.name() < now.as_str());
-    let mut ops: Vec<Op> = old.take(MAX_PRUNED).map(|(_, record)| Op::delete(record.key.clone())).collect();
+    let mut ops: Vec<WriteOp> = old
+        .take(MAX_PRUNED)
+        .map(|(_, record)| WriteOp::delete(record.key.clone()))
+        .collect();
     let name = format!("{}{}", name(info.expires_at), Uuid::new_v4().simple());
-    ops.extend(info.save(call.api().site.labels(), &name, view).map(Op::Put));
+    ops.extend(info.save(call.api().site.labels(), &name, view).map(WriteOp::Put));
     ops
 }
 
 /// Records a token before its holder gets it, so that no token is missing from the list.
-pub(super) async fn record(call: &Call, token: &str) -> Result<(), Error> {
+pub(super) async fn record(call: &RequestContext, token: &str) -> Result<(), Error> {
     let id = RequestId(Uuid::new_v4().as_u128());
     let mut set = Changeset::each(id, Timestamp::now(), ops(call, token));
     set.actor.clone_from(&call.caller.user.name);
@@ -79,7 +82,7 @@ pub(super) async fn record(call: &Call, token: &str) -> Result<(), Error> {
 
 /// Returns the recorded tokens of one kind. Those of users include the stored token of the first administrator. The check
 /// `records` reports the unreadable records, and a revocation warns of them.
-fn issued(view: &View, kind: TokenKind) -> impl Iterator<Item = TokenInfo> {
+fn issued(view: &StoreView, kind: TokenKind) -> impl Iterator<Item = TokenInfo> {
     let administrator = bootstrap::admin_token_in(view).filter(|_| kind == TokenKind::User);
     records(view, kind)
         .filter_map(|record| TokenInfo::parse(record).ok())
@@ -87,7 +90,7 @@ fn issued(view: &View, kind: TokenKind) -> impl Iterator<Item = TokenInfo> {
 }
 
 /// Sets the state of each token from the stored keys and revocation lists.
-fn judge(catalog: &Catalog, tokens: &mut [TokenInfo]) {
+fn judge(catalog: &ResourceCatalog, tokens: &mut [TokenInfo]) {
     let (mut known, now) = (BTreeMap::new(), OffsetDateTime::now_utc().unix_timestamp());
     for token in tokens {
         let read = || keys::known(catalog, &family(token.kind, &token.mesh), &token.mesh);
@@ -104,14 +107,14 @@ fn judge(catalog: &Catalog, tokens: &mut [TokenInfo]) {
 }
 
 /// Returns the tokens of users whose expiry `ursactl check` and the metrics warn of.
-pub fn watched_user_tokens(catalog: &Catalog) -> Vec<TokenInfo> {
+pub fn watched_user_tokens(catalog: &ResourceCatalog) -> Vec<TokenInfo> {
     let mut tokens: Vec<TokenInfo> = issued(&catalog.durable, TokenKind::User).collect();
     judge(catalog, &mut tokens);
     of_users(tokens)
 }
 
 /// Returns the zones that have a valid token but no Zone resource: they have not connected yet, or were deleted.
-pub fn absent_zones(catalog: &Catalog) -> BTreeSet<String> {
+pub fn absent_zones(catalog: &ResourceCatalog) -> BTreeSet<String> {
     let is_absent = |token: &TokenInfo| ResourceKey::new(Kind::Zone, "", &token.holder).is_ok_and(|key| catalog.get(&key).is_none());
     let mut tokens = Vec::from_iter(issued(&catalog.durable, TokenKind::Zone).filter(is_absent));
     judge(catalog, &mut tokens);
@@ -123,10 +126,10 @@ pub fn absent_zones(catalog: &Catalog) -> BTreeSet<String> {
 }
 
 /// Returns the issued tokens, and those in use. A global control plane asks its zones.
-pub(super) async fn list(call: &Call) -> TokenList {
+pub(super) async fn list(call: &RequestContext) -> TokenList {
     let (in_use, missing) = match (&call.api().plane, call.api().site.is_global()) {
         (_, true) => {
-            let survey = call.survey::<ZoneTokens>(question::Tokens {}).await;
+            let survey = call.survey::<ZoneTokens>(question::TokensQuery {}).await;
             (survey.zones.into_iter().flat_map(|zone| zone.0).collect(), survey.missing)
         }
         (Some(state), false) => (state().await.tokens_in_use, Vec::new()),
@@ -151,7 +154,7 @@ pub(super) async fn list(call: &Call) -> TokenList {
     }
     let mut items: Vec<TokenInfo> = all.into_values().collect();
     judge(&call.catalog, &mut items);
-    let known = [Family::user(), Family::zone()].map(|family| keys::known(&call.catalog, &family, "").keys);
+    let known = [TokenSecretFamily::user(), TokenSecretFamily::zone()].map(|family| keys::known(&call.catalog, &family, "").keys);
     let public_keys = known.iter().flat_map(|keys| keys.values()).map(|key| key.to_pem()).collect();
     TokenList {
         items,
@@ -160,6 +163,6 @@ pub(super) async fn list(call: &Call) -> TokenList {
     }
 }
 
-async fn get(call: Call) -> Answer<TokenList> {
+async fn get(call: RequestContext) -> HandlerResult<TokenList> {
     ok(&list(&call).await)
 }

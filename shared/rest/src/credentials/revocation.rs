@@ -7,24 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, time::Duration};
 
 use time::OffsetDateTime;
-use ursa_api::tokens::{KeyRotation, Revocation, RotationStep, TokenChange, TokenInfo, TokenKind, TokenState};
+use ursa_api::tokens::{KeyRotation, KeyRotationStep, RevocationRequest, TokenChange, TokenInfo, TokenKind, TokenState};
 use ursa_backend::{bootstrap, defaults, keys, revocations};
 use ursa_diagnosis::{
     check::tokens::describe,
     listed,
     why::{self, MeshState},
 };
-use ursa_model::{Kind, Origin, ResourceKey, Timestamp, labels::K8S_NAMESPACE};
-use ursa_pki::token::{self, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey, stored::Purpose};
-use ursa_runtime::error::Chain;
-use ursa_state::{Applied, Catalog, Op, records::StoredRecord};
+use ursa_model::{Kind, ResourceKey, ResourceOrigin, Timestamp, labels::K8S_NAMESPACE};
+use ursa_pki::token::{self, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey, stored::SecretPurpose};
+use ursa_runtime::error::ErrorChain;
+use ursa_state::{ApplyOutcome, ResourceCatalog, WriteOp, records::StoredRecord};
 use uuid::Uuid;
 
 use super::records::{self, family};
 use super::zone_keys;
 use crate::access::auth::bearer;
-use crate::base::{Answer, Error, ok};
-use crate::routing::{Call, Input, Route};
+use crate::base::{Error, HandlerResult, ok};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 use crate::writing::{Write, WriteId, commit_with};
 use crate::{
     reading::{lost, wait},
@@ -33,7 +33,7 @@ use crate::{
 
 const INVALID: &str = "Invalid request";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Access", query: [WAIT]]
         /// Revoke a token, and disconnect the zone or the proxies that use it
         POST "/tokens/revoke" => revoke, Admin("the revocation of tokens"), example: r#"{"id": "0e7a1c52-9d3b-4f0e-8a11-3c5d7e9f1b24", "kind": "user"}"#;
@@ -48,7 +48,7 @@ fn failed(why: impl fmt::Display) -> Error {
 }
 
 /// Checks that this control plane may change this kind of token, and that only a proxy's token has a mesh.
-fn check_scope(call: &Call, kind: TokenKind, mesh: &str) -> Result<(), Error> {
+fn check_scope(call: &RequestContext, kind: TokenKind, mesh: &str) -> Result<(), Error> {
     let exists = ResourceKey::mesh_itself(mesh).is_ok_and(|key| call.catalog.get(&key).is_some());
     match kind {
         _ if call.api().read_only => Err(Error::read_only("this control plane takes no writes by its API")),
@@ -65,11 +65,11 @@ fn secret_key(mesh: &str, name: &str) -> Result<ResourceKey, Error> {
     ResourceKey::new(if mesh.is_empty() { Kind::GlobalSecret } else { Kind::Secret }, mesh, name).map_err(Error::bad_request)
 }
 
-fn administrator(call: &Call) -> Option<TokenInfo> {
+fn administrator(call: &RequestContext) -> Option<TokenInfo> {
     describe(&bootstrap::admin_token_in(&call.catalog.durable)?)
 }
 
-async fn newest_user_key(call: &Call) -> Result<(String, SigningKey), Error> {
+async fn newest_user_key(call: &RequestContext) -> Result<(String, SigningKey), Error> {
     let secrets = keys::of_family(&call.catalog, &family(TokenKind::User, ""), "");
     let read = tokio::task::spawn_blocking(move || family(TokenKind::User, "").signing_key(keys::named(&secrets)));
     read.await
@@ -78,26 +78,32 @@ async fn newest_user_key(call: &Call) -> Result<(String, SigningKey), Error> {
 }
 
 /// Returns the operation that replaces the administrator's token, and says so in `change`.
-async fn new_administrator(call: &Call, (key_id, key): (String, SigningKey), change: &mut TokenChange) -> Result<Op, Error> {
+async fn new_administrator(call: &RequestContext, (key_id, key): (String, SigningKey), change: &mut TokenChange) -> Result<WriteOp, Error> {
     change.done += " A new administrator's token is in the file admin-user-token, in the data folder of each node.";
     bootstrap::admin_token(&call.api().site, &call.catalog, key_id, key)
         .await
         .map_err(failed)
 }
 
-async fn commit(call: &Call, id: WriteId, subject: String, mut ops: Vec<Op>, mut change: TokenChange) -> Answer<TokenChange> {
+async fn commit(
+    call: &RequestContext,
+    id: WriteId,
+    subject: String,
+    mut ops: Vec<WriteOp>,
+    mut change: TokenChange,
+) -> HandlerResult<TokenChange> {
     if call.api().site.is_global() {
         let ledger = revocations::ledger_after(&call.catalog, &ops, 0).await;
         match ledger {
             Ok(op) => ops.push(op),
             Err(why) => change.warnings.push(format!(
                 "make a backup now: the zones keep no copy of this change, so a restore would undo it ({})",
-                Chain(&why)
+                ErrorChain(&why)
             )),
         }
     }
     let write = Write::new(subject, ops, change.warnings.clone(), id, wait::asked(call)?);
-    let answer = |applied: &Applied, _: Option<&Catalog>, warnings| match &applied.rejected {
+    let answer = |applied: &ApplyOutcome, _: Option<&ResourceCatalog>, warnings| match &applied.rejected {
         None => ok(&TokenChange {
             warnings,
             ..change.clone()
@@ -108,7 +114,7 @@ async fn commit(call: &Call, id: WriteId, subject: String, mut ops: Vec<Op>, mut
 }
 
 /// Returns the mesh of a proxy's token for which none is given.
-fn only_mesh(call: &Call) -> Result<String, Error> {
+fn only_mesh(call: &RequestContext) -> Result<String, Error> {
     match call.catalog.list(Kind::Mesh).as_slice() {
         [only] => Ok(only.name().to_owned()),
         _ => Err(Error::invalid_field(
@@ -139,7 +145,7 @@ fn descendants<'a>(all: &'a [TokenInfo], user: &'a TokenInfo) -> Vec<&'a TokenIn
 }
 
 /// Returns the operations that add tokens to their revocation lists.
-fn add_to_lists(call: &Call, tokens: &[&TokenInfo]) -> Result<Vec<Op>, Error> {
+fn add_to_lists(call: &RequestContext, tokens: &[&TokenInfo]) -> Result<Vec<WriteOp>, Error> {
     let (site, mut lists) = (&call.api().site, BTreeMap::new());
     for TokenInfo { id, kind, mesh, .. } in tokens {
         let prefix = if *kind == TokenKind::Dataplane && site.is_federated() {
@@ -165,7 +171,11 @@ fn add_to_lists(call: &Call, tokens: &[&TokenInfo]) -> Result<Vec<Op>, Error> {
 }
 
 /// Returns the token that a revocation means. `all` has the listed tokens.
-fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force, .. }: Revocation) -> Result<TokenInfo, Error> {
+fn find(
+    call: &RequestContext,
+    all: &[TokenInfo],
+    RevocationRequest { id, kind, mesh, force, .. }: RevocationRequest,
+) -> Result<TokenInfo, Error> {
     if id.is_empty() || id.len() > 256 || !id.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
         return Err(Error::invalid_field(
             INVALID,
@@ -201,7 +211,7 @@ fn find(call: &Call, all: &[TokenInfo], Revocation { id, kind, mesh, force, .. }
 }
 
 /// Returns the warning that proxies go on calling after their tokens have ended. `holders` has workloads, and proxies as `NAME` or `NAME in ZONE`.
-async fn remaining_calls(call: &Call, mesh: &str, holders: BTreeSet<String>) -> Result<String, Error> {
+async fn remaining_calls(call: &RequestContext, mesh: &str, holders: BTreeSet<String>) -> Result<String, Error> {
     let lost = lost::find(&*call.api().backend, &call.catalog, mesh).await.unwrap_or_default();
     let (catalog, mesh, here) = (
         call.catalog.clone(),
@@ -222,7 +232,7 @@ async fn remaining_calls(call: &Call, mesh: &str, holders: BTreeSet<String>) -> 
     warning.await.map_err(failed)
 }
 
-async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
+async fn revoke(call: RequestContext, body: TypedBody<RevocationRequest>) -> HandlerResult<TokenChange> {
     let (request, write) = body.write_request(&call, None, " with the field id").await?;
     let (force, with_issued) = (request.force, request.with_issued);
     let all = records::list(&call).await.items;
@@ -302,7 +312,7 @@ async fn revoke(call: Call, body: Input<Revocation>) -> Answer<TokenChange> {
 }
 
 /// Refuses to remove the old keys while zones or proxies may use their tokens.
-async fn require_unused(call: &Call, request: &KeyRotation, newest: &str) -> Result<(), Error> {
+async fn require_unused(call: &RequestContext, request: &KeyRotation, newest: &str) -> Result<(), Error> {
     if request.force || request.kind == TokenKind::User {
         return Ok(());
     }
@@ -325,7 +335,7 @@ async fn require_unused(call: &Call, request: &KeyRotation, newest: &str) -> Res
 }
 
 /// Issues a copy of the caller's token with the same expiry, unless `key_id` has signed it or it comes from OpenID Connect.
-fn new_callers_token(call: &Call, (key_id, key): &(String, SigningKey)) -> Result<Option<String>, Error> {
+fn new_callers_token(call: &RequestContext, (key_id, key): &(String, SigningKey)) -> Result<Option<String>, Error> {
     let (now, known) = (
         OffsetDateTime::now_utc(),
         keys::known(&call.catalog, &family(TokenKind::User, ""), ""),
@@ -339,10 +349,10 @@ fn new_callers_token(call: &Call, (key_id, key): &(String, SigningKey)) -> Resul
 }
 
 /// Returns the operation that marks the old keys of a rotation as leaked or as removed. An ordinary first step marks none.
-fn mark_keys(call: &Call, request: &KeyRotation, old: &[(u64, ResourceKey)]) -> Result<Option<Op>, Error> {
+fn mark_keys(call: &RequestContext, request: &KeyRotation, old: &[(u64, ResourceKey)]) -> Result<Option<WriteOp>, Error> {
     let mark = match (request.step, request.leaked) {
-        (RotationStep::Begin, false) => return Ok(None),
-        (RotationStep::Begin, true) if request.kind != TokenKind::User => KeyMark::Leaked,
+        (KeyRotationStep::Begin, false) => return Ok(None),
+        (KeyRotationStep::Begin, true) if request.kind != TokenKind::User => KeyMark::Leaked,
         (_, false) => KeyMark::Removed,
         (_, true) => {
             let why = "only begins a rotation for zones or proxies. End the tokens of users with --revoke-old";
@@ -362,7 +372,7 @@ fn mark_keys(call: &Call, request: &KeyRotation, old: &[(u64, ResourceKey)]) -> 
         .map_err(failed)
 }
 
-async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
+async fn rotate(call: RequestContext, body: TypedBody<KeyRotation>) -> HandlerResult<TokenChange> {
     let (request, write) = body.write_request(&call, None, " with the field kind").await?;
     let (KeyRotation { kind, mesh, step, .. }, site) = (&request, &call.api().site);
     check_scope(&call, *kind, mesh)?;
@@ -374,15 +384,15 @@ async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
     let secrets = keys::of_family(&call.catalog, &family, mesh);
     let numbered = secrets
         .iter()
-        .filter(|secret| site.is_global() || secret.origin() != Some(Origin::Global));
+        .filter(|secret| site.is_global() || secret.origin() != Some(ResourceOrigin::Global));
     let numbered = numbered.filter_map(|secret| match family.purpose(secret.name())? {
-        Purpose::Key { serial, .. } => Some((serial, secret.key.clone())),
+        SecretPurpose::Key { serial, .. } => Some((serial, secret.key.clone())),
         _ => None,
     });
     let mut old: Vec<(u64, ResourceKey)> = numbered.collect();
     old.sort();
     let (mut ops, mut change, mut signer) = (Vec::new(), TokenChange::default(), None);
-    let newest = if *step == RotationStep::Finish {
+    let newest = if *step == KeyRotationStep::Finish {
         let (newest, _) = old
             .pop()
             .filter(|_| !old.is_empty())
@@ -406,24 +416,24 @@ async fn rotate(call: Call, body: Input<KeyRotation>) -> Answer<TokenChange> {
     };
     ops.extend(mark_keys(&call, &request, &old)?);
     change.done = format!("Key {newest} signs new {kind} tokens.");
-    if *step == RotationStep::Begin {
+    if *step == KeyRotationStep::Begin {
         change.done += " The old tokens are still valid.";
     } else {
         change.done += " The old keys are removed, and their tokens are refused.";
-        ops.extend(old.into_iter().map(|(_, key)| Op::delete(key)));
+        ops.extend(old.into_iter().map(|(_, key)| WriteOp::delete(key)));
     }
-    if *kind == TokenKind::Dataplane && *step == RotationStep::RevokeOld {
+    if *kind == TokenKind::Dataplane && *step == KeyRotationStep::RevokeOld {
         change.warnings.push(remaining_calls(&call, mesh, BTreeSet::new()).await?);
     }
     zone_keys::complete(&call, &request, &mut ops, &mut change);
-    if *kind == TokenKind::User && *step != RotationStep::Begin {
+    if *kind == TokenKind::User && *step != KeyRotationStep::Begin {
         let signer = match signer {
             Some(made) => made,
             None => newest_user_key(&call).await?,
         };
         change.token = new_callers_token(&call, &signer)?;
         let recorded = change.token.iter().flat_map(|token| records::ops(&call, token));
-        ops.extend(recorded.filter(|op| matches!(op, Op::Put(_))));
+        ops.extend(recorded.filter(|op| matches!(op, WriteOp::Put(_))));
         if administrator(&call).is_some_and(|stored| stored.key_id != signer.0) {
             ops.push(new_administrator(&call, signer, &mut change).await?);
         }

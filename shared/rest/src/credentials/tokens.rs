@@ -14,18 +14,19 @@ use tracing::error;
 use ursa_api::tokens::NodeAddresses;
 use ursa_backend::{
     bootstrap, fleet, keys,
-    proxy_signing::{self, NamedKey},
+    proxy_signing::{self, NamedSigningKey},
 };
-use ursa_model::{Kind, ResourceKey, Violations, duration::GoDuration, kind::access_role::Access, name};
+use ursa_model::{FieldViolations, Kind, ResourceKey, duration::GoDuration, kind::access_role::AccessVerb, name};
 use ursa_pki::token::{
-    self, Claims, DataplaneClaims, Family, IssueError, Issued, UnverifiedClaims, UserClaims, Validated, ZoneClaims, stored::NoKey,
+    self, DataplaneClaims, IssueError, IssuedToken, TokenClaims, TokenSecretFamily, UnverifiedClaims, UserClaims, ValidatedToken,
+    ZoneClaims, stored::NoSigningKey,
 };
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 
-use crate::access::{User, audit};
-use crate::base::{Answer, Error, RawAnswer, ok};
+use crate::access::{ApiUser, audit};
+use crate::base::{Error, HandlerResult, RawHandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Input, Route};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 
 const INVALID: &str = "Invalid request";
 const ISSUE: &str = "Could not issue a token";
@@ -34,17 +35,17 @@ pub(super) const DEFAULT_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 36
 /// Lifetime of an enrolled machine's token. The machine renews it automatically.
 pub(super) const MACHINE_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let mut routes = routes! { [tag: "Access", lenient: true, media: ["text/plain"]]
         /// Issue a token for a proxy
         POST "/tokens/dataplane" => dataplane, AnyRole("generate dataplane token"),
             condition: "The role needs GENERATE_DATAPLANE_TOKEN for the mesh and the tags.",
             example: r#"{"mesh": "default", "name": "web-1", "workload": "web", "tags": {}, "validFor": "720h"}"#;
         /// Issue a token for a zone control plane
-        POST "/tokens/zone" => zone, Granted(Access::GenerateZoneToken, "generate zone token"),
+        POST "/tokens/zone" => zone, Granted(AccessVerb::GenerateZoneToken, "generate zone token"),
             example: r#"{"zone": "east", "scope": ["cp"], "validFor": "720h"}"#;
         /// Issue a token for a user of this API
-        POST "/tokens/user" => user, Granted(Access::GenerateUserToken, "generate user token"),
+        POST "/tokens/user" => user, Granted(AccessVerb::GenerateUserToken, "generate user token"),
             condition: "Only an administrator may issue the token of an administrator.",
             example: r#"{"name": "jane", "groups": ["shop"], "validFor": "24h"}"#;
         /// Exchange a valid zone or proxy token for a new one
@@ -71,7 +72,7 @@ struct DataplaneTokenRequest {
     valid_for: String,
 }
 
-async fn dataplane(call: Call, body: Input<DataplaneTokenRequest>) -> RawAnswer {
+async fn dataplane(call: RequestContext, body: TypedBody<DataplaneTokenRequest>) -> RawHandlerResult {
     let request = body.fields(&call).await?;
     let claims = DataplaneClaims {
         name: request.name,
@@ -82,7 +83,7 @@ async fn dataplane(call: Call, body: Input<DataplaneTokenRequest>) -> RawAnswer 
         machine: None,
     };
     call.require_token(&claims, "generate dataplane token")?;
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     if claims.mesh.is_empty() {
         found.add("mesh", "cannot be empty");
     } else if let Err(why) = name::check_stored_name(&claims.mesh) {
@@ -94,7 +95,7 @@ async fn dataplane(call: Call, body: Input<DataplaneTokenRequest>) -> RawAnswer 
     }
     let life = life(&request.valid_for, Some(DEFAULT_LIFE), &mut found);
     refuse(found)?;
-    let family = Family::dataplane(&claims.mesh);
+    let family = TokenSecretFamily::dataplane(&claims.mesh);
     let mesh = claims.mesh.clone();
     let subject = format!("{}/{}", claims.mesh, claims.name);
     issue(&call, family, mesh, claims, life, subject.into()).await
@@ -122,10 +123,10 @@ struct ZoneTokenRequest {
     valid_for: String,
 }
 
-async fn zone(call: Call, body: Input<ZoneTokenRequest>) -> RawAnswer {
+async fn zone(call: RequestContext, body: TypedBody<ZoneTokenRequest>) -> RawHandlerResult {
     let ZoneTokenRequest { zone, scope, valid_for } = body.fields(&call).await?;
     let claims = ZoneClaims { zone, scope };
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     if claims.zone.is_empty() {
         found.add("zone", "cannot be empty");
     } else if !name::is_dns1035_label(&claims.zone) {
@@ -137,7 +138,7 @@ async fn zone(call: Call, body: Input<ZoneTokenRequest>) -> RawAnswer {
     let life = life(&valid_for, Some(DEFAULT_LIFE), &mut found);
     refuse(found)?;
     let subject = claims.zone.clone().into();
-    issue(&call, Family::zone(), String::new(), claims, life, subject).await
+    issue(&call, TokenSecretFamily::zone(), String::new(), claims, life, subject).await
 }
 
 /// The claims and the lifetime of a user's token.
@@ -151,24 +152,24 @@ struct UserTokenRequest {
     valid_for: String,
 }
 
-async fn user(call: Call, body: Input<UserTokenRequest>) -> RawAnswer {
+async fn user(call: RequestContext, body: TypedBody<UserTokenRequest>) -> RawHandlerResult {
     let UserTokenRequest { name, groups, valid_for } = body.fields(&call).await?;
     let claims = UserClaims { name, groups };
-    let user = User {
+    let user = ApiUser {
         name: claims.name.clone(),
         groups: claims.groups.clone(),
     };
     if call.api().access.is_admin(&user) {
         call.require_admin("generate the token of an administrator")?;
     }
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     if claims.name.is_empty() {
         found.add("name", "cannot be empty");
     }
     let life = life(&valid_for, None, &mut found);
     refuse(found)?;
     let subject = claims.name.clone().into();
-    issue(&call, Family::user(), String::new(), claims, life, subject).await
+    issue(&call, TokenSecretFamily::user(), String::new(), claims, life, subject).await
 }
 
 /// A valid token of a zone or a proxy.
@@ -180,20 +181,20 @@ struct RenewalRequest {
 
 /// A zone or a proxy that has shown a valid token.
 enum Holder {
-    Zone(Validated<ZoneClaims>),
-    Proxy(Validated<DataplaneClaims>),
+    Zone(ValidatedToken<ZoneClaims>),
+    Proxy(ValidatedToken<DataplaneClaims>),
 }
 
 /// Checks the token in a request's body. Returns its holder and its lifetime.
-async fn holder(call: &Call, body: Input<RenewalRequest>) -> Result<(Holder, Duration), Error> {
+async fn holder(call: &RequestContext, body: TypedBody<RenewalRequest>) -> Result<(Holder, Duration), Error> {
     let shown = body.fields(call).await?.token;
     let (shown, now) = (shown.trim(), OffsetDateTime::now_utc());
     let claimed = UnverifiedClaims::of(shown).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
-    let holder = if claimed.kind == token::Kind::Zone {
-        let known = keys::known(&call.catalog, &Family::zone(), "");
+    let holder = if claimed.kind == token::TokenHolderKind::Zone {
+        let known = keys::known(&call.catalog, &TokenSecretFamily::zone(), "");
         token::validate(shown, &known.keys, &known.revoked, now).map(Holder::Zone)
     } else {
-        let known = keys::known(&call.catalog, &Family::dataplane(&claimed.mesh), &claimed.mesh);
+        let known = keys::known(&call.catalog, &TokenSecretFamily::dataplane(&claimed.mesh), &claimed.mesh);
         token::validate::<DataplaneClaims>(shown, &known.keys, &known.revoked, now).and_then(|valid| match &valid.claims.machine {
             Some(machine) if !fleet::holds_place(&call.catalog.durable, machine) => Err(token::Error::Revoked { jti: valid.jti }),
             _ => Ok(Holder::Proxy(valid)),
@@ -207,7 +208,7 @@ async fn holder(call: &Call, body: Input<RenewalRequest>) -> Result<(Holder, Dur
 }
 
 /// Refuses a renewal while a leaked key is accepted. Otherwise a forged token could be exchanged for one that outlives the key.
-fn require_no_leak(call: &Call, family: &Family, mesh: &str) -> Result<(), Error> {
+fn require_no_leak(call: &RequestContext, family: &TokenSecretFamily, mesh: &str) -> Result<(), Error> {
     match keys::known(&call.catalog, family, mesh).has_leaked_key() {
         true => Err(Error::conflict(format_args!(
             "a signing key has leaked, so no token is renewed until its rotation is finished: get a new token with `ursactl token {}`",
@@ -219,29 +220,37 @@ fn require_no_leak(call: &Call, family: &Family, mesh: &str) -> Result<(), Error
 
 /// `POST /tokens/renew`: exchanges a valid zone or proxy token for a new one with the same claims and lifetime. No other token is needed.
 /// The id stays too, so one revocation ends all renewals, also at a control plane that has never seen them.
-async fn renew(call: Call, body: Input<RenewalRequest>) -> RawAnswer {
+async fn renew(call: RequestContext, body: TypedBody<RenewalRequest>) -> RawHandlerResult {
     match holder(&call, body).await? {
-        (Holder::Zone(Validated { claims, jti, .. }), life) => {
-            require_no_leak(&call, &Family::zone(), "")?;
+        (Holder::Zone(ValidatedToken { claims, jti, .. }), life) => {
+            require_no_leak(&call, &TokenSecretFamily::zone(), "")?;
             let subject = Subject {
                 name: format!("{}, renewed", claims.zone),
                 id: Some(jti),
             };
-            issue(&call, Family::zone(), String::new(), claims, life, subject).await
+            issue(&call, TokenSecretFamily::zone(), String::new(), claims, life, subject).await
         }
-        (Holder::Proxy(Validated { claims, jti, .. }), life) => {
-            require_no_leak(&call, &Family::dataplane(&claims.mesh), &claims.mesh)?;
+        (Holder::Proxy(ValidatedToken { claims, jti, .. }), life) => {
+            require_no_leak(&call, &TokenSecretFamily::dataplane(&claims.mesh), &claims.mesh)?;
             let subject = Subject {
                 name: format!("{}/{}, renewed", claims.mesh, claims.name),
                 id: Some(jti),
             };
-            issue(&call, Family::dataplane(&claims.mesh), claims.mesh.clone(), claims, life, subject).await
+            issue(
+                &call,
+                TokenSecretFamily::dataplane(&claims.mesh),
+                claims.mesh.clone(),
+                claims,
+                life,
+                subject,
+            )
+            .await
         }
     }
 }
 
 /// `POST /tokens/nodes`: tells a zone or a proxy the nodes of this control plane. It works even if `GET /cluster` needs a user's token.
-async fn nodes(call: Call, body: Input<RenewalRequest>) -> Answer<NodeAddresses> {
+async fn nodes(call: RequestContext, body: TypedBody<RenewalRequest>) -> HandlerResult<NodeAddresses> {
     holder(&call, body).await?;
     let state = OptionFuture::from(call.api().plane.as_ref().map(|state| state())).await;
     let members = state
@@ -254,7 +263,7 @@ async fn nodes(call: Call, body: Input<RenewalRequest>) -> Answer<NodeAddresses>
     ok(&NodeAddresses { nodes: nodes.collect() })
 }
 
-pub(super) fn refuse(found: Violations) -> Result<(), Error> {
+pub(super) fn refuse(found: FieldViolations) -> Result<(), Error> {
     if found.is_empty() {
         Ok(())
     } else {
@@ -263,7 +272,7 @@ pub(super) fn refuse(found: Violations) -> Result<(), Error> {
 }
 
 /// Parses a token's lifetime. An empty text gives `default`; without a default the text is required.
-pub(super) fn life(text: &str, default: Option<Duration>, found: &mut Violations) -> Duration {
+pub(super) fn life(text: &str, default: Option<Duration>, found: &mut FieldViolations) -> Duration {
     if text.is_empty() {
         return default.unwrap_or_else(|| {
             found.add("validFor", "cannot be empty");
@@ -303,31 +312,31 @@ impl From<String> for Subject {
 
 /// Why signing failed.
 enum Failure {
-    Key(NoKey),
+    Key(NoSigningKey),
     Issue(IssueError),
 }
 
-async fn issue<C: Claims + Send + 'static>(
-    call: &Call,
-    family: Family,
+async fn issue<C: TokenClaims + Send + 'static>(
+    call: &RequestContext,
+    family: TokenSecretFamily,
     mesh: String,
     claims: C,
     life: Duration,
     subject: Subject,
-) -> RawAnswer {
+) -> RawHandlerResult {
     let token = sign(call, family, mesh, claims, life, subject).await?.token;
     Ok(([(http::header::CONTENT_TYPE, "text/plain")], token).into_response())
 }
 
 /// Issues a token, signed with the newest signing key for tokens of this `family`.
-pub(super) async fn sign<C: Claims + Send + 'static>(
-    call: &Call,
-    family: Family,
+pub(super) async fn sign<C: TokenClaims + Send + 'static>(
+    call: &RequestContext,
+    family: TokenSecretFamily,
     mesh: String,
     claims: C,
     life: Duration,
     subject: Subject,
-) -> Result<Issued, Error> {
+) -> Result<IssuedToken, Error> {
     let Subject { name: subject, id } = subject;
     let secrets = signing_keys(call, &family, &mesh).await?;
     let prefix = family.prefix().to_owned();
@@ -357,19 +366,19 @@ pub(super) async fn sign<C: Claims + Send + 'static>(
             Err(Error::invalid_field(INVALID, field, why.to_string()))
         }
         Ok(Err(Failure::Issue(why))) => {
-            error!(prefix, error = %Chain(&why), "cannot sign a token");
+            error!(prefix, error = %ErrorChain(&why), "cannot sign a token");
             Err(Error::internal(ISSUE))
         }
         Err(why) => {
-            error!(prefix, error = %Chain(&why), "the thread that signs a token failed");
+            error!(prefix, error = %ErrorChain(&why), "the thread that signs a token failed");
             Err(Error::internal(ISSUE))
         }
     }
 }
 
 /// Returns the keys with which this control plane may sign tokens of this `family`.
-async fn signing_keys(call: &Call, family: &Family, mesh: &str) -> Result<Vec<NamedKey>, Error> {
-    if family.kind() != token::Kind::Dataplane {
+async fn signing_keys(call: &RequestContext, family: &TokenSecretFamily, mesh: &str) -> Result<Vec<NamedSigningKey>, Error> {
+    if family.kind() != token::TokenHolderKind::Dataplane {
         let secrets = keys::of_family(&call.catalog, family, mesh);
         return Ok(secrets
             .iter()
@@ -382,25 +391,25 @@ async fn signing_keys(call: &Call, family: &Family, mesh: &str) -> Result<Vec<Na
         bootstrap::Error::Read(why) => Error::unavailable(&why),
         bootstrap::Error::Write(why) => crate::writing::propose_error(&why, ursa_state::RequestId(uuid::Uuid::new_v4().as_u128())),
         why => {
-            error!(mesh, error = %Chain(&why), "cannot create a key for proxy tokens");
+            error!(mesh, error = %ErrorChain(&why), "cannot create a key for proxy tokens");
             Error::internal(ISSUE)
         }
     })
 }
 
 /// Builds the error for a missing or invalid signing key. It tells the operator how to fix the stored secrets.
-fn no_key(call: &Call, tokens: token::Kind, why: &NoKey, mesh: &str) -> Error {
+fn no_key(call: &RequestContext, tokens: token::TokenHolderKind, why: &NoSigningKey, mesh: &str) -> Error {
     let (kind, place) = if mesh.is_empty() {
         (Kind::GlobalSecret, String::new())
     } else {
         (Kind::Secret, format!(" in mesh {mesh:?}"))
     };
     match why {
-        NoKey::Missing { name } => Error::signing_key(format!(
+        NoSigningKey::Missing { name } => Error::signing_key(format!(
             "there is no signing key: {kind} of name {name:?}{place} is not found; {}",
             without_key(call, tokens, mesh)
         )),
-        NoKey::Unusable { name, source } => Error::broken_signing_key(format!(
+        NoSigningKey::Unusable { name, source } => Error::broken_signing_key(format!(
             "{kind} {name:?}{place} cannot be used ({source}): replace it, or delete it to sign with the key before it"
         )),
     }
@@ -409,14 +418,14 @@ fn no_key(call: &Call, tokens: token::Kind, why: &NoKey, mesh: &str) -> Error {
 /// Explains what to do if a signing key is missing. The private key for zone tokens never leaves the global control plane; a federated zone
 /// has only the public key. Source: Kuma, `EnsureZoneTokenSigningKeyExists` in `pkg/defaults/components.go`,
 /// `MapZoneTokenSigningKeyGlobalToPublicKey` in `pkg/kds/context/context.go`.
-fn without_key(call: &Call, tokens: token::Kind, mesh: &str) -> &'static str {
+fn without_key(call: &RequestContext, tokens: token::TokenHolderKind, mesh: &str) -> &'static str {
     let of_the_global = call.api().site.is_federated();
     match tokens {
-        token::Kind::Zone if of_the_global => "zone tokens are issued by the global control plane: ask there",
-        token::Kind::Dataplane if ResourceKey::mesh_itself(mesh).is_ok_and(|key| call.catalog.get(&key).is_none()) => {
+        token::TokenHolderKind::Zone if of_the_global => "zone tokens are issued by the global control plane: ask there",
+        token::TokenHolderKind::Dataplane if ResourceKey::mesh_itself(mesh).is_ok_and(|key| call.catalog.get(&key).is_none()) => {
             "there is no such mesh"
         }
-        token::Kind::Dataplane if of_the_global => {
+        token::TokenHolderKind::Dataplane if of_the_global => {
             "it comes from the global control plane, which makes it with the mesh and can issue the token too"
         }
         _ => "store a key that `kumactl generate signing-key` makes under this name",

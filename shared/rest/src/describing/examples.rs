@@ -32,7 +32,7 @@ fn other(kind: Kind) -> Option<Value> {
     };
     more["type"] = json!(kind.name());
     more["name"] = json!(name);
-    if kind.descriptor().scope == ursa_model::Scope::Mesh {
+    if kind.descriptor().scope == ursa_model::KindScope::Mesh {
         more["mesh"] = json!("default");
     }
     Some(more)

@@ -5,7 +5,7 @@ mod openapi;
 mod schemas;
 mod types;
 
-pub(crate) fn routes() -> Vec<crate::Route> {
+pub(crate) fn routes() -> Vec<crate::ApiRoute> {
     let all = [index::routes(), types::routes()];
     all.into_iter().flatten().collect()
 }

@@ -7,8 +7,8 @@ use schemars::{
 use serde_json::{Value, json};
 
 use super::{examples, schemas};
-use crate::base::{ErrorBody, Parameter, parameters::WAIT_FOR_PROXIES};
-use crate::routing::{Content, Operation, Right, Shared};
+use crate::base::{ErrorBody, QueryParameter, parameters::WAIT_FOR_PROXIES};
+use crate::routing::{ApiOperation, BodySchema, RequiredRight, Shared};
 
 pub(super) fn document(shared: &Shared) -> Value {
     let mut no_booleans = ReplaceBoolSchemas::default();
@@ -65,15 +65,15 @@ fn simplify(schema: &mut Schema) {
     }
 }
 
-fn json_content(content: &Content, generator: &mut SchemaGenerator) -> Value {
+fn json_content(content: &BodySchema, generator: &mut SchemaGenerator) -> Value {
     let schema = match content {
-        Content::Type(schema) => json!(schema(generator).ensure_object()),
-        Content::Named(name) => schemas::reference(name),
+        BodySchema::Type(schema) => json!(schema(generator).ensure_object()),
+        BodySchema::Named(name) => schemas::reference(name),
     };
     json!({"application/json": {"schema": schema}})
 }
 
-fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &mut SchemaGenerator) -> Value {
+fn describe(operation: &ApiOperation, requests: &mut SchemaGenerator, responses: &mut SchemaGenerator) -> Value {
     let parts = operation.path.split('/');
     let names = parts.filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}));
@@ -85,7 +85,7 @@ fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &m
             _ => json!({"schema": {}}),
         };
     }
-    let error = json_content(&Content::Type(SchemaGenerator::subschema_for::<ErrorBody<'static>>), responses);
+    let error = json_content(&BodySchema::Type(SchemaGenerator::subschema_for::<ErrorBody<'static>>), responses);
     let mut answers = json!({"default": {"description": "The request failed; `detail` says why", "content": error}});
     for status in operation.status.iter().chain(operation.status.is_empty().then_some(&200)) {
         let reason = http::StatusCode::from_u16(*status).ok().and_then(|code| code.canonical_reason());
@@ -107,7 +107,7 @@ fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &m
     if let Some(request) = &operation.request {
         described["requestBody"] = json!({"required": true, "content": json_content(request, requests)});
         let example = match operation.right {
-            Right::WriteKind(kind) => examples::of(kind),
+            RequiredRight::WriteKind(kind) => examples::of(kind),
             _ => serde_json::from_str(operation.example).ok(),
         };
         if let Some(example) = example {
@@ -117,8 +117,8 @@ fn describe(operation: &Operation, requests: &mut SchemaGenerator, responses: &m
     described
 }
 
-fn request_headers(operation: &Operation) -> impl Iterator<Item = Value> {
-    let writes_one = matches!(operation.right, Right::WriteKind(_));
+fn request_headers(operation: &ApiOperation) -> impl Iterator<Item = Value> {
+    let writes_one = matches!(operation.right, RequiredRight::WriteKind(_));
     let headers = [
         (
             waits(operation),
@@ -136,8 +136,8 @@ fn request_headers(operation: &Operation) -> impl Iterator<Item = Value> {
     headers.into_iter().filter(|header| header.0).map(header)
 }
 
-fn response_headers(operation: &Operation) -> Value {
-    let reads_one = matches!(operation.right, Right::ReadKind(_)) && operation.path.ends_with("{name}");
+fn response_headers(operation: &ApiOperation) -> Value {
+    let reads_one = matches!(operation.right, RequiredRight::ReadKind(_)) && operation.path.ends_with("{name}");
     let headers = [
         (true, "ursa-revision", "The revision of the store"),
         (reads_one, "ETag", "The version of the resource"),
@@ -157,40 +157,40 @@ fn response_headers(operation: &Operation) -> Value {
 }
 
 /// Whether the operation commits a change for which the caller can wait.
-fn waits(operation: &Operation) -> bool {
+fn waits(operation: &ApiOperation) -> bool {
     !operation.method.is_safe() && operation.parameters().any(|known| known.name == WAIT_FOR_PROXIES.name)
 }
 
 /// Says what a caller needs. Returns `None` if every reader may call the operation.
-fn needed(operation: &Operation) -> Option<String> {
+fn needed(operation: &ApiOperation) -> Option<String> {
     let access = match operation.right {
-        Right::ReadKind(kind) if kind.descriptor().admin_only => "READ".to_owned(),
-        Right::Public | Right::Reader | Right::ReadKind(_) => return None,
-        Right::Admin(_) => return Some("an administrator".to_owned()),
-        Right::AnyRole(_) => return Some("an administrator, or a user with a role".to_owned()),
-        Right::Granted(access, _) | Right::OnProxy(access) | Right::OnService(access) => {
+        RequiredRight::ReadKind(kind) if kind.descriptor().admin_only => "READ".to_owned(),
+        RequiredRight::Public | RequiredRight::Reader | RequiredRight::ReadKind(_) => return None,
+        RequiredRight::Admin(_) => return Some("an administrator".to_owned()),
+        RequiredRight::AnyRole(_) => return Some("an administrator, or a user with a role".to_owned()),
+        RequiredRight::Granted(access, _) | RequiredRight::OnProxy(access) | RequiredRight::OnService(access) => {
             json!(access).as_str().unwrap_or_default().to_owned()
         }
-        Right::WriteKind(_) if operation.method == http::Method::DELETE => "DELETE".to_owned(),
-        Right::WriteKind(_) => "CREATE or UPDATE".to_owned(),
+        RequiredRight::WriteKind(_) if operation.method == http::Method::DELETE => "DELETE".to_owned(),
+        RequiredRight::WriteKind(_) => "CREATE or UPDATE".to_owned(),
     };
     Some(format!("an administrator, or a role with the access {access}"))
 }
 
 /// Makes an operation id such as `getTrafficAlarms`.
-fn id(operation: &Operation) -> String {
+fn id(operation: &ApiOperation) -> String {
     let words = operation.path.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let (method, words) = (operation.method.as_str(), words.filter_map(|word| word.split_at_checked(1)));
     words.fold(method.to_lowercase(), |id, (first, rest)| id + &first.to_uppercase() + rest)
 }
 
 fn parameter(
-    Parameter {
+    QueryParameter {
         name,
         kind,
         about,
         required,
-    }: &Parameter,
+    }: &QueryParameter,
 ) -> Value {
     if *kind == "object" {
         let schema = json!({"type": "object", "additionalProperties": {"type": "string"}});

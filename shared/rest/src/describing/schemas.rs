@@ -3,8 +3,8 @@ use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
-use ursa_api::lists::Page;
-use ursa_diagnosis::health::Health;
+use ursa_api::lists::ListPage;
+use ursa_diagnosis::health::HealthStatus;
 use ursa_model::{Kind, schema::CHOICES};
 
 use crate::base::{Envelope, Sni, insight_of};
@@ -16,7 +16,7 @@ pub(super) fn reference(schema: &str) -> Value {
 
 /// Returns the schemas `KIND` and `KINDPage`. A kind with an insight also has `KINDOverview` and `KINDOverviewPage`.
 pub(super) fn of_kinds(generator: &mut SchemaGenerator) -> Map<String, Value> {
-    let (mut all, mut page) = (Map::new(), Page::<Value>::json_schema(generator).to_value());
+    let (mut all, mut page) = (Map::new(), ListPage::<Value>::json_schema(generator).to_value());
     page["properties"]["total"]["format"] = json!("int64");
     let mut add = |name: &str, resource: Value| {
         page["properties"]["items"]["items"] = reference(name);
@@ -35,7 +35,7 @@ pub(super) fn of_kinds(generator: &mut SchemaGenerator) -> Map<String, Value> {
             let mut overview = identity(kind);
             overview["properties"][spec_field] = kind.schema();
             overview["properties"][insight_field] = insight.schema();
-            overview["properties"]["health"] = generator.subschema_for::<Health>().to_value();
+            overview["properties"]["health"] = generator.subschema_for::<HealthStatus>().to_value();
             add(name, overview);
         }
     }

@@ -2,13 +2,13 @@
 
 use http::{HeaderValue, header};
 use serde::Serialize;
-use ursa_model::{Kind, Scope};
+use ursa_model::{Kind, KindScope};
 
-use crate::base::{Answer, ok};
+use crate::base::{HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route, served_kinds};
+use crate::routing::{ApiRoute, RequestContext, served_kinds};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Control plane", lenient: true]
         /// All types of resources
         GET "/_resources" => resources, Reader;
@@ -38,7 +38,7 @@ struct Policies {
     policies: Vec<Policy>,
 }
 
-async fn policies(call: Call) -> Answer<Policies> {
+async fn policies(call: RequestContext) -> HandlerResult<Policies> {
     let mut policies: Vec<Policy> = served_kinds()
         .map(Kind::descriptor)
         .filter_map(|d| {
@@ -97,7 +97,7 @@ struct Types {
 ///
 /// The response to kumactl omits the kinds that Kuma does not have. Otherwise `kumactl export` would list those kinds in a second comment
 /// at the top of its output, and `kumactl apply` cannot read such a file (Kuma, `app/kumactl/cmd/export/export.go`).
-async fn resources(call: Call) -> Answer<Types> {
+async fn resources(call: RequestContext) -> HandlerResult<Types> {
     let (api, headers) = (call.api(), &call.headers);
     let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
     let mut resources: Vec<Type> = served_kinds()
@@ -106,8 +106,8 @@ async fn resources(call: Call) -> Answer<Types> {
         .map(|d| Type {
             name: d.name,
             scope: match d.scope {
-                Scope::Global => "Global",
-                Scope::Mesh => "Mesh",
+                KindScope::Global => "Global",
+                KindScope::Mesh => "Mesh",
             },
             read_only: api.read_only || api.site.is_federated() || d.read_only,
             path: d.path,

@@ -7,17 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use ursa_api::inspect::{Policies, PolicyConf, PolicyOrigin, Routes, RuleConf};
-use ursa_diagnosis::inspect::{self, MeshPicture};
+use ursa_api::inspect::{InspectedPolicies, InspectedRoutes, InspectedRuleConf, PolicyConf, PolicyOrigin};
+use ursa_diagnosis::inspect::{self, InspectedMesh};
 use ursa_model::{Kind, Kri, kind::dataplane::Dataplane};
-use ursa_policy::{Parsed, ProxyRule, ResourceRules, RuleOrigin, reachable};
+use ursa_policy::{ParsedResource, ProxyRule, ResourceRules, RuleOrigin, reachable};
 
 use super::selection::{INSPECT, PROXY, dataplane};
-use crate::base::{Answer, Error, ok};
+use crate::base::{Error, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", lenient: true]
         /// The merged policies for a proxy as a whole
         GET format!("{PROXY}/_policies") => of_proxy, Reader;
@@ -32,12 +32,12 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-async fn of_proxy(call: Call) -> Answer<Policies> {
+async fn of_proxy(call: RequestContext) -> HandlerResult<InspectedPolicies> {
     let dataplane = dataplane(&call)?;
-    let matched = MeshPicture::of(&call.catalog, call.mesh()?).matched(&dataplane);
+    let matched = InspectedMesh::of(&call.catalog, call.mesh()?).matched(&dataplane);
     let shown = |(kind, rule): (&Kind, &ProxyRule)| merged(*kind, json!(rule.conf), &rule.origins);
     let policies = matched.proxy.iter().map(shown).collect();
-    ok(&Policies { policies })
+    ok(&InspectedPolicies { policies })
 }
 
 fn merged(kind: Kind, conf: Value, origins: &[RuleOrigin]) -> PolicyConf {
@@ -47,7 +47,7 @@ fn merged(kind: Kind, conf: Value, origins: &[RuleOrigin]) -> PolicyConf {
     }
 }
 
-fn with_rules(kind: &str, rules: Vec<RuleConf>, origins: Vec<PolicyOrigin>) -> PolicyConf {
+fn with_rules(kind: &str, rules: Vec<InspectedRuleConf>, origins: Vec<PolicyOrigin>) -> PolicyConf {
     PolicyConf {
         kind: kind.to_owned(),
         conf: None,
@@ -56,19 +56,19 @@ fn with_rules(kind: &str, rules: Vec<RuleConf>, origins: Vec<PolicyOrigin>) -> P
     }
 }
 
-fn rule_conf(origin: &RuleOrigin, matches: Option<Value>, conf: Value) -> RuleConf {
+fn rule_conf(origin: &RuleOrigin, matches: Option<Value>, conf: Value) -> InspectedRuleConf {
     let kri = origin
         .policy
         .clone()
         .with_section(format!("rule-{}", origin.rule_index))
         .to_string();
-    RuleConf { kri, matches, conf }
+    InspectedRuleConf { kri, matches, conf }
 }
 
-async fn of_inbound(call: Call) -> Answer<Policies> {
+async fn of_inbound(call: RequestContext) -> HandlerResult<InspectedPolicies> {
     let dataplane = dataplane(&call)?;
     let kri = kri_of(&call, "kri")?;
-    let matched = MeshPicture::of(&call.catalog, call.mesh()?).matched(&dataplane);
+    let matched = InspectedMesh::of(&call.catalog, call.mesh()?).matched(&dataplane);
     let rules = (kri.clone().with_section("") == dataplane.kri())
         .then(|| matched.inbound.get(&kri.section))
         .flatten()
@@ -89,7 +89,7 @@ async fn of_inbound(call: Call) -> Answer<Policies> {
             with_rules(kind, rules.collect(), origins)
         })
         .collect();
-    ok(&Policies { policies })
+    ok(&InspectedPolicies { policies })
 }
 
 /// Lists the policies that the rules in `origins` come from, from lowest to highest precedence. A policy with several rules is listed once,
@@ -103,7 +103,7 @@ fn policies_of(origins: &[RuleOrigin]) -> Vec<PolicyOrigin> {
 }
 
 /// Resolves the destination in the request's path. Fails with 404 if the proxy cannot reach it.
-fn destination(call: &Call, dataplane: &Parsed<Dataplane>, picture: &MeshPicture) -> Result<Kri, Error> {
+fn destination(call: &RequestContext, dataplane: &ParsedResource<Dataplane>, picture: &InspectedMesh) -> Result<Kri, Error> {
     let asked = kri_of(call, "kri")?;
     // A port can also be given by its number.
     let port = picture.destinations.port(&asked).map(|backend| backend.kri());
@@ -111,9 +111,9 @@ fn destination(call: &Call, dataplane: &Parsed<Dataplane>, picture: &MeshPicture
         .ok_or(Error::not_found(INSPECT))
 }
 
-async fn of_outbound(call: Call) -> Answer<Policies> {
+async fn of_outbound(call: RequestContext) -> HandlerResult<InspectedPolicies> {
     let dataplane = dataplane(&call)?;
-    let picture = MeshPicture::of(&call.catalog, call.mesh()?);
+    let picture = InspectedMesh::of(&call.catalog, call.mesh()?);
     let destination = destination(&call, &dataplane, &picture)?;
     let route = match call.param("route") {
         "" => None,
@@ -127,7 +127,7 @@ async fn of_outbound(call: Call) -> Answer<Policies> {
     let policies = kinds
         .filter_map(|(kind, rules)| conf(*kind, rules, &destination, route.as_ref()))
         .collect();
-    ok(&Policies { policies })
+    ok(&InspectedPolicies { policies })
 }
 
 /// Returns the merged configuration of all policies of `kind` for a destination, or for one route to that destination.
@@ -139,9 +139,9 @@ fn conf(kind: Kind, rules: &ResourceRules, destination: &Kri, route: Option<&Kri
     Some(merged(kind, json!([rule.conf]), &rule.origins))
 }
 
-async fn routes_to(call: Call) -> Answer<Routes> {
+async fn routes_to(call: RequestContext) -> HandlerResult<InspectedRoutes> {
     let dataplane = dataplane(&call)?;
-    let picture = MeshPicture::of(&call.catalog, call.mesh()?);
+    let picture = InspectedMesh::of(&call.catalog, call.mesh()?);
     let destination = destination(&call, &dataplane, &picture)?;
     let out = picture.matched(&dataplane).outbound;
     let kinds = out
@@ -154,9 +154,9 @@ async fn routes_to(call: Call) -> Answer<Routes> {
         let rules = rules.map(|(rule, origin)| rule_conf(origin, Some(rule["matches"].clone()), rule["default"].clone()));
         Some(with_rules(kind.name(), rules.collect(), policies_of(&merged.origins)))
     });
-    ok(&Routes { routes: found.collect() })
+    ok(&InspectedRoutes { routes: found.collect() })
 }
 
-fn kri_of(call: &Call, part: &str) -> Result<Kri, Error> {
+fn kri_of(call: &RequestContext, part: &str) -> Result<Kri, Error> {
     call.param(part).parse().map_err(Error::bad_request)
 }

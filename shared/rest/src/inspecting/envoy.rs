@@ -7,17 +7,17 @@
 use axum::response::IntoResponse;
 use http::{StatusCode, header};
 use serde::Deserialize;
-use ursa_model::{kind::access_role::Access, on_demand::Loaded};
-use ursa_questions::question::{Destinations, InvalidLogSetting, LogLevel, Logger, Question};
+use ursa_model::{kind::access_role::AccessVerb, on_demand::LoadedServices};
+use ursa_questions::question::{DestinationsQuery, DiagnosticQuery, EnvoyLogger, InvalidLogSetting, LogLevel};
 
 use super::selection::{PROXY, dataplane};
-use crate::base::{Answer, Error, RawAnswer, absent, forward};
+use crate::base::{Error, HandlerResult, RawHandlerResult, absent, forward};
 use crate::routes;
-use crate::routing::{Call, Input, Route};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 
 const LOGGING: &str = "Could not change the level of the log";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", lenient: true]
         /// Query an Envoy (`xds`, `stats`, `clusters`, `certs`, `listeners`, `server_info`), or get the configuration generated for it (`_config`)
         GET format!("{PROXY}/{{question}}") => get, AnyRole("envoy proxy info"), authorizes_late: true,
@@ -29,29 +29,29 @@ pub(super) fn routes() -> Vec<Route> {
                 text("include", "`diff`: also show what the shadow policies change"),
             ];
         /// The services that a proxy has got on demand
-        GET format!("{PROXY}/_destinations") => destinations, OnProxy(Access::ViewClusters);
+        GET format!("{PROXY}/_destinations") => destinations, OnProxy(AccessVerb::ViewClusters);
         /// The levels of an Envoy's log
-        GET format!("{PROXY}/logging") => log_levels, OnProxy(Access::ViewConfigDump), media: ["text/plain"];
+        GET format!("{PROXY}/logging") => log_levels, OnProxy(AccessVerb::ViewConfigDump), media: ["text/plain"];
         /// Change the level of an Envoy's log
-        PUT format!("{PROXY}/logging") => set_log_level, OnProxy(Access::ViewConfigDump), media: ["text/plain"],
+        PUT format!("{PROXY}/logging") => set_log_level, OnProxy(AccessVerb::ViewConfigDump), media: ["text/plain"],
             example: r#"{"level": "debug", "logger": "http"}"#;
     }
 }
 
-async fn get(call: Call) -> RawAnswer {
+async fn get(call: RequestContext) -> RawHandlerResult {
     let question = match call.param("question") {
-        "xds" => Question::ConfigDump {
+        "xds" => DiagnosticQuery::ConfigDump {
             include_endpoints: go_flag(&call, "include_eds", false)?,
         },
-        "stats" => Question::Stats {
+        "stats" => DiagnosticQuery::Stats {
             json: is_json(&call)?,
             used_only: go_flag(&call, "usedonly", true)?,
         },
-        "clusters" => Question::Clusters { json: is_json(&call)? },
-        "certs" => Question::Certificates,
-        "listeners" => Question::Listeners { json: is_json(&call)? },
-        "server_info" => Question::ServerInfo,
-        "_config" => Question::Config {
+        "clusters" => DiagnosticQuery::Clusters { json: is_json(&call)? },
+        "certs" => DiagnosticQuery::Certificates,
+        "listeners" => DiagnosticQuery::Listeners { json: is_json(&call)? },
+        "server_info" => DiagnosticQuery::ServerInfo,
+        "_config" => DiagnosticQuery::Config {
             shadow: go_flag(&call, "shadow", false)?,
             diff: includes_diff(&call)?,
         },
@@ -59,19 +59,19 @@ async fn get(call: Call) -> RawAnswer {
     };
     call.authorize()?;
     call.require_on_proxy(match question {
-        Question::Stats { .. } => Access::ViewStats,
-        Question::Clusters { .. } => Access::ViewClusters,
-        _ => Access::ViewConfigDump,
+        DiagnosticQuery::Stats { .. } => AccessVerb::ViewStats,
+        DiagnosticQuery::Clusters { .. } => AccessVerb::ViewClusters,
+        _ => AccessVerb::ViewConfigDump,
     })?;
     ask(&call, question).await
 }
 
-async fn destinations(call: Call) -> Answer<Loaded> {
-    forward(ask(&call, Question::Destinations(Destinations {})).await?)
+async fn destinations(call: RequestContext) -> HandlerResult<LoadedServices> {
+    forward(ask(&call, DiagnosticQuery::Destinations(DestinationsQuery {})).await?)
 }
 
-async fn log_levels(call: Call) -> RawAnswer {
-    ask(&call, Question::LogLevels).await
+async fn log_levels(call: RequestContext) -> RawHandlerResult {
+    ask(&call, DiagnosticQuery::LogLevels).await
 }
 
 /// The new level of a log. Without `logger`, it applies to all loggers.
@@ -82,22 +82,22 @@ struct LogLevelRequest {
     logger: String,
 }
 
-async fn set_log_level(call: Call, body: Input<LogLevelRequest>) -> RawAnswer {
+async fn set_log_level(call: RequestContext, body: TypedBody<LogLevelRequest>) -> RawHandlerResult {
     let LogLevelRequest { level, logger } = body.fields(&call).await?;
     let wrong = |field: &str, why: InvalidLogSetting| Error::invalid_field(LOGGING, field, why.to_string());
     let level: LogLevel = level.parse().map_err(|why| wrong("level", why))?;
-    let logger = Some(logger).filter(|logger| !logger.is_empty()).map(Logger::try_from);
+    let logger = Some(logger).filter(|logger| !logger.is_empty()).map(EnvoyLogger::try_from);
     let logger = logger.transpose().map_err(|why| wrong("logger", why))?;
-    ask(&call, Question::SetLogLevel { logger, level }).await
+    ask(&call, DiagnosticQuery::SetLogLevel { logger, level }).await
 }
 
-async fn ask(call: &Call, question: Question) -> RawAnswer {
+async fn ask(call: &RequestContext, question: DiagnosticQuery) -> RawHandlerResult {
     let dataplane = dataplane(call)?;
     let Some(respondent) = call.api().backend.respondent() else {
         return Err(Error::not_yet("this control plane cannot ask proxies"));
     };
     let kind = if question.wants_json() { "application/json" } else { "text/plain" };
-    let is_config = matches!(question, Question::Config { .. });
+    let is_config = matches!(question, DiagnosticQuery::Config { .. });
     let answer = respondent.ask(&dataplane.resource, question).await;
     let mut bytes = answer.map_err(|why| Error::no_answer(&why))?;
     // Indent the configuration, because kumactl prints it unchanged. The responses that come from Envoy have line breaks already.
@@ -108,7 +108,7 @@ async fn ask(call: &Call, question: Question) -> RawAnswer {
 }
 
 /// Reads a boolean parameter, in any spelling that Go's `strconv.ParseBool` accepts.
-fn go_flag(call: &Call, name: &str, default: bool) -> Result<bool, Error> {
+fn go_flag(call: &RequestContext, name: &str, default: bool) -> Result<bool, Error> {
     match call.query.first(name) {
         "" => Ok(default),
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -117,7 +117,7 @@ fn go_flag(call: &Call, name: &str, default: bool) -> Result<bool, Error> {
     }
 }
 
-fn is_json(call: &Call) -> Result<bool, Error> {
+fn is_json(call: &RequestContext) -> Result<bool, Error> {
     match call.query.first("format") {
         "json" => Ok(true),
         "" | "text" => Ok(false),
@@ -125,7 +125,7 @@ fn is_json(call: &Call) -> Result<bool, Error> {
     }
 }
 
-fn includes_diff(call: &Call) -> Result<bool, Error> {
+fn includes_diff(call: &RequestContext) -> Result<bool, Error> {
     let include = call.query.first("include");
     match include.split(',').all(|part| part == "diff") {
         true => Ok(true),

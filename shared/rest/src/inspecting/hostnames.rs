@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ursa_api::inspect::{Hostname, HostnameZone, Hostnames};
+use ursa_api::inspect::{HostnameList, HostnameZone, ServiceHostname};
 use ursa_model::{Kind, Resource, kind::hostname_generator::HostnameGenerator, labels};
 
 use super::selection::{NO_SERVICE, resource};
-use crate::base::{Answer, ok};
+use crate::base::{HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 /// Maps each host name to the zones that have it.
 type Names = BTreeMap<String, BTreeSet<String>>;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", lenient: true]
         /// The host names of a service
         GET "/meshes/{mesh}/meshservices/{name}/_hostnames" => (Kind::MeshService, get), Reader;
@@ -27,7 +27,7 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-async fn get(kind: Kind, call: Call) -> Answer<Hostnames> {
+async fn get(kind: Kind, call: RequestContext) -> HandlerResult<HostnameList> {
     let service = resource(&call, kind, NO_SERVICE)?;
     let names = match call.api().site.zone() {
         Some(zone) => in_zone(&call.api().with_status(&service), zone.as_str()),
@@ -36,10 +36,10 @@ async fn get(kind: Kind, call: Call) -> Answer<Hostnames> {
     let total = names.len();
     let items = names.into_iter().map(|(hostname, zones)| {
         let zones = zones.into_iter().map(|name| HostnameZone { name }).collect();
-        Hostname { hostname, zones }
+        ServiceHostname { hostname, zones }
     });
     let items = (total > 0).then(|| items.collect());
-    ok(&Hostnames { total, items })
+    ok(&HostnameList { total, items })
 }
 
 fn in_zone(service: &Resource, zone: &str) -> Names {
@@ -49,7 +49,7 @@ fn in_zone(service: &Resource, zone: &str) -> Names {
     hostnames.map(|name| (name.to_owned(), [zone.to_owned()].into())).collect()
 }
 
-fn in_other_zones(call: &Call, service: &Resource) -> Names {
+fn in_other_zones(call: &RequestContext, service: &Resource) -> Names {
     let generators = call.catalog.list(Kind::HostnameGenerator);
     let generators: Vec<HostnameGenerator> = generators.iter().filter_map(|generator| generator.spec().ok()).collect();
     // Give the copy the origin label that the service has in other zones. Those zones receive it from the global control plane, so its

@@ -1,31 +1,31 @@
 //! `dataplanes/{name}/_layout`: the inbounds of a proxy, its possible destinations, and its identity. Source: Kuma,
 //! `pkg/api-server/dataplane_layout_endpoint.go`; the names: `pkg/core/naming/contextual.go`.
 
-use ursa_api::inspect::{Layout, Port};
-use ursa_diagnosis::inspect::{self, MeshPicture};
+use ursa_api::inspect::{LayoutPort, ProxyLayout};
+use ursa_diagnosis::inspect::{self, InspectedMesh};
 use ursa_model::kind::dataplane::ListenerType;
 use ursa_policy::reachable;
 
 use super::selection::{PROXY, dataplane};
-use crate::base::{Answer, ok};
+use crate::base::{HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", lenient: true]
         /// Inbounds and outbounds of a proxy
         GET format!("{PROXY}/_layout") => get, Reader;
     }
 }
 
-async fn get(call: Call) -> Answer<Layout> {
+async fn get(call: RequestContext) -> HandlerResult<ProxyLayout> {
     let dataplane = dataplane(&call)?;
     let mesh = call.mesh()?;
-    let picture = MeshPicture::of(&call.catalog, mesh);
+    let picture = InspectedMesh::of(&call.catalog, mesh);
     let own = dataplane.kri();
     let kri = |section: &str| own.clone().with_section(section).to_string();
     let net = &dataplane.spec.networking;
-    let inbounds = net.inbound.iter().map(|inbound| Port {
+    let inbounds = net.inbound.iter().map(|inbound| LayoutPort {
         kri: kri(&inbound.section()),
         port: inbound.port,
         protocol: Some(inbound.protocol().to_owned()),
@@ -38,7 +38,7 @@ async fn get(call: Call) -> Answer<Layout> {
             ListenerType::ZoneEgress => "ZoneEgress",
             ListenerType::Unspecified => return None,
         };
-        Some(Port {
+        Some(LayoutPort {
             kri: kri(&listener.section()),
             port: listener.port,
             protocol: None,
@@ -47,7 +47,7 @@ async fn get(call: Call) -> Answer<Layout> {
         })
     });
     let reachable = reachable(&dataplane, &picture.destinations);
-    let mut outbounds = Vec::from_iter(reachable.into_iter().map(|(kri, backend)| Port {
+    let mut outbounds = Vec::from_iter(reachable.into_iter().map(|(kri, backend)| LayoutPort {
         kri: kri.to_string(),
         port: backend.port.port,
         protocol: Some(backend.port.app_protocol.clone()),
@@ -55,7 +55,7 @@ async fn get(call: Call) -> Answer<Layout> {
         proxy_resource_name: kri.to_string(),
     }));
     outbounds.sort_by(|a, b| a.kri.cmp(&b.kri));
-    ok(&Layout {
+    ok(&ProxyLayout {
         kri: own.to_string(),
         labels: dataplane.resource.labels.clone(),
         inbounds: inbounds.collect(),

@@ -12,7 +12,7 @@ mod tap;
 mod traffic;
 mod why;
 
-pub(crate) fn routes() -> Vec<crate::Route> {
+pub(crate) fn routes() -> Vec<crate::ApiRoute> {
     let all = [
         confs::routes(),
         envoy::routes(),

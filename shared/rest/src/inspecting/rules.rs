@@ -8,32 +8,32 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ursa_api::inspect::{self, DestinationRule, HttpMatch, Inbound, KindRules, Meta, ProxyRule, Rules};
-use ursa_diagnosis::inspect::MeshPicture;
+use ursa_api::inspect::{self, DestinationRule, HttpMatch, InspectedInbound, InspectedProxyRule, InspectedRules, KindRules, ResourceMeta};
+use ursa_diagnosis::inspect::InspectedMesh;
 use ursa_model::{
     Kind, Kri, Labels,
     kind::{
         dataplane::Dataplane,
-        mesh_http_route::{Rule, hash_matches},
+        mesh_http_route::{HttpRouteRule, hash_matches},
     },
 };
 use ursa_policy::{InboundRule, InboundRules, ResourceRule, ResourceRules, RuleOrigin};
 
 use super::selection::{PROXY, dataplane};
-use crate::base::{Answer, ok};
+use crate::base::{HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", lenient: true]
         /// The merged rules for a proxy, with the policies that they come from
         GET format!("{PROXY}/_rules") => get, Reader;
     }
 }
 
-async fn get(call: Call) -> Answer<Rules> {
+async fn get(call: RequestContext) -> HandlerResult<InspectedRules> {
     let dataplane = dataplane(&call)?;
-    let picture = MeshPicture::of(&call.catalog, call.mesh()?);
+    let picture = InspectedMesh::of(&call.catalog, call.mesh()?);
     let matched = picture.matched(&dataplane);
     let mut kinds: BTreeMap<&'static str, KindRules> = BTreeMap::new();
     for (kind, rules) in &matched.outbound {
@@ -42,13 +42,13 @@ async fn get(call: Call) -> Answer<Rules> {
     for (kind, rule) in &matched.proxy {
         let conf = json!(rule.conf);
         let origin = rule.origins.iter().map(|origin| meta_of(&picture, &origin.policy)).collect();
-        kinds.entry(kind.name()).or_default().proxy_rule = Some(ProxyRule { conf, origin });
+        kinds.entry(kind.name()).or_default().proxy_rule = Some(InspectedProxyRule { conf, origin });
     }
     for (section, inbound) in sections(&dataplane.spec) {
         for (kind, rules) in matched.inbound.get(&section).into_iter().flatten() {
             if !rules.is_empty() {
                 let (inbound, rules) = (inbound.clone(), from_callers(rules, &picture));
-                let entry = inspect::InboundRules { inbound, rules };
+                let entry = inspect::InspectedInboundRules { inbound, rules };
                 kinds.entry(kind.name()).or_default().inbound_rules.push(entry);
             }
         }
@@ -59,18 +59,18 @@ async fn get(call: Call) -> Answer<Rules> {
         rules.warnings = matched.warnings.iter().filter(|w| w.starts_with(&about)).cloned().collect();
         (rules != KindRules::default()).then_some(KindRules { kind, ..rules })
     });
-    ok(&Rules {
-        resource: Meta::of(&dataplane.resource),
+    ok(&InspectedRules {
+        resource: ResourceMeta::of(&dataplane.resource),
         rules: rules.collect(),
         http_matches: http_matches(matched.outbound.get(&Kind::MeshHTTPRoute).map(|rules| rules.as_ref())),
         warnings: matched.warnings.clone(),
     })
 }
 
-fn meta_of(picture: &MeshPicture, kri: &Kri) -> Meta {
+fn meta_of(picture: &InspectedMesh, kri: &Kri) -> ResourceMeta {
     match picture.resource(kri) {
-        Some(resource) => Meta::of(resource),
-        None => Meta {
+        Some(resource) => ResourceMeta::of(resource),
+        None => ResourceMeta {
             kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),
             mesh: kri.mesh.clone(),
             name: kri.name.clone(),
@@ -79,17 +79,17 @@ fn meta_of(picture: &MeshPicture, kri: &Kri) -> Meta {
     }
 }
 
-fn rule_of(picture: &MeshPicture, conf: Vec<Value>, origins: &[RuleOrigin], matching: Option<Value>) -> inspect::Rule {
-    let origin = Vec::from_iter(origins.iter().map(|origin| inspect::RuleOrigin {
+fn rule_of(picture: &InspectedMesh, conf: Vec<Value>, origins: &[RuleOrigin], matching: Option<Value>) -> inspect::InspectedRule {
+    let origin = Vec::from_iter(origins.iter().map(|origin| inspect::InspectedRuleOrigin {
         resource_meta: meta_of(picture, &origin.policy),
         rule_index: origin.rule_index,
     }));
-    inspect::Rule { conf, origin, matching }
+    inspect::InspectedRule { conf, origin, matching }
 }
 
 /// Returns the merged configuration of each destination, port and route. Entries for MeshGateways are included only if the proxy
 /// is a gateway.
-fn to_resources(rules: &ResourceRules, picture: &MeshPicture, is_gateway: bool) -> Vec<DestinationRule> {
+fn to_resources(rules: &ResourceRules, picture: &InspectedMesh, is_gateway: bool) -> Vec<DestinationRule> {
     let show = |(kri, rule): (&Kri, &ResourceRule)| DestinationRule {
         resource_meta: meta_of(picture, kri),
         resource_section_name: kri.section.clone(),
@@ -113,12 +113,12 @@ fn http_matches(rules: Option<&ResourceRules>) -> Vec<HttpMatch> {
         .into_iter()
         .flat_map(ResourceRules::iter)
         .filter_map(|(_, rule)| rule.conf.get("rules"));
-    let rules = confs.filter_map(|rules| Vec::<Rule>::deserialize(rules).ok()).flatten();
+    let rules = confs.filter_map(|rules| Vec::<HttpRouteRule>::deserialize(rules).ok()).flatten();
     let all = BTreeMap::from_iter(rules.map(|rule| (hash_matches(&rule.matches), json!(rule.matches))));
     all.into_iter().map(|(hash, matching)| HttpMatch { hash, matching }).collect()
 }
 
-fn from_callers(rules: &InboundRules, picture: &MeshPicture) -> Vec<inspect::Rule> {
+fn from_callers(rules: &InboundRules, picture: &InspectedMesh) -> Vec<inspect::InspectedRule> {
     let show = |rule: &InboundRule| {
         let matching = rule.matching.as_ref().map(|matching| json!(matching));
         rule_of(picture, vec![json!(rule.conf)], std::slice::from_ref(&rule.origin), matching)
@@ -127,13 +127,13 @@ fn from_callers(rules: &InboundRules, picture: &MeshPicture) -> Vec<inspect::Rul
 }
 
 /// The inbounds and listeners of a proxy with their section names, by port.
-fn sections(dataplane: &Dataplane) -> Vec<(String, Inbound)> {
+fn sections(dataplane: &Dataplane) -> Vec<(String, InspectedInbound)> {
     let net = &dataplane.networking;
     let inbounds = net.inbound.iter().map(|i| (i.section(), &i.name, i.port));
     let listeners = net.listeners.iter().map(|l| (l.section(), &l.name, l.port));
     let mut sections = Vec::from_iter(inbounds.chain(listeners).map(|(section, name, port)| {
         let (name, tags) = (name.clone(), Labels::new());
-        (section, Inbound { name, port, tags })
+        (section, InspectedInbound { name, port, tags })
     }));
     sections.sort_by_key(|(_, inbound)| inbound.port);
     sections

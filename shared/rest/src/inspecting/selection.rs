@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::Serialize;
 use serde_json::{Value, json};
 use ursa_api::{
-    inspect::Meta,
-    lists::{List, Page},
+    inspect::ResourceMeta,
+    lists::{ItemList, ListPage},
 };
 use ursa_diagnosis::inspect;
 use ursa_model::{
@@ -21,11 +21,11 @@ use ursa_model::{
         mesh_service::{MeshService, is_behind},
     },
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
-use crate::base::{Answer, Envelope, Error, Filter, ok};
+use crate::base::{Envelope, Error, Filter, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 pub(super) const INSPECT: &str = "failed inspect";
 pub(super) const PROXY: &str = "/meshes/{mesh}/dataplanes/{name}";
@@ -33,7 +33,7 @@ const NO_DATAPLANE: &str = "Could not retrieve Dataplane";
 const NO_POLICY: &str = "Could not retrieve policy";
 pub(super) const NO_SERVICE: &str = "could not retrieve service";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let mut all = routes! { [tag: "Inspect", lenient: true]
         /// The proxies of a service
         GET "/meshes/{mesh}/meshservices/{name}/_dataplanes" => of_service, Reader, query: [SIZE, OFFSET, NAME_PART];
@@ -55,17 +55,17 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Looks up the resource that the request's path names. Fails with 404 if it does not exist.
-pub(super) fn resource(call: &Call, kind: Kind, title: &'static str) -> Result<Arc<Resource>, Error> {
+pub(super) fn resource(call: &RequestContext, kind: Kind, title: &'static str) -> Result<Arc<Resource>, Error> {
     let key = ResourceKey::new(kind, call.mesh()?, call.param("name")).ok();
     key.and_then(|k| call.catalog.get(&k).cloned()).ok_or(Error::not_found(title))
 }
 
-pub(super) fn dataplane(call: &Call) -> Result<Parsed<Dataplane>, Error> {
-    Parsed::parse(resource(call, Kind::Dataplane, NO_DATAPLANE)?).map_err(|_| Error::internal(INSPECT))
+pub(super) fn dataplane(call: &RequestContext) -> Result<ParsedResource<Dataplane>, Error> {
+    ParsedResource::parse(resource(call, Kind::Dataplane, NO_DATAPLANE)?).map_err(|_| Error::internal(INSPECT))
 }
 
 /// Responds with one page of the Dataplanes for which `wanted` returns true.
-fn page_of(call: &Call, wanted: impl Fn(&Parsed<Dataplane>) -> bool) -> Answer<Page<Meta>> {
+fn page_of(call: &RequestContext, wanted: impl Fn(&ParsedResource<Dataplane>) -> bool) -> HandlerResult<ListPage<ResourceMeta>> {
     let size = call.query.size()?;
     let filter = Filter::by_name(&call.query);
     let all = inspect::dataplanes(&call.catalog, call.mesh()?);
@@ -74,18 +74,18 @@ fn page_of(call: &Call, wanted: impl Fn(&Parsed<Dataplane>) -> bool) -> Answer<P
         .filter(|d| filter.matches_name(d.resource.name()) && wanted(d))
         .collect();
     let page = call.page(size, matching)?;
-    ok(&page.borrowed(|d| Meta::of(&d.resource)))
+    ok(&page.borrowed(|d| ResourceMeta::of(&d.resource)))
 }
 
-async fn of_policy(kind: Kind, call: Call) -> Answer<Page<Meta>> {
+async fn of_policy(kind: Kind, call: RequestContext) -> HandlerResult<ListPage<ResourceMeta>> {
     let policy = resource(&call, kind, NO_POLICY)?;
     page_of(&call, |dataplane| !inspect::selected(&policy, dataplane).is_empty())
 }
 
 /// Serves `<policy>/dataplanes`: the proxies that a policy selects, in the form that kumactl up to 2.14 reads.
-async fn attachments(kind: Kind, call: Call) -> Answer<List<Value>> {
+async fn attachments(kind: Kind, call: RequestContext) -> HandlerResult<ItemList<Value>> {
     let policy = resource(&call, kind, NO_POLICY)?;
-    let items: List<Value> = inspect::dataplanes(&call.catalog, call.mesh()?)
+    let items: ItemList<Value> = inspect::dataplanes(&call.catalog, call.mesh()?)
         .iter()
         .filter(|d| !inspect::selected(&policy, d).is_empty())
         .map(|d| {
@@ -99,7 +99,7 @@ async fn attachments(kind: Kind, call: Call) -> Answer<List<Value>> {
     ok(&items)
 }
 
-async fn of_service(call: Call) -> Answer<Page<Meta>> {
+async fn of_service(call: RequestContext) -> HandlerResult<ListPage<ResourceMeta>> {
     let service = resource(&call, Kind::MeshService, NO_SERVICE)?;
     let spec: MeshService = service.spec().map_err(|_| Error::internal(INSPECT))?;
     page_of(&call, |dataplane| is_behind(&service, &spec.selector, &dataplane.resource))
@@ -109,7 +109,7 @@ async fn of_service(call: Call) -> Answer<Page<Meta>> {
 struct MatchedPolicies<'a> {
     kind: &'static str,
     #[serde(flatten)]
-    list: List<Attachment<'a>>,
+    list: ItemList<Attachment<'a>>,
 }
 
 #[derive(Serialize, schemars::JsonSchema)]
@@ -120,7 +120,7 @@ struct Attachment<'a> {
 }
 
 /// Serves `dataplanes/{name}/policies`: the policies that select a proxy, for kumactl up to 2.14 and Kuma's GUI.
-async fn matched_policies(call: Call) -> Answer<MatchedPolicies<'static>> {
+async fn matched_policies(call: RequestContext) -> HandlerResult<MatchedPolicies<'static>> {
     let dataplane = dataplane(&call)?;
     let policies = inspect::policies_of(&call.catalog, call.mesh()?, &dataplane);
     let (r#type, mut matched_policies) = ("dataplane", BTreeMap::<_, Vec<_>>::new());
@@ -128,6 +128,6 @@ async fn matched_policies(call: Call) -> Answer<MatchedPolicies<'static>> {
         matched_policies.entry(policy.kind().name()).or_default().push(Envelope(policy));
     }
     let attachment = (!policies.is_empty()).then_some(Attachment { r#type, matched_policies });
-    let (kind, list) = ("SidecarDataplane", List::from_iter(attachment));
+    let (kind, list) = ("SidecarDataplane", ItemList::from_iter(attachment));
     ok(&MatchedPolicies { kind, list })
 }

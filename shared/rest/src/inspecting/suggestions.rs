@@ -1,18 +1,18 @@
 //! Suggests settings from the traffic in the last `window` ([`ursa_diagnosis::suggest`]). These requests change nothing.
 
 use ursa_diagnosis::{
-    suggest::{self, Suggestions, SuggestionsBody},
+    suggest::{self, PolicySuggestions, SuggestionsBody},
     why::MeshState,
 };
 use ursa_model::{Timestamp, ZoneName};
-use ursa_traffic::{Query, ledger::Flow};
+use ursa_traffic::{TrafficQuery, ledger::EdgeTraffic};
 
 use super::{evidence::ask_traffic, traffic};
-use crate::base::{Answer, Error, ok};
+use crate::base::{Error, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", query: [WINDOW]]
         /// Permissions that allow just the calls that were seen, and rules that no call used
         GET "/meshes/{mesh}/_suggestions/permissions" => |call| answer_with(call, true, suggest::permissions), Reader;
@@ -25,19 +25,19 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-type Suggest = fn(&MeshState<'_>, &[Flow]) -> Suggestions;
+type Suggest = fn(&MeshState<'_>, &[EdgeTraffic]) -> PolicySuggestions;
 
-async fn answer(call: Call, suggest: Suggest) -> Answer<SuggestionsBody> {
+async fn answer(call: RequestContext, suggest: Suggest) -> HandlerResult<SuggestionsBody> {
     answer_with(call, false, suggest).await
 }
 
-/// Makes suggestions. With `remembered`, the flows include edges without counts: see [`Query::remembered`].
-async fn answer_with(call: Call, remembered: bool, suggest: Suggest) -> Answer<SuggestionsBody> {
+/// Makes suggestions. With `remembered`, the flows include edges without counts: see [`TrafficQuery::remembered`].
+async fn answer_with(call: RequestContext, remembered: bool, suggest: Suggest) -> HandlerResult<SuggestionsBody> {
     let mesh = call.mesh()?.to_owned();
-    let wanted = Query {
+    let wanted = TrafficQuery {
         mesh: Some(mesh.clone()),
         remembered,
-        ..traffic::query(&call, Query::MAX_WINDOW)?
+        ..traffic::query(&call, TrafficQuery::MAX_WINDOW)?
     };
     // Computing a suggestion costs about as much as reading the store's history, so both share one concurrency limit.
     let permit = call.history_permit().ok_or_else(Error::too_many_history_readers)?;
@@ -46,7 +46,7 @@ async fn answer_with(call: Call, remembered: bool, suggest: Suggest) -> Answer<S
     let (catalog, here) = (call.catalog.clone(), call.api().site.zone().cloned());
     let work = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let flows: Vec<Flow> = windows.into_iter().flat_map(|window| window.flows).collect();
+        let flows: Vec<EdgeTraffic> = windows.into_iter().flat_map(|window| window.flows).collect();
         suggest(
             &MeshState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()),
             &flows,

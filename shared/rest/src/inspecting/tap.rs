@@ -8,34 +8,34 @@ use serde::de::{
     value::{self, StrDeserializer},
 };
 use tokio::time::Instant;
-use ursa_model::{Kind, Kri, Resource, kind::access_role::Access, labels, read::nearest, relay};
-use ursa_questions::{question::Respondent, survey::Survey};
+use ursa_model::{Kind, Kri, Resource, kind::access_role::AccessVerb, labels, read::nearest, relay};
+use ursa_questions::{question::QueryHandler, survey::ZoneReplies};
 use ursa_runtime::heartbeat::{self, Ticker};
 use ursa_traffic::{
     call_log::MAX_PATH,
     outcome::PASSTHROUGH,
     picture::ListOptions,
     tap::{
-        self, INGRESS_OF, MAX_CALLS, Request, Update, ZoneCalls,
-        top::{GroupBy, MAX_WINDOW, Top},
+        self, INGRESS_OF, MAX_CALLS, TapRequest, TapUpdate, ZoneTappedCalls,
+        top::{GroupBy, MAX_WINDOW, TapAggregator},
     },
 };
 
 use super::{evidence::no_proxies, traffic};
 use crate::access::audit;
-use crate::base::{Answer, EVENT_STREAM, Error, forward, ok};
+use crate::base::{EVENT_STREAM, Error, HandlerResult, forward, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 use crate::streaming::follow::{Follower, Permission, Source, WhyEnded};
 
 const TITLE: &str = "Could not tap the service";
 /// Interval at which the zones are asked.
 const PERIOD: Duration = Duration::from_secs(1);
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect"]
         /// The single calls to a service, or their sums: those of three seconds, or with `follow` a stream
-        GET "/meshes/{mesh}/_tap/{name}" => get, OnService(Access::Tap), media: [EVENT_STREAM], query: [
+        GET "/meshes/{mesh}/_tap/{name}" => get, OnService(AccessVerb::Tap), media: [EVENT_STREAM], query: [
             flag("follow", "Keep the connection open, and send a message each second"),
             text("from", "Only calls from this workload or proxy"), text("path", "Only requests whose path begins so"),
             flag("failed", "Only failed and refused calls"), text("by", "Sum the calls up by `path`, `instance` or `caller`"),
@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-async fn get(call: Call) -> Answer<Update> {
+async fn get(call: RequestContext) -> HandlerResult<TapUpdate> {
     let (request, top) = (request(&call)?, top(&call)?);
     let follows = call.query.flag("follow")?;
     let backend = &call.api().backend;
@@ -73,7 +73,7 @@ async fn get(call: Call) -> Answer<Update> {
     }
     let follower = Follower {
         permission: Permission {
-            needs: Some((Access::Tap, Kind::MeshService)),
+            needs: Some((AccessVerb::Tap, Kind::MeshService)),
             name: call.param("name").to_owned(),
             ..Permission::of(&call, None)
         },
@@ -85,7 +85,7 @@ async fn get(call: Call) -> Answer<Update> {
     forward(follower.respond(tapped))
 }
 
-fn request(call: &Call) -> Result<Request, Error> {
+fn request(call: &RequestContext) -> Result<TapRequest, Error> {
     let (mesh, service, from, path) = (call.mesh()?, call.param("name"), call.query.first("from"), call.query.first("path"));
     if path.len() > MAX_PATH || path.contains(['?', ';', '#']) || !(path.is_empty() || path.starts_with('/')) {
         let rule = format!("must begin with a slash, have no query, `;` or `#`, and have at most {MAX_PATH} bytes");
@@ -100,7 +100,7 @@ fn request(call: &Call) -> Result<Request, Error> {
             [one.reported_workload(), one.workload(), one.display_name()]
         })?;
     }
-    Ok(Request {
+    Ok(TapRequest {
         id: rand::random(),
         mesh: mesh.to_owned(),
         service: service.to_owned(),
@@ -113,7 +113,7 @@ fn request(call: &Call) -> Result<Request, Error> {
 }
 
 /// Fails unless `wanted` names a resource of these kinds, because a tap with a misspelt name would look like a service without calls.
-fn require(call: &Call, kinds: &[Kind], (what, wanted): (&str, &str), names: fn(&Resource) -> [&str; 3]) -> Result<(), Error> {
+fn require(call: &RequestContext, kinds: &[Kind], (what, wanted): (&str, &str), names: fn(&Resource) -> [&str; 3]) -> Result<(), Error> {
     let mesh = call.param("mesh");
     let all = Vec::from_iter(kinds.iter().flat_map(|kind| call.catalog.list_in(*kind, mesh)));
     let is_named = |one: &Arc<Resource>| {
@@ -132,7 +132,7 @@ fn require(call: &Call, kinds: &[Kind], (what, wanted): (&str, &str), names: fn(
     Err(Error::no_kind(format!("there is no {what} {wanted} in mesh {mesh}{hint}")))
 }
 
-fn top(call: &Call) -> Result<Option<Top>, Error> {
+fn top(call: &RequestContext) -> Result<Option<TapAggregator>, Error> {
     let Some(by) = Some(call.query.first("by")).filter(|by| !by.is_empty()) else {
         let needless = ["window", "sort", "size"]
             .into_iter()
@@ -151,14 +151,14 @@ fn top(call: &Call) -> Result<Option<Top>, Error> {
         sort: traffic::sort(call.query.first("sort"))?,
         size: call.query.size()?,
     };
-    Ok(Some(Top::new(by, window, options)))
+    Ok(Some(TapAggregator::new(by, window, options)))
 }
 
 /// One client's tap.
 struct Tapped {
-    zones: Arc<dyn Respondent>,
-    request: Request,
-    top: Option<Top>,
+    zones: Arc<dyn QueryHandler>,
+    request: TapRequest,
+    top: Option<TapAggregator>,
     began: Instant,
     ticker: Ticker,
     is_due: bool,
@@ -168,7 +168,7 @@ struct Tapped {
 }
 
 /// Names the instance of a call to another zone. The caller's Envoy knows only an SNI, whose first label can be the instance's id.
-fn remote_instance(call: &tap::Call, zones: &[ZoneCalls]) -> Option<String> {
+fn remote_instance(call: &tap::TappedCall, zones: &[ZoneTappedCalls]) -> Option<String> {
     let (id, _) = call
         .instance
         .split_once('.')
@@ -185,7 +185,7 @@ fn remote_instance(call: &tap::Call, zones: &[ZoneCalls]) -> Option<String> {
 }
 
 /// Names the instance behind an ingress, if the called zone has only one.
-fn only_instance(call: &tap::Call, zones: &[ZoneCalls]) -> Option<String> {
+fn only_instance(call: &tap::TappedCall, zones: &[ZoneTappedCalls]) -> Option<String> {
     let (ingress, port) = (call.instance.strip_prefix(INGRESS_OF)?, call.service.parse::<Kri>().ok()?);
     // The ingress can be the relay of the zone that the port names.
     let called = if port.zone.is_empty() || port.zone == call.from.zone {
@@ -198,9 +198,9 @@ fn only_instance(call: &tap::Call, zones: &[ZoneCalls]) -> Option<String> {
 }
 
 impl Tapped {
-    async fn ask(&mut self) -> Update {
+    async fn ask(&mut self) -> TapUpdate {
         let seconds = (self.began.elapsed() + PERIOD / 2).as_secs();
-        let Survey::<ZoneCalls> { mut zones, missing } = Survey::ask(&*self.zones, Box::new(self.request.clone())).await;
+        let ZoneReplies::<ZoneTappedCalls> { mut zones, missing } = ZoneReplies::ask(&*self.zones, Box::new(self.request.clone())).await;
         let mut calls = Vec::from_iter(zones.iter_mut().flat_map(|zone| std::mem::take(&mut zone.calls)));
         tap::sample(&mut calls, MAX_CALLS, &mut rand::rng());
         calls.sort_by_key(|call| call.start_ms.saturating_add(call.duration_ms));
@@ -224,7 +224,7 @@ impl Tapped {
             format!("This is a sample: a tap takes at most {MAX_CALLS} good, {MAX_CALLS} refused and {MAX_CALLS} failed calls a second. Sums by group are estimates.")
         }));
         let top = self.top.as_mut().map(|top| top.add(seconds, &std::mem::take(&mut calls)));
-        Update {
+        TapUpdate {
             calls,
             top,
             proxies,

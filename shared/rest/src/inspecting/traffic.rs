@@ -11,25 +11,25 @@ use ursa_diagnosis::{
     incident,
     why::{
         MeshState,
-        ways::{self, Ways},
+        ways::{self, EdgePathList},
     },
 };
-use ursa_model::{Kri, Timestamp, duration::GoDuration, kind::access_role::Access};
+use ursa_model::{Kri, Timestamp, duration::GoDuration, kind::access_role::AccessVerb};
 use ursa_traffic::{
-    Callee, Query, TrafficSummary,
-    history::Tier,
-    picture::{AcceptedCalls, ListOptions, Missing, Sort},
-    timeline::{self, History, Step},
+    CalledServicePort, TrafficQuery, TrafficSummary,
+    history::HistoryResolution,
+    picture::{AcceptedCalls, ListOptions, MissingZone, TrafficSortOrder},
+    timeline::{self, History, TrafficStep},
 };
 
 use super::evidence::{ask_traffic, gather, judge, no_proxies};
-use crate::base::{Answer, Error, ok, parameters};
+use crate::base::{Error, HandlerResult, ok, parameters};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 const TITLE: &str = "Could not read the traffic";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let service = parameters::text("service", "To or from this service");
     let from = parameters::text("from", "Calls from this workload");
     let to = parameters::text("to", "Calls to the service with this name or KRI");
@@ -44,12 +44,12 @@ pub(super) fn routes() -> Vec<Route> {
         /// Calls that got worse, since when, and the change that probably caused it
         GET "/traffic/alarms" => alarms, Reader, query: [MESH, ZONE, service];
         /// End the alarms of a service, and take its present calls as usual
-        POST "/meshes/{mesh}/_accept-calls/{name}" => accept, OnService(Access::Update);
+        POST "/meshes/{mesh}/_accept-calls/{name}" => accept, OnService(AccessVerb::Update);
     }
 }
 
-async fn get(call: Call) -> Answer<TrafficSummary> {
-    let wanted = query(&call, Query::default().window)?;
+async fn get(call: RequestContext) -> HandlerResult<TrafficSummary> {
+    let wanted = query(&call, TrafficQuery::default().window)?;
     let options = ListOptions {
         sort: sort(call.query.first("sort"))?,
         size: call.query.size()?,
@@ -58,12 +58,12 @@ async fn get(call: Call) -> Answer<TrafficSummary> {
     ok(&TrafficSummary::of(&windows, missing, options))
 }
 
-async fn ways(call: Call) -> Answer<Ways> {
+async fn ways(call: RequestContext) -> HandlerResult<EdgePathList> {
     let options = ListOptions {
         size: call.query.size()?,
         ..ListOptions::default()
     };
-    let (windows, missing) = ask_traffic(&call, query(&call, Query::default().window)?).await?;
+    let (windows, missing) = ask_traffic(&call, query(&call, TrafficQuery::default().window)?).await?;
     let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
     let found = judge(move || {
         let TrafficSummary { edges, missing, .. } = TrafficSummary::of(&windows, missing, options);
@@ -72,7 +72,7 @@ async fn ways(call: Call) -> Answer<Ways> {
             ways::of(&state, edges.iter().filter(|one| one.edge.mesh == *mesh))
         };
         let meshes = BTreeSet::from_iter(edges.iter().map(|one| &one.edge.mesh));
-        Ways {
+        EdgePathList {
             items: meshes.into_iter().flat_map(of_mesh).collect(),
             missing,
         }
@@ -80,16 +80,18 @@ async fn ways(call: Call) -> Answer<Ways> {
     ok(&found.await?)
 }
 
-async fn history(call: Call) -> Answer<History> {
-    let mut wanted = query(&call, Tier::Hours.length())?;
+async fn history(call: RequestContext) -> HandlerResult<History> {
+    let mut wanted = query(&call, HistoryResolution::Hours.length())?;
     let (window, step) = (wanted.window, step(call.query.first("step"), wanted.window)?);
     wanted.step = Some(step);
     let now = Timestamp::now().0 / 1000;
     let (windows, missing) = ask_traffic(&call, wanted).await?;
-    let steps = timeline::of(&windows, now, window, step).into_iter().map(|(begin, figures)| Step {
-        at: Timestamp(begin.saturating_mul(1000)).rfc3339(),
-        figures,
-    });
+    let steps = timeline::of(&windows, now, window, step)
+        .into_iter()
+        .map(|(begin, figures)| TrafficStep {
+            at: Timestamp(begin.saturating_mul(1000)).rfc3339(),
+            figures,
+        });
     let steps = steps.collect();
     ok(&History { step, steps, missing })
 }
@@ -97,18 +99,18 @@ async fn history(call: Call) -> Answer<History> {
 /// Parses the `step` parameter of `/traffic/history`, which is the interval between data points, into seconds. The default depends on the
 /// length of the time window, and gives at most 170 data points.
 fn step(text: &str, window: u64) -> Result<u64, Error> {
-    let (minute, hour) = (Tier::Minutes.length(), Tier::Hours.length());
+    let (minute, hour) = (HistoryResolution::Minutes.length(), HistoryResolution::Hours.length());
     let step = match text {
-        "" if window > Tier::Minutes.kept() => hour,
+        "" if window > HistoryResolution::Minutes.kept() => hour,
         "" if window > 2 * hour => 10 * minute,
         "" => minute,
         text => seconds(text).unwrap_or(0),
     };
     let wrong = match step {
-        _ if !(minute..=Query::MAX_WINDOW).contains(&step) || !step.is_multiple_of(minute) => {
+        _ if !(minute..=TrafficQuery::MAX_WINDOW).contains(&step) || !step.is_multiple_of(minute) => {
             "must be whole minutes, such as 1m, 10m or 1h"
         }
-        _ if window > Tier::Minutes.kept() && !step.is_multiple_of(hour) => "must be whole hours: minutes are kept for 24h",
+        _ if window > HistoryResolution::Minutes.kept() && !step.is_multiple_of(hour) => "must be whole hours: minutes are kept for 24h",
         _ => return Ok(step),
     };
     Err(Error::invalid_field(TITLE, "step", wrong))
@@ -122,8 +124,8 @@ fn seconds(text: &str) -> Option<u64> {
     }
 }
 
-async fn alarms(call: Call) -> Answer<incident::Incidents> {
-    let wanted = query(&call, Query::default().window)?;
+async fn alarms(call: RequestContext) -> HandlerResult<incident::IncidentList> {
+    let wanted = query(&call, TrafficQuery::default().window)?;
     call.api().backend.respondent().ok_or_else(no_proxies)?;
     // Gather the evidence for the whole mesh, and filter the alarms afterwards. The cause of an alarm may be in traffic that the filter
     // excludes.
@@ -136,69 +138,69 @@ async fn alarms(call: Call) -> Answer<incident::Incidents> {
     ok(&incidents)
 }
 
-async fn accept(call: Call) -> Answer<AcceptedCalls> {
+async fn accept(call: RequestContext) -> HandlerResult<AcceptedCalls> {
     let (mesh, name) = (call.mesh()?, call.param("name").to_owned());
-    let wanted = Query {
+    let wanted = TrafficQuery {
         mesh: Some(mesh.to_owned()),
         to: Some(
-            Callee {
+            CalledServicePort {
                 name: name.clone(),
-                ..Callee::default()
+                ..CalledServicePort::default()
             }
             .into(),
         ),
         alarms: true,
         accept: true,
-        ..Query::default()
+        ..TrafficQuery::default()
     };
     let ((windows, mut missing), mut zones) = (ask_traffic(&call, wanted).await?, Vec::new());
     for window in windows {
         let mut accepted = window.findings.iter().flat_map(|findings| &findings.accepted);
         match accepted.any(|one| one.service == name) {
             true => zones.push(window.zone),
-            false => missing.push(Missing::new(window.zone, "its control plane is older than 0.6")),
+            false => missing.push(MissingZone::new(window.zone, "its control plane is older than 0.6")),
         }
     }
     ok(&AcceptedCalls { zones, missing })
 }
 
 /// Parses the filters and the time window of a traffic request. `window` is the default length of the time window, in seconds.
-pub(super) fn query(call: &Call, window: u64) -> Result<Query, Error> {
+pub(super) fn query(call: &RequestContext, window: u64) -> Result<TrafficQuery, Error> {
     let text = |name: &str| Some(call.query.first(name).to_owned()).filter(|text| !text.is_empty());
     let window = text("window").map_or(Some(window), |text| seconds(&text));
-    let window = window.filter(|seconds| (1..=Query::MAX_WINDOW).contains(seconds));
-    Ok(Query {
+    let window = window.filter(|seconds| (1..=TrafficQuery::MAX_WINDOW).contains(seconds));
+    Ok(TrafficQuery {
         mesh: text("mesh"),
         zone: text("zone"),
         service: text("service"),
         from: text("from"),
         to: text("to").map(|text| callee(text).into()),
         window: window.ok_or_else(|| Error::invalid_field(TITLE, "window", "must be a time from 1s to 7d, such as 5m"))?,
-        ..Query::default()
+        ..TrafficQuery::default()
     })
 }
 
 /// Parses the `to` filter, which is a service's KRI or only its name.
-fn callee(text: String) -> Callee {
+fn callee(text: String) -> CalledServicePort {
     match text.parse::<Kri>().ok().and_then(|kri| Some((kri.kind()?, kri))) {
-        Some((kind, kri)) => Callee {
+        Some((kind, kri)) => CalledServicePort {
             kind: kind.name().to_owned(),
             zone: kri.zone,
             namespace: kri.namespace,
             name: kri.name,
             port: kri.section,
         },
-        None => Callee {
+        None => CalledServicePort {
             name: text,
-            ..Callee::default()
+            ..CalledServicePort::default()
         },
     }
 }
 
-pub(super) fn sort(text: &str) -> Result<Sort, Error> {
+pub(super) fn sort(text: &str) -> Result<TrafficSortOrder, Error> {
     if text.is_empty() {
-        return Ok(Sort::default());
+        return Ok(TrafficSortOrder::default());
     }
     let text: value::StrDeserializer<'_, value::Error> = text.into_deserializer();
-    Sort::deserialize(text).map_err(|_| Error::invalid_field(TITLE, "sort", "must be worst, calls or slowest"))
+    TrafficSortOrder::deserialize(text).map_err(|_| Error::invalid_field(TITLE, "sort", "must be worst, calls or slowest"))
 }

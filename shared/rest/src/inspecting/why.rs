@@ -6,32 +6,32 @@ use futures::future::{OptionFuture, join, join3};
 use ursa_diagnosis::{
     Assessment, LostProxy, call_results,
     why::{
-        self, CallEndpoints, CallQuery, Explanation, Finding, ZoneReports,
-        counters::{Reading, refusals},
-        pair::{Pair, PairPermissions},
+        self, CallEndpoints, CallExplanation, CallFinding, CallQuery, ZoneReports,
+        counters::{EnvoyCounters, refusals},
+        pair::{CallerServicePair, PairPermissions},
     },
 };
 use ursa_model::{
     Kind, Resource, Timestamp,
-    kind::access_role::{Access, Action},
-    on_demand::Loaded,
+    kind::access_role::{AccessVerb, RequestedAction},
+    on_demand::LoadedServices,
 };
-use ursa_questions::question::{self, HeldAction, Reply};
-use ursa_traffic::{Counts, Query};
+use ursa_questions::question::{self, HeldAction, QueryReply};
+use ursa_traffic::{CallCounts, TrafficQuery};
 
 use super::evidence::{ask_traffic, gather, growth, judge, statistics};
-use crate::base::{Answer, Error, ok};
+use crate::base::{Error, HandlerResult, ok};
 use crate::reading::{
     in_effect::{self, Changes},
     lost,
 };
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 const NOT_RUNNING: &str = "Accept a caller that has no proxy now";
 const LIFT: &str = "Name the stored policies of the denial, and make none";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect"]
         /// Whether a call works, and if not, at which step it fails and what to do
         GET "/meshes/{mesh}/_why/{caller}/{service}" => get, Reader, condition: "Envoy's counters need the access VIEW_STATS.",
@@ -44,18 +44,18 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-async fn permission(call: Call) -> Answer<PairPermissions> {
+async fn permission(call: RequestContext) -> HandlerResult<PairPermissions> {
     let denies = call.query.flag("deny")?;
     decide(&call, call.param("service"), denies).await
 }
 
-async fn denial(call: Call) -> Answer<PairPermissions> {
+async fn denial(call: RequestContext) -> HandlerResult<PairPermissions> {
     decide(&call, "", true).await
 }
 
-async fn decide(call: &Call, service: &str, denies: bool) -> Answer<PairPermissions> {
+async fn decide(call: &RequestContext, service: &str, denies: bool) -> HandlerResult<PairPermissions> {
     let lifts = call.query.flag("lift")?;
-    let pair = Pair {
+    let pair = CallerServicePair {
         caller: call.param("caller").to_owned(),
         service: service.to_owned(),
         denies: denies || lifts,
@@ -76,23 +76,23 @@ async fn decide(call: &Call, service: &str, denies: bool) -> Answer<PairPermissi
 }
 
 /// Returns the lost proxies. If the events cannot be read, a lost caller is refused as unknown, and every other caller still works.
-async fn lost_callers(call: &Call, mesh: &str) -> Vec<LostProxy> {
+async fn lost_callers(call: &RequestContext, mesh: &str) -> Vec<LostProxy> {
     lost::find(&*call.api().backend, &call.catalog, mesh).await.unwrap_or_default()
 }
 
-async fn get(call: Call) -> Answer<why::Answer> {
+async fn get(call: RequestContext) -> HandlerResult<why::ExplanationBody> {
     let has_statistics = call.query.first("statistics").is_empty() || call.query.flag("statistics")?;
     let mut explanation = explain(&call, ZoneReports::default()).await?;
     let Some(first) = explanation.ends.as_ref().filter(|_| has_statistics) else {
         return ok(&with_zone_copies(&call, explanation).await?.answer());
     };
     let mesh = first.edge.mesh.clone();
-    let minute = Query {
+    let minute = TrafficQuery {
         mesh: Some(mesh.clone()),
         from: Some(first.edge.from.workload.clone()),
-        ..Query::default()
+        ..TrafficQuery::default()
     };
-    let latest = Query {
+    let latest = TrafficQuery {
         window: call_results::LATEST,
         ..minute.clone()
     };
@@ -125,7 +125,7 @@ async fn get(call: Call) -> Answer<why::Answer> {
 }
 
 /// Adds to the explanation of a call whether the zones on its path have the resources of the global control plane.
-async fn with_zone_copies(call: &Call, mut explanation: Explanation) -> Result<Explanation, Error> {
+async fn with_zone_copies(call: &RequestContext, mut explanation: CallExplanation) -> Result<CallExplanation, Error> {
     let zones = explanation.ends.as_ref().map(|ends| why::zones_on_path(&call.catalog, ends));
     // After a restore, the caller or the service may be unknown only because the backup lacks it. Then any zone may hold it.
     let is_restored = call.catalog.durable.origin().is_some();
@@ -134,7 +134,7 @@ async fn with_zone_copies(call: &Call, mut explanation: Explanation) -> Result<E
     }
     let (zones, action) = (zones.unwrap_or_default(), HeldAction::List);
     let held = call
-        .survey::<ursa_api::deletions::HeldResources>(question::HeldDeletions { zones, action })
+        .survey::<ursa_api::deletions::HeldResources>(question::HeldDeletionsQuery { zones, action })
         .await;
     let (catalog, mesh) = (call.catalog.clone(), call.mesh()?.to_owned());
     let added = judge(move || {
@@ -144,7 +144,7 @@ async fn with_zone_copies(call: &Call, mut explanation: Explanation) -> Result<E
     added.await
 }
 
-async fn explain(call: &Call, reports: ZoneReports) -> Result<Explanation, Error> {
+async fn explain(call: &RequestContext, reports: ZoneReports) -> Result<CallExplanation, Error> {
     let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
     let [mesh, caller, service] = [call.mesh()?, call.param("caller"), call.param("service")].map(str::to_owned);
     let lost = lost_callers(call, &mesh).await;
@@ -165,32 +165,32 @@ async fn explain(call: &Call, reports: ZoneReports) -> Result<Explanation, Error
 
 /// Asks the proxy's zone which services the proxy has loaded on demand. Returns `None` if the proxy has all services, or if the zone does
 /// not provide this information.
-async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
+async fn loaded(call: &RequestContext, proxy: &Resource) -> Option<LoadedServices> {
     proxy.spec.value().pointer("/networking/transparentProxying")?;
-    let question = Loaded::QUESTION(question::Destinations {});
+    let question = LoadedServices::QUESTION(question::DestinationsQuery {});
     let answer = call.api().backend.respondent()?.ask(proxy, question).await;
-    Loaded::from_reply(answer).ok().filter(|loaded| loaded.on_demand)
+    LoadedServices::from_reply(answer).ok().filter(|loaded| loaded.on_demand)
 }
 
-async fn counted(call: &Call, ends: &CallEndpoints, minute: &Counts) -> Vec<Finding> {
+async fn counted(call: &RequestContext, ends: &CallEndpoints, minute: &CallCounts) -> Vec<CallFinding> {
     let of_caller = async {
         if ends.edge.from.is_outside() {
-            return Ok(Reading::default());
+            return Ok(EnvoyCounters::default());
         }
         may_see_statistics(call, &ends.caller)?;
         statistics(&*call.api().backend, &ends.caller).await
     };
     let of_called = OptionFuture::from(ends.called.as_ref().map(async |called| {
         may_see_statistics(call, &called.proxy)?;
-        growth(&*call.api().backend, called, Reading::has_refusals).await
+        growth(&*call.api().backend, called, EnvoyCounters::has_refusals).await
     }));
     let (caller, called) = join(of_caller, of_called).await;
     refusals(ends, minute, &caller, called.as_ref())
 }
 
-fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
+fn may_see_statistics(call: &RequestContext, proxy: &Resource) -> Result<(), String> {
     let allows = |access| {
-        call.roles().allow(&Action::Resource {
+        call.roles().allow(&RequestedAction::Resource {
             access,
             kind: Kind::Dataplane,
             mesh: proxy.mesh(),
@@ -199,7 +199,7 @@ fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
         })
     };
     let is_admin = call.is_admin();
-    if !is_admin && !allows(Access::ViewStats) && !allows(Access::ViewConfigDump) {
+    if !is_admin && !allows(AccessVerb::ViewStats) && !allows(AccessVerb::ViewConfigDump) {
         return Err("you may not see its statistics (access VIEW_STATS)".to_owned());
     }
     Ok(())

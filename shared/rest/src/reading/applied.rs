@@ -1,23 +1,23 @@
 //! Shows which zones have stored a revision, and which proxies run it.
 
 use ursa_api::{
-    applied::{Applied, ZoneState},
-    in_effect::InEffect,
+    applied::{ZoneSyncState, ZonesApplied},
+    in_effect::PropagationStatus,
 };
-use ursa_backend::Freshness;
-use ursa_diagnosis::unreached::{self, Scope};
+use ursa_backend::ReadFreshness;
+use ursa_diagnosis::unreached::{self, ChangeScope};
 use ursa_model::ResourceKey;
 use ursa_state::GlobalRevision;
 
 use super::in_effect::{self, Changes};
 use super::{lost, stored, wait};
-use crate::base::{Answer, Error, ok};
+use crate::base::{Error, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 const TITLE: &str = "Could not retrieve resources";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes", condition: "Only administrators and users with a role may wait."]
         /// Which zones have a revision
         GET "/zones/_applied" => of_zones, Reader, global_only: true, query: [text("revision", "By default the newest"), HISTORY, WAIT];
@@ -30,7 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Reads the parameters `revision` and `history`. The default is the newest revision.
-fn revision(call: &Call) -> Result<GlobalRevision, Error> {
+fn revision(call: &RequestContext) -> Result<GlobalRevision, Error> {
     let newest = call.catalog.durable.at_global();
     let history = call.query.first("history");
     if !history.is_empty() && history != newest.history.to_string() {
@@ -57,40 +57,40 @@ fn revision(call: &Call) -> Result<GlobalRevision, Error> {
     Ok(GlobalRevision { revision, ..newest })
 }
 
-async fn of_zones(call: Call) -> Answer<Applied> {
+async fn of_zones(call: RequestContext) -> HandlerResult<ZonesApplied> {
     let wanted = revision(&call)?;
     let time = wait::time(&call, wait::WAIT_HEADER, "wait")?;
     let _place = time.map(|_| wait::permit(&call)).transpose()?;
     let zones = stored::until_stored(&call, wanted, time.unwrap_or_default()).await;
-    let body = Applied {
+    let body = ZonesApplied {
         history: wanted.history.to_string(),
         revision: wanted.revision,
-        applied: !zones.iter().any(ZoneState::is_pending),
+        applied: !zones.iter().any(ZoneSyncState::is_pending),
         zones,
     };
     ok(&body)
 }
 
 /// Reads which changes decide about the unreached proxies.
-fn scope(call: &Call, revision: u64) -> Result<Scope, Error> {
+fn scope(call: &RequestContext, revision: u64) -> Result<ChangeScope, Error> {
     let key = |text: &str| match Vec::from_iter(text.split('/'))[..] {
         [kind, mesh, name] => ResourceKey::new(kind.parse().ok()?, mesh, name).ok(),
         _ => None,
     };
     match ["revision", "resources", "namespace"].map(|name| call.query.first(name)) {
-        ["", "", ""] => Ok(Scope::All),
-        [_, "", ""] => Ok(Scope::Revision(revision)),
-        ["", "", namespace] => Ok(Scope::Namespace(namespace.to_owned())),
+        ["", "", ""] => Ok(ChangeScope::All),
+        [_, "", ""] => Ok(ChangeScope::Revision(revision)),
+        ["", "", namespace] => Ok(ChangeScope::Namespace(namespace.to_owned())),
         ["", resources, ""] => {
             let keys = resources.split(',').map(key).collect::<Option<_>>();
-            keys.map(Scope::Resources)
+            keys.map(ChangeScope::Resources)
                 .ok_or_else(|| Error::invalid_field(TITLE, "resources", "must be a list such as MeshTLS/default/strict,Mesh//default"))
         }
         _ => Err(Error::bad_request("give only one of revision, resources and namespace")),
     }
 }
 
-async fn of_proxies(call: Call) -> Answer<InEffect> {
+async fn of_proxies(call: RequestContext) -> HandlerResult<PropagationStatus> {
     let wanted = revision(&call)?;
     let scope = scope(&call, wanted.revision)?;
     let changes = match call.query.first("revision") {
@@ -102,7 +102,10 @@ async fn of_proxies(call: Call) -> Answer<InEffect> {
     let mut answer = in_effect::until_run(&call, changes, time.unwrap_or_default()).await;
     // A proxy can lose its Dataplane during the wait.
     let backend = &*call.api().backend;
-    let catalog = backend.catalog(Freshness::Stale).await.map_err(|why| Error::unavailable(&why))?;
+    let catalog = backend
+        .catalog(ReadFreshness::Stale)
+        .await
+        .map_err(|why| Error::unavailable(&why))?;
     let mut lost = lost::find(backend, &catalog, "").await?;
     lost.retain(|one| ResourceKey::mesh_itself(&one.mesh).is_ok_and(|mesh| catalog.get(&mesh).is_some()));
     let counted = tokio::task::spawn_blocking(move || {

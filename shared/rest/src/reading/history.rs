@@ -3,24 +3,24 @@
 use std::collections::BTreeSet;
 
 use ursa_api::{
-    history::{ChangeSummary, ChangeWithValues, Entry, Range},
-    lists::{Log, Page},
+    history::{ChangeSummary, ChangeWithValues, HistoryEntry, RevisionRange},
+    lists::{ListPage, LogPage},
 };
 use ursa_diagnosis::touching::CalledService;
 use ursa_model::{Kri, ResourceKey};
-use ursa_state::{Change, KeyFilter, LogEntry, Operation, records::RecordKind};
+use ursa_state::{ChangeOperation, KeyFilter, LogEntry, ResourceChange, records::RecordKind};
 
 use super::past::{self, Selection};
-use crate::base::{Answer, Envelope, Error, ok, parameters};
+use crate::base::{Envelope, Error, HandlerResult, ok, parameters};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 /// Minimum number of revisions that are read at once, because many in a row may only record tokens or alarms.
 const MIN_READ: usize = 64;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let from = parameters::text("from", "After this revision or time");
-    let required_from = parameters::Parameter { required: true, ..from };
+    let required_from = parameters::QueryParameter { required: true, ..from };
     let to = parameters::text("to", "Up to this revision or time");
     routes! { [tag: "Changes", condition: "Only administrators see changes of secrets, and who made a change."]
         /// List the resources that differ between two revisions
@@ -34,11 +34,11 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Converts a change for a response. The resource's old and new content is included only if `has_values` is set. Clear it for a caller who
 /// may see that the resource changed, but may not read the resource.
-pub(crate) fn valued(change: &Change, has_values: bool) -> ChangeWithValues<Envelope<'_>> {
+pub(crate) fn valued(change: &ResourceChange, has_values: bool) -> ChangeWithValues<Envelope<'_>> {
     let operation = match (&change.before, &change.after) {
-        (None, _) => Operation::Create,
-        (_, None) => Operation::Delete,
-        _ => Operation::Update,
+        (None, _) => ChangeOperation::Create,
+        (_, None) => ChangeOperation::Delete,
+        _ => ChangeOperation::Update,
     };
     ChangeWithValues {
         named: ChangeSummary::of(&change.key, operation),
@@ -47,12 +47,12 @@ pub(crate) fn valued(change: &Change, has_values: bool) -> ChangeWithValues<Enve
     }
 }
 
-fn selection(call: &Call) -> Result<Selection, Error> {
+fn selection(call: &RequestContext) -> Result<Selection, Error> {
     past::require_history(call, call.query.first("history"))?;
     Selection::of(call, call.query.first("type"), call.query.first("mesh"), call.query.first("name"))
 }
 
-async fn changes(call: Call) -> Answer<Range<Page<ChangeWithValues<Envelope<'static>>>>> {
+async fn changes(call: RequestContext) -> HandlerResult<RevisionRange<ListPage<ChangeWithValues<Envelope<'static>>>>> {
     let size = call.query.size()?;
     let wanted = selection(&call)?;
     let from = past::parameter(&call, "from")?
@@ -75,7 +75,7 @@ async fn changes(call: Call) -> Answer<Range<Page<ChangeWithValues<Envelope<'sta
     ok(&range(&call, from, to, rest))
 }
 
-async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
+async fn log(call: RequestContext) -> HandlerResult<RevisionRange<LogPage<HistoryEntry>>> {
     let size = call.query.size()?;
     let wanted = selection(&call)?;
     let (from, to) = (past::parameter(&call, "from")?, past::parameter(&call, "to")?);
@@ -88,7 +88,7 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
             let service = kri.ok().and_then(|kri| CalledService::find(&catalog, &kri));
             let service =
                 service.ok_or_else(|| Error::invalid_field("Could not read the history", "touching", "must be the KRI of a service"))?;
-            let touches = |change: &Change| {
+            let touches = |change: &ResourceChange| {
                 change
                     .before
                     .iter()
@@ -127,7 +127,7 @@ async fn log(call: Call) -> Answer<Range<Log<Entry>>> {
     found.truncate(size);
     let is_admin = call.is_admin();
     let last = found.last().map(|entry| entry.revision).filter(|_| more);
-    let rest = Log {
+    let rest = LogPage {
         items: found.iter().map(|entry| shown(entry, is_admin)).collect(),
         next: last.map(|last| call.link_with(&[("to", &last.saturating_sub(1).to_string())])),
     };
@@ -146,8 +146,8 @@ fn without_bookkeeping(mut entry: LogEntry) -> Option<LogEntry> {
     (!had_changes || !entry.changes.is_empty()).then_some(entry)
 }
 
-fn shown(entry: &LogEntry, is_admin: bool) -> Entry {
-    Entry {
+fn shown(entry: &LogEntry, is_admin: bool) -> HistoryEntry {
+    HistoryEntry {
         revision: entry.revision,
         time: entry.at.rfc3339(),
         actor: if is_admin { entry.actor.to_string() } else { String::new() },
@@ -159,9 +159,9 @@ fn shown(entry: &LogEntry, is_admin: bool) -> Entry {
     }
 }
 
-fn range<T>(call: &Call, from: u64, to: u64, rest: T) -> Range<T> {
+fn range<T>(call: &RequestContext, from: u64, to: u64, rest: T) -> RevisionRange<T> {
     let view = &call.catalog.durable;
-    Range {
+    RevisionRange {
         history: view.history_id().to_string(),
         oldest: view.past().oldest(),
         from,

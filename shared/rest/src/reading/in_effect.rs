@@ -5,19 +5,19 @@
 use std::time::Duration;
 
 use http::HeaderValue;
-use ursa_api::{applied::ZoneState, in_effect::InEffect};
+use ursa_api::{applied::ZoneSyncState, in_effect::PropagationStatus};
 use ursa_model::{Kind, kind::zone::Zone};
 use ursa_questions::{
-    in_effect::{MAX_WAIT, ZoneProxies},
+    in_effect::{MAX_WAIT, ZonePropagation},
     question,
-    survey::Survey,
+    survey::ZoneReplies,
 };
 use ursa_runtime::{Backoff, lease::Deadline};
 use ursa_state::GlobalRevision;
-use ursa_traffic::picture::{Missing, MissingCause};
+use ursa_traffic::picture::{MissingCause, MissingZone};
 
 use super::stored::{knows_its_proxies, until_stored};
-use crate::routing::Call;
+use crate::routing::RequestContext;
 
 /// The response header of a write that waited for proxies. It is `true` if all affected proxies run the change, and `false` if one does
 /// not. It is `unknown` if none is known to lag, but a zone cannot say.
@@ -36,7 +36,7 @@ pub(crate) enum Changes {
 
 impl Changes {
     /// Returns a sentence for each resource of one revision that a zone refuses. The refusal of an unrelated resource fails no wait.
-    pub(crate) fn refusals(self, zones: &[ZoneState]) -> Vec<String> {
+    pub(crate) fn refusals(self, zones: &[ZoneSyncState]) -> Vec<String> {
         let Self::Of(wanted) = self else { return Vec::new() };
         zones
             .iter()
@@ -46,10 +46,10 @@ impl Changes {
 }
 
 /// Waits up to `time` until every connected proxy runs the changes, or refuses them. Cancel-safe.
-pub(crate) async fn until_run(call: &Call, changes: Changes, time: Duration) -> InEffect {
+pub(crate) async fn until_run(call: &RequestContext, changes: Changes, time: Duration) -> PropagationStatus {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
     let (deadline, mut pause) = (Deadline::after(time), Backoff::new(PAUSE.0, PAUSE.1));
-    let mut earlier = InEffect::default();
+    let mut earlier = PropagationStatus::default();
     loop {
         // Ask a zone only after it has stored the revision. Before that, it would answer for an earlier one.
         let stored = match call.api().site.is_global() {
@@ -70,26 +70,26 @@ pub(crate) async fn until_run(call: &Call, changes: Changes, time: Duration) -> 
 }
 
 /// Waits for each zone that has not answered although it `can_answer`, for example after a timeout.
-fn await_silent(answer: &mut InEffect, can_answer: impl Fn(&str) -> bool) {
-    for Missing { zone, .. } in &answer.unknown {
+fn await_silent(answer: &mut PropagationStatus, can_answer: impl Fn(&str) -> bool) {
+    for MissingZone { zone, .. } in &answer.unknown {
         if can_answer(zone) && !answer.waiting_for.contains(zone) {
             answer.waiting_for.push(zone.clone());
         }
     }
 }
 
-async fn ask(call: &Call, changes: Changes, stored: &[ZoneState], wait: Duration) -> InEffect {
+async fn ask(call: &RequestContext, changes: Changes, stored: &[ZoneSyncState], wait: Duration) -> PropagationStatus {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
-    let question = question::InEffect {
+    let question = question::InEffectQuery {
         change: Some(wanted).filter(|_| changes == Changes::Of(wanted)),
         wait_ms: u64::try_from(wait.min(MAX_WAIT).as_millis()).unwrap_or(0),
     };
-    let mut survey = Survey::<ZoneProxies>::default();
+    let mut survey = ZoneReplies::<ZonePropagation>::default();
     match call.api().backend.respondent() {
-        Some(zones) => survey = Survey::ask(&*zones, question).await,
+        Some(zones) => survey = ZoneReplies::ask(&*zones, question).await,
         None => {
             let zone = call.api().site.zone_name().unwrap_or_default().to_string();
-            survey.missing = vec![Missing::new(zone, "this control plane does not serve proxies yet")];
+            survey.missing = vec![MissingZone::new(zone, "this control plane does not serve proxies yet")];
         }
     }
     let zones = call.catalog.durable.list(Kind::Zone);
@@ -101,14 +101,14 @@ async fn ask(call: &Call, changes: Changes, stored: &[ZoneState], wait: Duration
 }
 
 /// Adds up the zones' answers. `stored` says which zones had the revision before they were asked.
-fn combine(changes: Changes, stored: &[ZoneState], survey: Survey<ZoneProxies>) -> InEffect {
+fn combine(changes: Changes, stored: &[ZoneSyncState], survey: ZoneReplies<ZonePropagation>) -> PropagationStatus {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
-    let mut all = InEffect {
+    let mut all = PropagationStatus {
         history: wanted.history.to_string(),
         revision: wanted.revision,
         zones: survey.zones,
         refusals: changes.refusals(stored),
-        ..InEffect::default()
+        ..PropagationStatus::default()
     };
     let state = |zone: &str| stored.iter().find(|state| state.name == zone);
     for proxies in &all.zones {
@@ -133,7 +133,7 @@ fn combine(changes: Changes, stored: &[ZoneState], survey: Survey<ZoneProxies>) 
 }
 
 /// Returns the value of [`IN_EFFECT_HEADER`].
-pub(crate) fn header(answer: &InEffect) -> HeaderValue {
+pub(crate) fn header(answer: &PropagationStatus) -> HeaderValue {
     HeaderValue::from_static(match (answer.in_effect, answer.is_late()) {
         (true, _) => "true",
         (false, true) => "false",
@@ -144,20 +144,20 @@ pub(crate) fn header(answer: &InEffect) -> HeaderValue {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use ursa_questions::question::NoAnswer;
+    use ursa_questions::question::QueryError;
 
     use super::*;
 
     /// Combines the answer of zone `east`, whose two proxies run the change, with that of zone `west`.
-    fn beside(west: Result<usize, NoAnswer>, online: bool, applied: bool) -> (HeaderValue, String, bool) {
-        let zone = |name: &str, online, applied| ZoneState {
+    fn beside(west: Result<usize, QueryError>, online: bool, applied: bool) -> (HeaderValue, String, bool) {
+        let zone = |name: &str, online, applied| ZoneSyncState {
             name: name.to_owned(),
             online,
             reports: true,
             applied,
-            ..ZoneState::default()
+            ..ZoneSyncState::default()
         };
-        let answer = |zone: &str, lagging: usize| -> ZoneProxies {
+        let answer = |zone: &str, lagging: usize| -> ZonePropagation {
             let listed = vec![json!({"cause": "noAnswer"}); lagging];
             serde_json::from_value(json!({"zone": zone, "affected": 2, "lagging": listed, "laggingCount": lagging})).unwrap()
         };
@@ -169,20 +169,20 @@ mod tests {
         let all = combine(
             Changes::Of(GlobalRevision::default()),
             &[zone("east", true, true), zone("west", online, applied)],
-            Survey { zones, missing },
+            ZoneReplies { zones, missing },
         );
         (header(&all), all.summary(), all.is_pending())
     }
 
     #[test]
     fn change_is_in_effect_only_in_responsive_zones_with_the_revision() {
-        let silent = || Err(NoAnswer::unanswered("it is of an earlier version, or offline"));
+        let silent = || Err(QueryError::unanswered("it is of an earlier version, or offline"));
         for (got, header, running, is_pending) in [
             (beside(Ok(0), true, true), "true", "4 of 4", false),
             (beside(Ok(1), true, true), "false", "3 of 4", true),
             (beside(Ok(0), true, false), "false", "2 of 2", true),
             (beside(Ok(0), false, false), "false", "2 of 2", true),
-            (beside(Err(NoAnswer::Busy), true, true), "false", "2 of 2", true),
+            (beside(Err(QueryError::Busy), true, true), "false", "2 of 2", true),
             (beside(silent(), true, true), "unknown", "2 of 2", false),
             (beside(silent(), false, false), "unknown", "2 of 2", false),
         ] {
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn refused_resource_is_not_in_effect_but_fails_no_other_revision() {
         let refused = json!([{"type": "MeshTimeout", "mesh": "m", "name": "a", "revision": 7}]);
-        let zones: Vec<ZoneState> = serde_json::from_value(json!([{"name": "east", "applied": true, "refused": refused}])).unwrap();
+        let zones: Vec<ZoneSyncState> = serde_json::from_value(json!([{"name": "east", "applied": true, "refused": refused}])).unwrap();
         let of = |revision| {
             combine(
                 Changes::Of(GlobalRevision {
@@ -208,7 +208,7 @@ mod tests {
                     ..GlobalRevision::default()
                 }),
                 &zones,
-                Survey::default(),
+                ZoneReplies::default(),
             )
         };
         assert_eq!((header(&of(7)), of(7).is_pending()), (HeaderValue::from_static("false"), false));
@@ -219,9 +219,9 @@ mod tests {
     #[test]
     fn silent_zone_is_awaited_only_if_it_can_answer() {
         for can_answer in [true, false] {
-            let mut answer = InEffect {
-                unknown: vec![Missing::new("west", "it did not answer")],
-                ..InEffect::default()
+            let mut answer = PropagationStatus {
+                unknown: vec![MissingZone::new("west", "it did not answer")],
+                ..PropagationStatus::default()
             };
             await_silent(&mut answer, |_| can_answer);
             assert_eq!(answer.is_pending(), can_answer);

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use serde::Serialize;
-use ursa_api::lists::Page;
+use ursa_api::lists::ListPage;
 use ursa_model::{Kind, Resource, ResourceKey};
 
 use super::statistics::{self, MeshInsight};
-use crate::base::{Answer, Envelope, Error, Filter, RawAnswer, ok};
+use crate::base::{Envelope, Error, Filter, HandlerResult, RawHandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Content, Route};
+use crate::routing::{ApiRoute, BodySchema, RequestContext};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Insights", lenient: true]
         /// Counts and health of all meshes, zones, services and proxies
         GET "/global-insight" => global, Reader;
@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
         GET "/meshes/{mesh}/service-insights" => empty, Reader, deprecated: true;
         /// None: services are MeshServices
         GET "/meshes/{mesh}/service-insights/{name}" => none, Reader, deprecated: true,
-            status: [404], response: Content::Named("Error".to_owned());
+            status: [404], response: BodySchema::Named("Error".to_owned());
         GET "/zoneingresses/_overview" => empty, Reader, hidden: true;
         GET "/zoneingresses+insights" => empty, Reader, hidden: true;
         GET "/zoneegresses/_overview" => empty, Reader, hidden: true;
@@ -49,7 +49,7 @@ struct InsightResource {
     spec: MeshInsight,
 }
 
-fn envelope(call: &Call, mesh: &Resource) -> InsightResource {
+fn envelope(call: &RequestContext, mesh: &Resource) -> InsightResource {
     InsightResource {
         r#type: "MeshInsight",
         name: mesh.name().to_owned(),
@@ -59,7 +59,7 @@ fn envelope(call: &Call, mesh: &Resource) -> InsightResource {
     }
 }
 
-async fn meshes(call: Call) -> Answer<Page<InsightResource>> {
+async fn meshes(call: RequestContext) -> HandlerResult<ListPage<InsightResource>> {
     let size = call.query.size()?;
     let filter = Filter::by_name(&call.query);
     let matching: Vec<Arc<Resource>> = call
@@ -72,7 +72,7 @@ async fn meshes(call: Call) -> Answer<Page<InsightResource>> {
     ok(&page.borrowed(|mesh| envelope(&call, mesh)))
 }
 
-async fn mesh(call: Call) -> Answer<InsightResource> {
+async fn mesh(call: RequestContext) -> HandlerResult<InsightResource> {
     let key = ResourceKey::mesh_itself(call.param("name")).ok();
     let mesh = key
         .and_then(|k| call.catalog.get(&k))
@@ -80,26 +80,26 @@ async fn mesh(call: Call) -> Answer<InsightResource> {
     ok(&envelope(&call, mesh))
 }
 
-async fn global(call: Call) -> Answer<statistics::GlobalInsight> {
+async fn global(call: RequestContext) -> HandlerResult<statistics::GlobalInsight> {
     ok(&statistics::of_all(&call.catalog, &call.api().site))
 }
 
-async fn legacy_global(call: Call) -> Answer<statistics::GlobalInsights> {
+async fn legacy_global(call: RequestContext) -> HandlerResult<statistics::GlobalInsights> {
     ok(&statistics::legacy(&call.catalog))
 }
 
 /// Lists a kind of Kuma 2.14 that does not exist here. Older clients get an empty list instead of an error.
-async fn empty(call: Call) -> Answer<Page<Envelope<'static>>> {
+async fn empty(call: RequestContext) -> HandlerResult<ListPage<Envelope<'static>>> {
     let size = call.query.size()?;
     call.mesh()?;
     ok(&call.page(size, Vec::new())?)
 }
 
-async fn none(call: Call) -> RawAnswer {
+async fn none(call: RequestContext) -> RawHandlerResult {
     call.mesh()?;
     Err(Error::not_found("Could not retrieve a resource"))
 }
 
-async fn refuse(_: Call) -> RawAnswer {
+async fn refuse(_: RequestContext) -> RawHandlerResult {
     Err(Error::read_only("insights are computed from other resources, and can only be read"))
 }

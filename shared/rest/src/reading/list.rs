@@ -4,45 +4,45 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use ursa_api::lists::Page;
-use ursa_diagnosis::connected::Connections;
+use ursa_api::lists::ListPage;
+use ursa_diagnosis::connected::ServiceProxyIndex;
 use ursa_model::{Kind, Resource, ResourceKey};
 use ursa_state::KeyFilter;
 
 use super::past::{self, Point};
 use super::totals::{Listed, Totals};
 use crate::base::{
-    EVENT_STREAM, Envelope, Error, Filter, LINES, Overview, RawAnswer, insight_of, json,
-    parameters::{Parameter, flag, text, typed},
+    EVENT_STREAM, Envelope, Error, Filter, LINES, Overview, RawHandlerResult, insight_of, json,
+    parameters::{QueryParameter, flag, text, typed},
 };
 use crate::routes;
-use crate::routing::{Call, Content, Route, collections, set_revision};
+use crate::routing::{ApiRoute, BodySchema, RequestContext, collections, set_revision};
 use crate::streaming::{feed::Feeds, watch};
 
 const TITLE: &str = "Could not retrieve resources";
-const AFTER: Parameter = text(
+const AFTER: QueryParameter = text(
     "after",
     "The resource after which the page begins, as in `next` of the previous page",
 );
-const FILTER: Parameter = typed("filter", "object", "Only resources with these labels: `filter[labels.team]=a`");
-const WATCH: Parameter = flag("watch", "Stream the whole list, then every change; not for an overview");
-const GATEWAY: Parameter = text("gateway", "`true` or `delegated`: only gateways. `false`: no gateways");
-const TAG: Parameter = text("tag", "Only proxies with a label or gateway tag that contains a text: `KEY:TEXT`");
+const FILTER: QueryParameter = typed("filter", "object", "Only resources with these labels: `filter[labels.team]=a`");
+const WATCH: QueryParameter = flag("watch", "Stream the whole list, then every change; not for an overview");
+const GATEWAY: QueryParameter = text("gateway", "`true` or `delegated`: only gateways. `false`: no gateways");
+const TAG: QueryParameter = text("tag", "Only proxies with a label or gateway tag that contains a text: `KEY:TEXT`");
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let (mut all, caches) = (Vec::new(), Arc::<(Feeds, Totals)>::default());
     for (kind, list, is_alias) in collections() {
         let (several, handler) = (kind.descriptor().plural_display, |overview| ((kind, overview, caches.clone()), get));
-        let own: &[Parameter] = if kind == Kind::Dataplane { &[GATEWAY, TAG] } else { &[] };
+        let own: &[QueryParameter] = if kind == Kind::Dataplane { &[GATEWAY, TAG] } else { &[] };
         let everywhere = list.strip_prefix("/meshes/{mesh}").map(|path| (path, "All", " of all meshes"));
         for (path, every, place) in std::iter::once((list.as_str(), "", "")).chain(everywhere) {
             let mut lists = routes! { [tag: kind.name(), lenient: true, authorizes_late: true, hidden: is_alias,
                     query: [&[SIZE, OFFSET, AFTER, NAME_PART, FILTER, ZONE, WATCH, REVISION, HISTORY][..], own].concat()]
                 GET path => handler(false), ReadKind(kind), id: format!("list{every}{kind}"), media: [EVENT_STREAM, LINES],
-                    summary: format!("{several}{place}"), response: Content::Named(format!("{kind}Page"));
+                    summary: format!("{several}{place}"), response: BodySchema::Named(format!("{kind}Page"));
                 GET format!("{path}/_overview") => handler(true), ReadKind(kind),
                     id: every.is_empty().then(|| format!("overviewAll{kind}")),
-                    summary: format!("{several}{place} with their insights"), response: Content::Named(format!("{kind}OverviewPage"));
+                    summary: format!("{several}{place} with their insights"), response: BodySchema::Named(format!("{kind}OverviewPage"));
                 GET format!("{path}+insights") => handler(true), ReadKind(kind), hidden: true;
             };
             lists.retain(|route| route.operation.path == path || insight_of(kind).is_some());
@@ -54,7 +54,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Lists a page of a kind, in the path's mesh or in all meshes, optionally at an earlier revision. With `watch`, streams the whole list and its
 /// changes.
-async fn get((kind, overview, caches): (Kind, bool, Arc<(Feeds, Totals)>), call: Call) -> RawAnswer {
+async fn get((kind, overview, caches): (Kind, bool, Arc<(Feeds, Totals)>), call: RequestContext) -> RawHandlerResult {
     let (feeds, totals) = &*caches;
     if call.query.watch()? {
         return watch::start(kind, overview, feeds, &call);
@@ -65,7 +65,7 @@ async fn get((kind, overview, caches): (Kind, bool, Arc<(Feeds, Totals)>), call:
     }
 }
 
-async fn list_past(kind: Kind, point: Point, call: Call) -> RawAnswer {
+async fn list_past(kind: Kind, point: Point, call: RequestContext) -> RawHandlerResult {
     if !call.query.first("after").is_empty() {
         return Err(Error::invalid_field(TITLE, "after", "cannot be used with revision: use offset"));
     }
@@ -93,7 +93,7 @@ async fn list_past(kind: Kind, point: Point, call: Call) -> RawAnswer {
     Ok(response)
 }
 
-fn list(kind: Kind, overview: bool, totals: &Totals, call: &Call) -> RawAnswer {
+fn list(kind: Kind, overview: bool, totals: &Totals, call: &RequestContext) -> RawHandlerResult {
     let size = call.query.size()?;
     let offset = call.query.offset()?;
     let filter = Filter::parse(kind, &call.query, &call.route)?;
@@ -115,13 +115,13 @@ fn list(kind: Kind, overview: bool, totals: &Totals, call: &Call) -> RawAnswer {
         };
         call.link_with(&[("after", &place), ("offset", &offset.saturating_add(size).to_string())])
     });
-    let page = Page {
+    let page = ListPage {
         total: totals.of(&listed, &call.catalog),
         items,
         next,
     };
     let Some(_) = insight_of(kind).filter(|_| overview) else {
-        let connections = Connections::of(
+        let connections = ServiceProxyIndex::of(
             page.items.iter().map(|service| &***service),
             &call.catalog,
             call.api().site.zone_name(),

@@ -12,7 +12,7 @@ pub(crate) mod stored;
 mod totals;
 pub(crate) mod wait;
 
-pub(crate) fn routes() -> Vec<crate::Route> {
+pub(crate) fn routes() -> Vec<crate::ApiRoute> {
     let all = [
         applied::routes(),
         history::routes(),

@@ -5,12 +5,12 @@
 use serde::Deserialize;
 use ursa_model::{
     Kind, ResourceKey, Timestamp,
-    kind::{ALL, Tier},
+    kind::{ALL, StorageTier},
 };
-use ursa_runtime::error::Chain;
-use ursa_state::{PastError, Revision, View};
+use ursa_runtime::error::ErrorChain;
+use ursa_state::{HistoryReadError, Revision, StoreView};
 
-use crate::{base::Error, routing::Call};
+use crate::{base::Error, routing::RequestContext};
 
 const TITLE: &str = "Could not read the history";
 
@@ -38,7 +38,7 @@ impl Point {
     }
 
     /// Resolves the point to a revision. May block, so do not call it on an async thread.
-    pub(crate) fn resolve(self, view: &View, field: &str) -> Result<Revision, Error> {
+    pub(crate) fn resolve(self, view: &StoreView, field: &str) -> Result<Revision, Error> {
         let time = match self {
             Self::Revision(revision) => return Ok(revision),
             Self::Time(time) => time,
@@ -76,19 +76,19 @@ impl PointText {
 }
 
 /// Converts an error from reading the store's history into an error response that tells the client what to do.
-pub(crate) fn failed(field: &str, error: PastError) -> Error {
+pub(crate) fn failed(field: &str, error: HistoryReadError) -> Error {
     match error {
-        PastError::Compacted { .. } => Error::compacted(field, error.to_string()),
-        PastError::Newer { .. } => Error::invalid_field(TITLE, field, error.to_string()),
-        PastError::Damaged { .. } => {
-            tracing::error!(error = %Chain(&error), "the history cannot be read");
+        HistoryReadError::Compacted { .. } => Error::compacted(field, error.to_string()),
+        HistoryReadError::Newer { .. } => Error::invalid_field(TITLE, field, error.to_string()),
+        HistoryReadError::Damaged { .. } => {
+            tracing::error!(error = %ErrorChain(&error), "the history cannot be read");
             Error::internal(TITLE)
         }
     }
 }
 
 /// Parses the query parameter `field` as a revision or a time. Returns `None` if it is absent.
-pub(crate) fn parameter(call: &Call, field: &str) -> Result<Option<Point>, Error> {
+pub(crate) fn parameter(call: &RequestContext, field: &str) -> Result<Option<Point>, Error> {
     match call.query.first(field) {
         "" => Ok(None),
         text => Point::parse(text, field).map(Some),
@@ -96,7 +96,7 @@ pub(crate) fn parameter(call: &Call, field: &str) -> Result<Option<Point>, Error
 }
 
 /// The revision at which a resource or list is requested; `None` for the newest.
-pub(crate) fn asked(call: &Call, kind: Kind, overview: bool) -> Result<Option<Point>, Error> {
+pub(crate) fn asked(call: &RequestContext, kind: Kind, overview: bool) -> Result<Option<Point>, Error> {
     let point = parameter(call, "revision")?;
     if point.is_none() {
         return Ok(None);
@@ -114,7 +114,7 @@ pub(crate) fn asked(call: &Call, kind: Kind, overview: bool) -> Result<Option<Po
 }
 
 /// Rejects the request if the history id `asked` differs from the store's history id.
-pub(crate) fn require_history(call: &Call, asked: &str) -> Result<(), Error> {
+pub(crate) fn require_history(call: &RequestContext, asked: &str) -> Result<(), Error> {
     let ours = call.catalog.durable.history_id();
     if asked.is_empty() || asked == ours.to_string() {
         return Ok(());
@@ -124,10 +124,10 @@ pub(crate) fn require_history(call: &Call, asked: &str) -> Result<(), Error> {
 }
 
 /// Runs `work` on a blocking thread. Fails if too many other requests are reading history already.
-pub(crate) async fn read_blocking<T, F>(call: &Call, work: F) -> Result<T, Error>
+pub(crate) async fn read_blocking<T, F>(call: &RequestContext, work: F) -> Result<T, Error>
 where
     T: Send + 'static,
-    F: FnOnce(&View) -> Result<T, Error> + Send + 'static,
+    F: FnOnce(&StoreView) -> Result<T, Error> + Send + 'static,
 {
     let place = call.history_permit().ok_or_else(Error::too_many_history_readers)?;
     let view = call.catalog.durable.clone();
@@ -136,7 +136,7 @@ where
         work(&view)
     });
     done.await.map_err(|error| {
-        tracing::error!(error = %Chain(&error), "the thread that reads the history failed");
+        tracing::error!(error = %ErrorChain(&error), "the thread that reads the history failed");
         Error::internal(TITLE)
     })?
 }
@@ -157,7 +157,7 @@ impl Selection {
     ///
     /// # Errors
     /// The kind is unknown or has no history, or the caller may not read it.
-    pub(crate) fn of(call: &Call, kind: &str, mesh: &str, name: &str) -> Result<Self, Error> {
+    pub(crate) fn of(call: &RequestContext, kind: &str, mesh: &str, name: &str) -> Result<Self, Error> {
         let kind = match kind {
             "" => None,
             text => {
@@ -174,7 +174,7 @@ impl Selection {
         let is_admin = call.is_admin();
         let visible = |kind: &Kind| {
             let descriptor = kind.descriptor();
-            let kept = call.catalog.role.tier(*kind) == Tier::Durable;
+            let kept = call.catalog.role.tier(*kind) == StorageTier::Durable;
             kept && !descriptor.internal && (is_admin || !descriptor.admin_only)
         };
         Ok(Self {

@@ -3,18 +3,20 @@
 
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
-use ursa_backend::Site;
-use ursa_diagnosis::connected::Connections;
+use ursa_backend::ControlPlaneMode;
+use ursa_diagnosis::connected::ServiceProxyIndex;
 use ursa_model::{Kind, Kri, Resource, ResourceKey, hash::hashed, kri::InvalidKri};
 
 use super::past::{self, Point};
-use crate::base::{Answer, Envelope, Error, Overview, RawAnswer, etag, forward, insight_of, json, kubernetes, parameters, query};
-use crate::routing::{Call, Content, Route, collections, set_revision};
+use crate::base::{
+    Envelope, Error, HandlerResult, Overview, RawHandlerResult, etag, forward, insight_of, json, kubernetes, parameters, query,
+};
+use crate::routing::{ApiRoute, BodySchema, RequestContext, collections, set_revision};
 use crate::{routes, streaming::watch, warnings};
 
 const RETRIEVE: &str = "Could not retrieve a resource";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let format = parameters::text("format", "`k8s`: respond with a Kubernetes object, which has another form");
     let namespace = parameters::text("namespace", "The namespace for `format=k8s`");
     let mut all = routes! { [tag: "Inspect", lenient: true]
@@ -25,12 +27,12 @@ pub(super) fn routes() -> Vec<Route> {
         let (one, handler) = (kind.descriptor().singular_display, |overview| move |call| get(kind, overview, call));
         all.extend(routes! { [tag: kind.name(), lenient: true, authorizes_late: true, hidden: is_alias]
             GET format!("{list}/{{name}}") => handler(false), ReadKind(kind), query: [format, namespace, REVISION, HISTORY],
-                id: format!("get{kind}"), summary: one, response: Content::Named(kind.to_string());
+                id: format!("get{kind}"), summary: one, response: BodySchema::Named(kind.to_string());
         });
         let Some((_, overview, ..)) = insight_of(kind) else { continue };
         all.extend(routes! { [tag: kind.name(), lenient: true, authorizes_late: true, hidden: is_alias]
             GET format!("{list}/{{name}}/_overview") => handler(true), ReadKind(kind),
-                id: format!("overview{kind}"), summary: format!("{one} with its insight"), response: Content::Named(overview.to_owned());
+                id: format!("overview{kind}"), summary: format!("{one} with its insight"), response: BodySchema::Named(overview.to_owned());
             GET format!("{list}+insights/{{name}}") => handler(true), ReadKind(kind), hidden: true;
         });
     }
@@ -38,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Responds with a resource or its overview. If the request names a revision, it reads the resource at that revision.
-async fn get(kind: Kind, overview: bool, call: Call) -> RawAnswer {
+async fn get(kind: Kind, overview: bool, call: RequestContext) -> RawHandlerResult {
     watch::refuse(&call.query, "goes with lists: watch the list, with name=... for this resource")?;
     match past::asked(&call, kind, overview)? {
         Some(point) => get_past(kind, point, call).await,
@@ -46,7 +48,7 @@ async fn get(kind: Kind, overview: bool, call: Call) -> RawAnswer {
     }
 }
 
-async fn get_past(kind: Kind, point: Point, call: Call) -> RawAnswer {
+async fn get_past(kind: Kind, point: Point, call: RequestContext) -> RawHandlerResult {
     call.authorize()?;
     let mesh = call.param("mesh").to_owned();
     let subject = key(kind, &mesh, call.param("name"));
@@ -67,7 +69,7 @@ async fn get_past(kind: Kind, point: Point, call: Call) -> RawAnswer {
     Ok(response)
 }
 
-fn get_now(kind: Kind, overview: bool, call: &Call) -> RawAnswer {
+fn get_now(kind: Kind, overview: bool, call: &RequestContext) -> RawHandlerResult {
     let mesh = call.mesh()?;
     call.authorize()?;
     let resource = key(kind, mesh, call.param("name"))
@@ -83,14 +85,14 @@ fn get_now(kind: Kind, overview: bool, call: &Call) -> RawAnswer {
 }
 
 /// Responds with one resource of the newest view, including the status fields that are computed on read.
-fn alone(call: &Call, resource: &Resource) -> RawAnswer {
-    let connections = Connections::of([resource], &call.catalog, call.api().site.zone_name());
+fn alone(call: &RequestContext, resource: &Resource) -> RawHandlerResult {
+    let connections = ServiceProxyIndex::of([resource], &call.catalog, call.api().site.zone_name());
     let resource = connections.added(call.api().with_status(resource));
     shown(call, &warnings::with_condition(resource, &call.catalog))
 }
 
 /// Responds with one resource, in the format that the request asks for.
-fn shown(call: &Call, resource: &Resource) -> Result<Response, Error> {
+fn shown(call: &RequestContext, resource: &Resource) -> Result<Response, Error> {
     let mut response = match query::format(&call.query)? {
         query::Format::Universal => json(StatusCode::OK, &Envelope(resource)),
         query::Format::Kubernetes => {
@@ -110,7 +112,7 @@ pub(crate) fn key(kind: Kind, mesh: &str, name: &str) -> Option<ResourceKey> {
     ResourceKey::new(kind, mesh, name).ok()
 }
 
-async fn by_kri(call: Call) -> Answer<Envelope<'static>> {
+async fn by_kri(call: RequestContext) -> HandlerResult<Envelope<'static>> {
     let text = call.param("kri");
     let kri: Kri = text.parse().map_err(|why| match why {
         InvalidKri::ShortName => Error::bad_request(format_args!("{why}: {:?}", text.split('_').nth(1).unwrap_or_default())),
@@ -128,7 +130,7 @@ async fn by_kri(call: Call) -> Answer<Envelope<'static>> {
 
 /// Returns the name under which a resource is stored. A resource that was created here keeps its own name. A synced resource has a hash suffix, if its kind
 /// uses one.
-fn stored_name(site: &Site, is_hashed: bool, kri: &Kri) -> String {
+fn stored_name(site: &ControlPlaneMode, is_hashed: bool, kri: &Kri) -> String {
     let local = kri.zone == site.zone().map_or("", |z| z.as_str());
     if local || !is_hashed {
         return kri.name.clone();
@@ -146,16 +148,22 @@ mod tests {
 
     #[test]
     fn names_of_synced_resources_are_hashed() {
-        let zone = Site::Zone {
+        let zone = ControlPlaneMode::Zone {
             name: "west".parse().unwrap(),
             federated: true,
         };
-        let name = |site: &Site, kri: &str| stored_name(site, true, &kri.parse().unwrap());
+        let name = |site: &ControlPlaneMode, kri: &str| stored_name(site, true, &kri.parse().unwrap());
         assert_eq!(name(&zone, "kri_msvc_default_west__backend_"), "backend");
         assert_eq!(name(&zone, "kri_msvc_default_east__backend_"), "backend-d2622w4zxzdb6cfw");
         assert_eq!(name(&zone, "kri_mtp_default___allow-frontend_"), "allow-frontend-9586fw9x6wd94z46");
-        assert_eq!(name(&Site::Global, "kri_mtp_default___allow-frontend_"), "allow-frontend");
-        assert_eq!(name(&Site::Global, "kri_msvc_default_west__backend_"), "backend-d49vb4d82969fv4f");
+        assert_eq!(
+            name(&ControlPlaneMode::Global, "kri_mtp_default___allow-frontend_"),
+            "allow-frontend"
+        );
+        assert_eq!(
+            name(&ControlPlaneMode::Global, "kri_msvc_default_west__backend_"),
+            "backend-d49vb4d82969fv4f"
+        );
         assert_eq!(stored_name(&zone, false, &"kri_m____default_".parse().unwrap()), "default");
     }
 }

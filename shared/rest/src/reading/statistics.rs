@@ -5,17 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use ursa_backend::Site;
+use ursa_backend::ControlPlaneMode;
 use ursa_diagnosis::{
-    connected::Connections,
-    health::{self, State, insight_of},
+    connected::ServiceProxyIndex,
+    health::{self, HealthState, insight_of},
 };
 use ursa_model::{
-    Kind, Scope, Timestamp,
+    Kind, KindScope, Timestamp,
     kind::{ALL, dataplane::Dataplane, mesh_service::MeshServiceStatus, zone_insight::ZoneInsight},
     labels,
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 /// The number of proxies or services by status. Zero counts are left out of the JSON, as protobuf's JSON form does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, schemars::JsonSchema)]
@@ -36,11 +36,11 @@ fn is_zero(n: &u32) -> bool {
 }
 
 impl Stat {
-    fn count(&mut self, state: State) {
+    fn count(&mut self, state: HealthState) {
         self.total += 1;
         match state {
-            State::Online => self.online += 1,
-            State::Degraded | State::Behind => self.partially_degraded += 1,
+            HealthState::Online => self.online += 1,
+            HealthState::Degraded | HealthState::Behind => self.partially_degraded += 1,
             _ => self.offline += 1,
         }
     }
@@ -105,12 +105,12 @@ fn or_unknown(version: Option<&str>) -> String {
 }
 
 /// Computes the statistics of one mesh.
-pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> MeshInsight {
+pub(crate) fn of_mesh(catalog: &ResourceCatalog, mesh: &str) -> MeshInsight {
     let mut found = MeshInsight::default();
     for kind in ALL
         .iter()
         .copied()
-        .filter(|k| k.descriptor().scope == Scope::Mesh && !is_insight(*k))
+        .filter(|k| k.descriptor().scope == KindScope::Mesh && !is_insight(*k))
     {
         let total = count(catalog.list_in(kind, mesh).len());
         if total > 0 {
@@ -227,7 +227,7 @@ pub(crate) struct GlobalInsight {
 }
 
 /// Computes the statistics of all meshes and zones.
-pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
+pub(crate) fn of_all(catalog: &ResourceCatalog, site: &ControlPlaneMode) -> GlobalInsight {
     let mut found = GlobalInsight {
         created_at: Timestamp::now().rfc3339(),
         ..GlobalInsight::default()
@@ -249,7 +249,7 @@ pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
         if descriptor.policy.is_some() {
             found.policies.total += found.resources.get(kind.name()).map_or(0, |t| t.total);
         }
-        let counted = descriptor.scope == Scope::Global
+        let counted = descriptor.scope == KindScope::Global
             && !descriptor.internal
             && !descriptor.admin_only
             && !is_insight(kind)
@@ -260,7 +260,7 @@ pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
         }
     }
     let services = catalog.list(Kind::MeshService);
-    let connections = Connections::of(services.iter().map(AsRef::as_ref), catalog, site.zone_name());
+    let connections = ServiceProxyIndex::of(services.iter().map(AsRef::as_ref), catalog, site.zone_name());
     for service in &services {
         let proxies = service.status::<MeshServiceStatus>().unwrap_or_default().dataplane_proxies;
         let healthy = proxies.healthy.unwrap_or(0);
@@ -279,7 +279,7 @@ pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
 }
 
 /// The online and total proxies of each gateway service. Proxies are grouped by service tag, else by workload, else by their own name.
-fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u32)> {
+fn gateway_services(catalog: &ResourceCatalog) -> BTreeMap<(String, u8, String), (u32, u32)> {
     let mut services: BTreeMap<(String, u8, String), (u32, u32)> = BTreeMap::new();
     for resource in catalog.list(Kind::Dataplane) {
         let Ok(dataplane) = resource.spec::<Dataplane>() else { continue };
@@ -296,7 +296,7 @@ fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u
         let counts = services.entry((resource.mesh().to_owned(), rank, name)).or_default();
         counts.1 += 1;
         let state = health::of_connection(&dataplane, insight_of(catalog, &resource).as_ref(), Timestamp::now()).state;
-        counts.0 += u32::from(matches!(state, State::Online | State::Behind));
+        counts.0 += u32::from(matches!(state, HealthState::Online | HealthState::Behind));
     }
     services
 }
@@ -311,11 +311,11 @@ pub(crate) struct GlobalInsights {
     resources: BTreeMap<&'static str, Total>,
 }
 
-pub(crate) fn legacy(catalog: &Catalog) -> GlobalInsights {
+pub(crate) fn legacy(catalog: &ResourceCatalog) -> GlobalInsights {
     let kinds: BTreeSet<Kind> = ALL
         .iter()
         .copied()
-        .filter(|k| k.descriptor().scope == Scope::Global && !k.descriptor().internal && !is_insight(*k))
+        .filter(|k| k.descriptor().scope == KindScope::Global && !k.descriptor().internal && !is_insight(*k))
         .collect();
     GlobalInsights {
         kind: "GlobalInsights",

@@ -6,8 +6,8 @@
 use std::{sync::Arc, time::Duration};
 
 use ursa_api::{
-    applied::{ZoneRefusal, ZoneState},
-    history::Name,
+    applied::{ZoneRefusal, ZoneSyncState},
+    history::TypedResourceName,
 };
 use ursa_model::{
     Kind, Resource, ResourceKey,
@@ -15,15 +15,15 @@ use ursa_model::{
         zone::Zone,
         zone_insight::{RefusedResource, ZoneInsight},
     },
-    release::Release,
+    release::UrsaRelease,
 };
 use ursa_runtime::lease::within;
-use ursa_state::{Catalog, GlobalRevision, ObservedView};
+use ursa_state::{GlobalRevision, ObservedView, ResourceCatalog};
 
-use crate::routing::Call;
+use crate::routing::RequestContext;
 
 /// Returns the state of each zone, including whether it has stored the revision `wanted`.
-pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRevision) -> Vec<ZoneState> {
+pub(crate) fn zones(catalog: &ResourceCatalog, observed: &ObservedView, wanted: GlobalRevision) -> Vec<ZoneSyncState> {
     let all = catalog.durable.list(Kind::Zone);
     all.map(|zone| {
         let insight: ZoneInsight = insight(observed, zone.name()).and_then(|i| i.spec().ok()).unwrap_or_default();
@@ -32,7 +32,7 @@ pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRe
         let progress = insight.ursa_progress.as_ref().filter(|p| p.history == wanted.history.to_string());
         let number = |text: &Option<String>| text.as_deref().and_then(|t| t.parse::<u64>().ok());
         let stored = progress.and_then(|p| number(&p.stored));
-        ZoneState {
+        ZoneSyncState {
             name: zone.name().to_owned(),
             online: enabled && insight.is_online(),
             // A zone that supports progress reports sets `ursa_progress`, even before it has stored anything. Do not test for an instance
@@ -57,7 +57,7 @@ fn refusal(
     }: RefusedResource,
 ) -> ZoneRefusal {
     ZoneRefusal {
-        resource: Name { kind, mesh, name },
+        resource: TypedResourceName { kind, mesh, name },
         revision: revision.parse().unwrap_or(0),
     }
 }
@@ -65,18 +65,18 @@ fn refusal(
 /// Whether a zone is connected, and of a release that can say what its proxies run.
 pub(super) fn knows_its_proxies(observed: &ObservedView, zone: &str) -> bool {
     let insight: ZoneInsight = insight(observed, zone).and_then(|i| i.spec().ok()).unwrap_or_default();
-    insight.is_online() && insight.release() >= Some(Release::V0_5)
+    insight.is_online() && insight.release() >= Some(UrsaRelease::V0_5)
 }
 
 /// Waits until every connected zone that reports progress has stored the revision `wanted`. The wait also ends after
 /// `time`, or when the server shuts down. Cancel-safe.
-pub(crate) async fn until_stored(call: &Call, wanted: GlobalRevision, time: Duration) -> Vec<ZoneState> {
+pub(crate) async fn until_stored(call: &RequestContext, wanted: GlobalRevision, time: Duration) -> Vec<ZoneSyncState> {
     let mut observed = call.api().backend.observed();
     let look = |now: &ObservedView| zones(&call.catalog, now, wanted);
     let first = observed.borrow_and_update().clone();
     let (mut seen, mut zones) = (insights(&call.catalog, &first), look(&first));
     let applied = async {
-        while zones.iter().any(ZoneState::is_pending) && observed.changed().await.is_ok() {
+        while zones.iter().any(ZoneSyncState::is_pending) && observed.changed().await.is_ok() {
             let now = observed.borrow_and_update().clone();
             // Recompute the zones' states only if a ZoneInsight has changed. Most updates of the observed state are about proxies, not
             // zones.
@@ -92,7 +92,7 @@ pub(crate) async fn until_stored(call: &Call, wanted: GlobalRevision, time: Dura
 }
 
 /// The ZoneInsight of each Zone.
-fn insights(catalog: &Catalog, observed: &ObservedView) -> Vec<Option<Arc<Resource>>> {
+fn insights(catalog: &ResourceCatalog, observed: &ObservedView) -> Vec<Option<Arc<Resource>>> {
     let zones = catalog.durable.list(Kind::Zone);
     zones.map(|zone| insight(observed, zone.name()).cloned()).collect()
 }

@@ -6,8 +6,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
-use ursa_model::{Kind, Resource, ResourceKey, kind::Tier};
-use ursa_state::{Catalog, HistoryId, Revision, View};
+use ursa_model::{Kind, Resource, ResourceKey, kind::StorageTier};
+use ursa_state::{HistoryId, ResourceCatalog, Revision, StoreView};
 
 use crate::base::Filter;
 
@@ -24,7 +24,7 @@ pub(crate) struct Listed {
 
 impl Listed {
     /// The list's resources after a key, sorted by mesh and name.
-    pub(crate) fn after<'a>(&'a self, catalog: &'a Catalog, key: ResourceKey) -> impl Iterator<Item = &'a Arc<Resource>> {
+    pub(crate) fn after<'a>(&'a self, catalog: &'a ResourceCatalog, key: ResourceKey) -> impl Iterator<Item = &'a Arc<Resource>> {
         let there = catalog.after(key);
         let in_mesh = there.take_while(move |resource| self.mesh.is_empty() || resource.mesh() == self.mesh);
         in_mesh.filter(move |resource| self.filter.matches(resource))
@@ -40,7 +40,7 @@ impl Listed {
     }
 
     /// Updates an earlier count to `view`. Returns `None` if the changes in between are not available.
-    fn moved(&self, from: Counted, view: &View) -> Option<usize> {
+    fn moved(&self, from: Counted, view: &StoreView) -> Option<usize> {
         if from.history != view.history_id() || from.revision > view.revision() {
             return None;
         }
@@ -66,9 +66,9 @@ pub(crate) struct Totals(Mutex<HashMap<Listed, Counted>>);
 
 impl Totals {
     /// How many resources a list has.
-    pub(crate) fn of(&self, listed: &Listed, catalog: &Catalog) -> usize {
+    pub(crate) fn of(&self, listed: &Listed, catalog: &ResourceCatalog) -> usize {
         let count = || listed.after(catalog, listed.first()).count();
-        if catalog.role.tier(listed.kind) == Tier::Observed {
+        if catalog.role.tier(listed.kind) == StorageTier::Observed {
             return count();
         }
         let view = &catalog.durable;

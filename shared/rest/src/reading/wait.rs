@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use futures::future::{OptionFuture, join};
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::OwnedSemaphorePermit;
-use ursa_api::applied::ZoneState;
+use ursa_api::applied::ZoneSyncState;
 use ursa_model::duration::GoDuration;
-use ursa_state::{Applied, GlobalRevision, OpResult};
+use ursa_state::{ApplyOutcome, GlobalRevision, OpResult};
 
 use super::in_effect::{self, Changes, IN_EFFECT_HEADER};
 use super::stored::until_stored;
-use crate::{base::Error, routing::Call};
+use crate::{base::Error, routing::RequestContext};
 
 /// The request header that makes a write at the global control plane wait until the zones have stored the change. Its value is the timeout, such as `5s`. The
 /// query parameter `wait` has the same effect.
@@ -35,7 +35,7 @@ pub(crate) struct Wait {
 
 /// Reads how long a write wants to wait for the zones and for the proxies, and takes a concurrency permit. Returns `None` if it does not
 /// ask to wait.
-pub(crate) fn asked(call: &Call) -> Result<Option<Wait>, Error> {
+pub(crate) fn asked(call: &RequestContext) -> Result<Option<Wait>, Error> {
     let (zones, proxies) = (
         time(call, WAIT_HEADER, "wait")?,
         time(call, WAIT_FOR_PROXIES_HEADER, "waitForProxies")?,
@@ -57,7 +57,7 @@ pub(crate) fn asked(call: &Call) -> Result<Option<Wait>, Error> {
 }
 
 /// Reads a timeout from a header, or else from a query parameter. Returns `None` if the request has neither.
-pub(crate) fn time(call: &Call, header: &str, parameter: &str) -> Result<Option<Duration>, Error> {
+pub(crate) fn time(call: &RequestContext, header: &str, parameter: &str) -> Result<Option<Duration>, Error> {
     let text = match call.headers.get(header) {
         Some(value) => value.to_str().unwrap_or("?"),
         None => call.query.first(parameter),
@@ -74,14 +74,14 @@ pub(crate) fn time(call: &Call, header: &str, parameter: &str) -> Result<Option<
 }
 
 /// Takes a permit to wait. Only administrators and users with a role may wait.
-pub(crate) fn permit(call: &Call) -> Result<OwnedSemaphorePermit, Error> {
+pub(crate) fn permit(call: &RequestContext) -> Result<OwnedSemaphorePermit, Error> {
     call.require_role("the wait for zones")?;
     call.waiter_permit().ok_or_else(Error::too_many_waiters)
 }
 
 impl Wait {
     /// Waits for a committed write. Returns the response's headers, and adds a warning for each zone and proxy that lacks the change.
-    pub(crate) async fn after(self, call: &Call, applied: &Applied, warnings: &mut Vec<String>) -> HeaderMap {
+    pub(crate) async fn after(self, call: &RequestContext, applied: &ApplyOutcome, warnings: &mut Vec<String>) -> HeaderMap {
         let wanted = GlobalRevision {
             history: call.catalog.durable.history_id(),
             revision: applied.revision,
@@ -109,7 +109,7 @@ impl Wait {
 }
 
 /// The `ursa-applied` header value for a write, and a warning for each zone that is behind or refuses the change.
-fn report(zones: &[ZoneState], changes: Changes) -> (HeaderValue, Vec<String>) {
+fn report(zones: &[ZoneSyncState], changes: Changes) -> (HeaderValue, Vec<String>) {
     let (Changes::Of(GlobalRevision { revision, .. }) | Changes::UpTo(GlobalRevision { revision, .. })) = changes;
     let behind: Vec<String> = zones
         .iter()

@@ -16,25 +16,25 @@ use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::error;
-use ursa_api::lists::Page;
-use ursa_backend::Freshness;
+use ursa_api::lists::ListPage;
+use ursa_backend::ReadFreshness;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
-        Tier,
-        access_role::{Access, Action},
+        StorageTier,
+        access_role::{AccessVerb, RequestedAction},
     },
 };
 use ursa_pki::token;
-use ursa_questions::{question::Reply, survey::Survey};
+use ursa_questions::{question::QueryReply, survey::ZoneReplies};
 use ursa_runtime::serve::ShutdownSignal;
-use ursa_state::{Basis, Catalog, RequestId, Revision};
+use ursa_state::{CommitCondition, RequestId, ResourceCatalog, Revision};
 
-use super::operation::{Operation, Right};
+use super::operation::{ApiOperation, RequiredRight};
 use super::shared::Shared;
-use crate::Api;
-use crate::access::{Caller, Roles, audit};
-use crate::base::{Error, Query};
+use crate::ApiContext;
+use crate::access::{ApiCaller, Roles, audit};
+use crate::base::{Error, QueryString};
 
 /// The response header with the store revision: the one that a read saw, or that a write created.
 pub const REVISION_HEADER: &str = "ursa-revision";
@@ -59,28 +59,28 @@ const MAX_IDEMPOTENCY_KEY: usize = 255;
 /// request's extensions.
 #[derive(Clone)]
 pub(crate) struct Context {
-    pub(crate) catalog: Catalog,
+    pub(crate) catalog: ResourceCatalog,
     /// Set if `catalog` is a provisional view, that is, one that no quorum has confirmed. Such a view may be used only for a write that is
     /// committed on this basis.
-    pub(crate) basis: Option<Basis>,
-    pub(crate) caller: Caller,
+    pub(crate) basis: Option<CommitCondition>,
+    pub(crate) caller: ApiCaller,
     pub(crate) https: bool,
 }
 
 /// One request as the handlers see it.
-pub struct Call {
+pub struct RequestContext {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) catalog: Catalog,
-    /// Set for a store view that no quorum has confirmed, see [`Context::basis`]. Only [`Right::WriteKind`] allows one.
-    pub(crate) basis: Option<Basis>,
-    pub caller: Caller,
-    pub query: Query,
+    pub(crate) catalog: ResourceCatalog,
+    /// Set for a store view that no quorum has confirmed, see [`Context::basis`]. Only [`RequiredRight::WriteKind`] allows one.
+    pub(crate) basis: Option<CommitCondition>,
+    pub caller: ApiCaller,
+    pub query: QueryString,
     pub(crate) method: Method,
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     /// Pattern of the route, such as `/meshes/{mesh}/dataplanes`.
     pub(crate) route: String,
-    right: Right,
+    right: RequiredRight,
     /// Whether the caller was found to have the route's right.
     pub(crate) authorized: Arc<AtomicBool>,
     pub ending: ShutdownSignal,
@@ -90,8 +90,8 @@ pub struct Call {
     roles: OnceLock<Roles>,
 }
 
-impl Call {
-    pub(crate) async fn new(shared: Arc<Shared>, operation: &Operation, mut parts: Parts) -> Result<Self, Error> {
+impl RequestContext {
+    pub(crate) async fn new(shared: Arc<Shared>, operation: &ApiOperation, mut parts: Parts) -> Result<Self, Error> {
         let Some(context) = parts.extensions.remove::<Context>() else {
             error!("a request bypassed the authentication middleware");
             return Err(Error::internal("Internal error"));
@@ -105,7 +105,7 @@ impl Call {
             catalog: context.catalog,
             basis: context.basis,
             caller: context.caller,
-            query: Query::parse(&parts.uri)?,
+            query: QueryString::parse(&parts.uri)?,
             method: parts.method,
             uri: parts.uri,
             headers: parts.headers,
@@ -119,7 +119,7 @@ impl Call {
         })
     }
 
-    pub(crate) fn api(&self) -> &Api {
+    pub(crate) fn api(&self) -> &ApiContext {
         &self.shared.api
     }
 
@@ -129,7 +129,7 @@ impl Call {
         if self.basis.is_none() {
             return Ok(());
         }
-        let newest = self.api().backend.catalog(Freshness::Linearizable).await;
+        let newest = self.api().backend.catalog(ReadFreshness::Linearizable).await;
         let newest = newest.map_err(|unavailable| Error::unavailable(&unavailable))?;
         self.switch_to(newest, None).map_err(|reason| {
             let reason = self.shared.why_refused(&self.headers, &reason);
@@ -139,13 +139,13 @@ impl Call {
     }
 
     /// Replaces an outdated provisional view with this node's newer one. Returns `false` if that view does not accept the caller.
-    pub(crate) async fn catch_up(&mut self, basis: Basis) -> bool {
-        let newer = self.api().backend.catalog(Freshness::Stale).await;
+    pub(crate) async fn catch_up(&mut self, basis: CommitCondition) -> bool {
+        let newer = self.api().backend.catalog(ReadFreshness::Stale).await;
         newer.is_ok_and(|newer| self.switch_to(newer, Some(basis)).is_ok())
     }
 
     /// Serves the request from another store view, and authenticates the caller on it.
-    fn switch_to(&mut self, catalog: Catalog, basis: Option<Basis>) -> Result<(), token::Error> {
+    fn switch_to(&mut self, catalog: ResourceCatalog, basis: Option<CommitCondition>) -> Result<(), token::Error> {
         (self.catalog, self.basis, self.roles) = (catalog, basis, OnceLock::new());
         (self.caller.user, self.caller.jti) = self.shared.authenticate(&self.catalog, &self.headers, OffsetDateTime::now_utc())?;
         Ok(())
@@ -203,29 +203,29 @@ impl Call {
     /// Requires the right that the route declares. The router calls this, unless the route has `authorizes_late`.
     pub fn authorize(&self) -> Result<(), Error> {
         match self.right {
-            Right::Public | Right::Reader => {}
-            Right::Admin(what) => self.require_admin(what)?,
-            Right::AnyRole(what) => self.require_role(what)?,
-            Right::Granted(access, what) => self.require(&[Action::Other(access)], what)?,
-            Right::OnProxy(access) => self.require_on_proxy(access)?,
-            Right::OnService(Access::Update) => self.require(
-                &[Action::on_alarms(self.param("mesh"), self.param("name"))],
+            RequiredRight::Public | RequiredRight::Reader => {}
+            RequiredRight::Admin(what) => self.require_admin(what)?,
+            RequiredRight::AnyRole(what) => self.require_role(what)?,
+            RequiredRight::Granted(access, what) => self.require(&[RequestedAction::Other(access)], what)?,
+            RequiredRight::OnProxy(access) => self.require_on_proxy(access)?,
+            RequiredRight::OnService(AccessVerb::Update) => self.require(
+                &[RequestedAction::on_alarms(self.param("mesh"), self.param("name"))],
                 "the alarms of this service, which need the access UPDATE to its MeshService",
             )?,
-            Right::OnService(access) => self.require(
+            RequiredRight::OnService(access) => self.require(
                 &[self.on_path(access, Kind::MeshService)],
                 "the single calls of this service, which need the access TAP",
             )?,
-            Right::ReadKind(kind) => self.require_read(kind)?,
-            Right::WriteKind(kind) => self.require_write(kind)?,
+            RequiredRight::ReadKind(kind) => self.require_read(kind)?,
+            RequiredRight::WriteKind(kind) => self.require_write(kind)?,
         }
         self.authorized.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Requires this access, or `VIEW_CONFIG_DUMP`, to the Dataplane in the path.
-    pub(crate) fn require_on_proxy(&self, access: Access) -> Result<(), Error> {
-        let allowed = [Access::ViewConfigDump, access].map(|access| self.on_path(access, Kind::Dataplane));
+    pub(crate) fn require_on_proxy(&self, access: AccessVerb) -> Result<(), Error> {
+        let allowed = [AccessVerb::ViewConfigDump, access].map(|access| self.on_path(access, Kind::Dataplane));
         self.require(&allowed, "envoy proxy info")
     }
 
@@ -242,7 +242,7 @@ impl Call {
     }
 
     /// Requires the caller to be an administrator, or to have a role that allows one of the actions.
-    pub fn require(&self, actions: &[Action<'_>], what: impl std::fmt::Display) -> Result<(), Error> {
+    pub fn require(&self, actions: &[RequestedAction<'_>], what: impl std::fmt::Display) -> Result<(), Error> {
         let roles = self.roles();
         if actions.iter().any(|action| roles.allow(action)) {
             return Ok(());
@@ -270,23 +270,23 @@ impl Call {
     /// Requires read access to a kind. Only admin-only kinds are restricted.
     pub(crate) fn require_read(&self, kind: Kind) -> Result<(), Error> {
         match kind.descriptor().admin_only {
-            true => self.require(&[self.on_path(Access::Read, kind)], of_kind(kind)),
+            true => self.require(&[self.on_path(AccessVerb::Read, kind)], of_kind(kind)),
             false => Ok(()),
         }
     }
 
     /// Whether the caller may read a resource.
     pub(crate) fn may_read(&self, key: &ResourceKey) -> bool {
-        !key.kind().descriptor().admin_only || self.is_admin() || self.roles().allow(&Action::on(Access::Read, key, &[]))
+        !key.kind().descriptor().admin_only || self.is_admin() || self.roles().allow(&RequestedAction::on(AccessVerb::Read, key, &[]))
     }
 
     /// Rejects a write before its body is examined, if the caller has no permission at all to write this resource.
     fn require_write(&self, kind: Kind) -> Result<(), Error> {
         let writes = match self.method {
-            Method::DELETE => &[Access::Delete][..],
-            _ => &[Access::Create, Access::Update],
+            Method::DELETE => &[AccessVerb::Delete][..],
+            _ => &[AccessVerb::Create, AccessVerb::Update],
         };
-        let actions: Vec<Action<'_>> = writes.iter().map(|access| self.on_path(*access, kind)).collect();
+        let actions: Vec<RequestedAction<'_>> = writes.iter().map(|access| self.on_path(*access, kind)).collect();
         self.require(&actions, of_kind(kind))
     }
 
@@ -294,21 +294,21 @@ impl Call {
     pub(crate) fn require_change(&self, key: &ResourceKey, spec: Option<&Value>) -> Result<(), Error> {
         let existing = self.catalog.get(key);
         let access = match (&existing, spec) {
-            (_, None) => Access::Delete,
-            (None, Some(_)) => Access::Create,
-            (Some(_), Some(_)) => Access::Update,
+            (_, None) => AccessVerb::Delete,
+            (None, Some(_)) => AccessVerb::Create,
+            (Some(_), Some(_)) => AccessVerb::Update,
         };
         if self.is_admin() {
             return Ok(());
         }
         let stored = existing.map(|existing| existing.spec.value());
         let specs: Vec<&Value> = stored.as_deref().into_iter().chain(spec).collect();
-        self.require(&[Action::on(access, key, &specs)], of_kind(key.kind()))
+        self.require(&[RequestedAction::on(access, key, &specs)], of_kind(key.kind()))
     }
 
     /// Builds the action for a role check: `access` to the resources of `kind` that the request's path selects by mesh and name.
-    pub(crate) fn on_path(&self, access: Access, kind: Kind) -> Action<'_> {
-        Action::Resource {
+    pub(crate) fn on_path(&self, access: AccessVerb, kind: Kind) -> RequestedAction<'_> {
+        RequestedAction::Resource {
             access,
             kind,
             mesh: self.param("mesh"),
@@ -320,8 +320,8 @@ impl Call {
     /// Rejects the request if the kind has no history. Such kinds are kept in memory (the `Observed` tier) and are not in the Raft log.
     pub(crate) fn require_kept(&self, kind: Kind, field: &str) -> Result<(), Error> {
         match self.catalog.role.tier(kind) {
-            Tier::Durable => Ok(()),
-            Tier::Observed => {
+            StorageTier::Durable => Ok(()),
+            StorageTier::Observed => {
                 let reason = format!("a {kind} is observed here, not stored: it has no history");
                 Err(Error::invalid_field("Could not read the history", field, reason))
             }
@@ -329,20 +329,20 @@ impl Call {
     }
 
     /// Asks the zones a question. A control plane that cannot ask gets no answers.
-    pub(crate) async fn survey<T: Reply + Default>(&self, question: T::To) -> Survey<T> {
+    pub(crate) async fn survey<T: QueryReply + Default>(&self, question: T::To) -> ZoneReplies<T> {
         match self.api().backend.respondent() {
-            Some(zones) => Survey::ask(&*zones, question).await,
-            None => Survey::default(),
+            Some(zones) => ZoneReplies::ask(&*zones, question).await,
+            None => ZoneReplies::default(),
         }
     }
 
     /// Builds one page from the full list `all`. The page starts at the request's `offset` and has at most `size` items.
-    pub(crate) fn page<T>(&self, size: usize, all: Vec<T>) -> Result<Page<T>, Error> {
+    pub(crate) fn page<T>(&self, size: usize, all: Vec<T>) -> Result<ListPage<T>, Error> {
         let (offset, total) = (self.query.offset()?, all.len());
         let end = offset.saturating_add(size);
         let items = all.into_iter().skip(offset).take(size).collect();
         let next = (end < total).then(|| self.link_with(&[("offset", &end.to_string())]));
-        Ok(Page { total, items, next })
+        Ok(ListPage { total, items, next })
     }
 
     /// Returns this request's URL with new values for some query parameters. The URL is absolute if the request names its host.
@@ -417,7 +417,7 @@ fn of_kind(kind: Kind) -> String {
     format!("the resource of type \"{kind}\"")
 }
 
-impl Api {
+impl ApiContext {
     /// Returns the resource with its computed status, if the backend computes one.
     pub(crate) fn with_status<'a>(&self, resource: &'a Resource) -> Cow<'a, Resource> {
         match self.backend.status(resource) {
@@ -431,7 +431,7 @@ impl Api {
 }
 
 /// Sets the revision and history headers of a response.
-pub(crate) fn set_revision(headers: &mut HeaderMap, catalog: &Catalog, revision: Revision) {
+pub(crate) fn set_revision(headers: &mut HeaderMap, catalog: &ResourceCatalog, revision: Revision) {
     headers.insert(REVISION_HEADER, HeaderValue::from(revision));
     if let Ok(history) = HeaderValue::from_str(&catalog.durable.history_id().to_string()) {
         headers.insert(HISTORY_HEADER, history);

@@ -12,15 +12,15 @@ use axum::{
 };
 use http::{HeaderMap, Method, Uri, header};
 use time::OffsetDateTime;
-use ursa_backend::Freshness;
+use ursa_backend::ReadFreshness;
 use ursa_pki::token;
 use ursa_runtime::serve::ConnectionInfo;
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use super::call::{Context, REVISION_HEADER, STALE_HEADER, set_revision};
 use super::{gui, shared::Shared};
-use crate::access::{Caller, User, audit, bearer};
-use crate::base::{EVENT_STREAM, Error, LINES, Query, accepts};
+use crate::access::{ApiCaller, ApiUser, audit, bearer};
+use crate::base::{EVENT_STREAM, Error, LINES, QueryString, accepts};
 
 pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     if let Some(provider) = &shared.api.provider {
@@ -28,14 +28,14 @@ pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, ne
     }
     let (freshness, refused) = match freshness(&shared, &request) {
         Ok(freshness) => (freshness, None),
-        Err(error) => (Freshness::Stale, Some(error)),
+        Err(error) => (ReadFreshness::Stale, Some(error)),
     };
     if changes_one(&request)
         && refused.is_none()
         && let Some(why) = shared.api.backend.refusing()
     {
         // Refuse the write at once. A node with a full disk may be behind, so waiting for the newest view would only time out.
-        let catalog = shared.api.backend.catalog(Freshness::Stale).await;
+        let catalog = shared.api.backend.catalog(ReadFreshness::Stale).await;
         return match catalog {
             Ok(catalog) => with_revision(refuse_write(&shared, &request, &catalog, why).into_response(), &catalog),
             Err(unavailable) => Error::unavailable(&unavailable).into_response(),
@@ -47,7 +47,7 @@ pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, ne
             let mut response = Error::unavailable(&unavailable).into_response();
             // Add this node's store revision to the error. The client can compare it with that of other nodes, to find a more up-to-date
             // one.
-            if let Ok(stale) = shared.api.backend.catalog(Freshness::Stale).await {
+            if let Ok(stale) = shared.api.backend.catalog(ReadFreshness::Stale).await {
                 set_revision(response.headers_mut(), &stale, stale.durable.revision());
             }
             return response;
@@ -67,7 +67,7 @@ fn changes_one(request: &Request) -> bool {
 
 /// Builds the error for a write that this node rejects because it cannot write to its disk. A client without valid credentials gets an
 /// authentication error instead, so that it learns nothing about the disk.
-fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: String) -> Error {
+fn refuse_write(shared: &Shared, request: &Request, catalog: &ResourceCatalog, why: String) -> Error {
     match admit(shared, request, catalog) {
         Ok(context) => {
             audit::write_failed(&context.caller, request.method(), request.uri().path(), &why, &"none");
@@ -93,12 +93,12 @@ pub(crate) async fn gate_early(State(shared): State<Arc<Shared>>, request: Reque
     Box::pin(gate(State(shared), request, next)).await
 }
 
-async fn answer(context: Context, catalog: &Catalog, mut request: Request, next: Next) -> Response {
+async fn answer(context: Context, catalog: &ResourceCatalog, mut request: Request, next: Next) -> Response {
     request.extensions_mut().insert(context);
     with_revision(next.run(request).await, catalog)
 }
 
-fn with_revision(mut response: Response, catalog: &Catalog) -> Response {
+fn with_revision(mut response: Response, catalog: &ResourceCatalog) -> Response {
     if !response.headers().contains_key(REVISION_HEADER) {
         set_revision(response.headers_mut(), catalog, catalog.durable.revision());
     }
@@ -122,7 +122,7 @@ enum NotAdmitted {
     Anonymous,
 }
 
-fn admit(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Context, Error> {
+fn admit(shared: &Shared, request: &Request, catalog: &ResourceCatalog) -> Result<Context, Error> {
     let (method, path) = (request.method(), request.uri().path());
     match identify(shared, request, catalog) {
         Ok(context) => {
@@ -141,7 +141,7 @@ fn admit(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Contex
 }
 
 /// Identifies the caller. Writes nothing into the audit log.
-fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Context, NotAdmitted> {
+fn identify(shared: &Shared, request: &Request, catalog: &ResourceCatalog) -> Result<Context, NotAdmitted> {
     let path = request.uri().path();
     let streams = ((path == EVENTS || path.contains("/_tap/")) && accepts(request.headers(), EVENT_STREAM))
         || is_watch(request.uri(), request.headers());
@@ -156,7 +156,7 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
     let https = tls.is_some_and(|p| p.tls.is_some());
     // Ignore the token for `/`. kumactl requests this path to identify the server, before it knows whether its token is valid.
     let (user, jti) = if path == "/" {
-        (User::anonymous(), None)
+        (ApiUser::anonymous(), None)
     } else {
         let now = OffsetDateTime::now_utc();
         let who = shared.authenticate(catalog, request.headers(), now);
@@ -169,7 +169,7 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
     Ok(Context {
         catalog: catalog.clone(),
         basis: None,
-        caller: Caller { user, jti, peer },
+        caller: ApiCaller { user, jti, peer },
         https,
     })
 }
@@ -178,20 +178,20 @@ const EVENTS: &str = "/events";
 
 /// Returns how fresh the store view for a request must be. A read may ask for a stale view. A write needs the newest view, or a view that
 /// the Raft quorum confirms when the write commits.
-fn freshness(shared: &Shared, request: &Request) -> Result<Freshness, Error> {
+fn freshness(shared: &Shared, request: &Request) -> Result<ReadFreshness, Error> {
     if is_one_of(&shared.without_leader, request) {
-        return Ok(Freshness::Stale);
+        return Ok(ReadFreshness::Stale);
     }
-    let query = Query::parse(request.uri())?;
+    let query = QueryString::parse(request.uri())?;
     let asked = match request.headers().get(STALE_HEADER) {
         Some(value) => value.to_str().unwrap_or("?"),
         None => query.first("stale"),
     };
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     match asked {
-        "" | "false" => Ok(Freshness::Linearizable),
-        "true" if is_read => Ok(Freshness::Stale),
-        "true" => Ok(Freshness::Linearizable),
+        "" | "false" => Ok(ReadFreshness::Linearizable),
+        "true" if is_read => Ok(ReadFreshness::Stale),
+        "true" => Ok(ReadFreshness::Linearizable),
         _ => Err(Error::bad_request("stale must be true or false")),
     }
 }
@@ -215,7 +215,7 @@ fn accepts_json(headers: &HeaderMap, text_too: bool) -> bool {
 
 /// Whether the request asks to watch a list, and accepts one of the streaming formats.
 fn is_watch(uri: &Uri, headers: &HeaderMap) -> bool {
-    let asked = || Query::parse(uri).is_ok_and(|query| query.watch().unwrap_or(true));
+    let asked = || QueryString::parse(uri).is_ok_and(|query| query.watch().unwrap_or(true));
     (accepts(headers, EVENT_STREAM) || accepts(headers, LINES)) && asked()
 }
 

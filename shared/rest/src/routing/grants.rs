@@ -8,7 +8,7 @@ use serde_json::Value;
 use ursa_model::{
     Kind, Labels, ResourceKey,
     kind::{
-        access_role::{Action, ZONE_PROXY_TAGS, token_tags},
+        access_role::{RequestedAction, ZONE_PROXY_TAGS, token_tags},
         common::SecureDataSource,
         dataplane::Dataplane,
         mesh_gateway::MeshGateway,
@@ -20,7 +20,7 @@ use ursa_model::{
 use ursa_pki::token::DataplaneClaims;
 use ursa_policy::identity::deciding_labels;
 
-use super::call::Call;
+use super::call::RequestContext;
 use crate::base::Error;
 
 /// Returns each Secret whose private key a gateway's proxies get, with their workload.
@@ -44,7 +44,7 @@ fn credentials(spec: &Value) -> Vec<SecureDataSource> {
     }
 }
 
-impl Call {
+impl RequestContext {
     /// Whether the caller may not read this Secret.
     fn is_hidden(&self, mesh: &str, secret: &str) -> bool {
         ResourceKey::new(Kind::Secret, mesh, secret).is_ok_and(|secret| !self.may_read(&secret))
@@ -60,13 +60,13 @@ impl Call {
         let keys = self.granting_tags(claims);
         let granting: Vec<&str> = tags.iter().map(|(key, _)| key.as_str()).filter(|key| keys.contains(*key)).collect();
         let (mesh, tags) = (claims.mesh.as_str(), tags.as_slice());
-        self.require(&[Action::DataplaneToken { mesh, tags, granting: &[] }], what)?;
+        self.require(&[RequestedAction::DataplaneToken { mesh, tags, granting: &[] }], what)?;
         let why = format!(
             "{what}: a rule's dpToken must name the tags that give an identity or a role, which are {}",
             granting.join(", ")
         );
         self.require(
-            &[Action::DataplaneToken {
+            &[RequestedAction::DataplaneToken {
                 mesh,
                 tags,
                 granting: &granting,

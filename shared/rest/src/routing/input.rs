@@ -5,29 +5,29 @@ use axum::body::Body;
 use schemars::{JsonSchema, generate::SchemaSettings};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use ursa_model::Violations;
+use ursa_model::FieldViolations;
 
-use super::call::Call;
+use super::call::RequestContext;
 use crate::base::{Error, body};
 
 /// A request body that is not read yet. The OpenAPI document takes the schema of the request from `T`.
-pub struct Input<T>(Body, PhantomData<fn() -> T>);
+pub struct TypedBody<T>(Body, PhantomData<fn() -> T>);
 
-impl<T> Input<T> {
+impl<T> TypedBody<T> {
     pub(super) fn new(body: Body) -> Self {
         Self(body, PhantomData)
     }
 
     /// Reads the body, within the limits on size and time.
-    pub async fn bytes(self, call: &Call) -> Result<Vec<u8>, Error> {
+    pub async fn bytes(self, call: &RequestContext) -> Result<Vec<u8>, Error> {
         body::read(&call.headers, self.0, &call.api().limits).await
     }
 }
 
-impl<T: DeserializeOwned + JsonSchema> Input<T> {
+impl<T: DeserializeOwned + JsonSchema> TypedBody<T> {
     /// Reads a small object whose fields all have defaults, and reports all errors together. Unknown fields are errors too: if a token
     /// request's misspelt restriction were ignored, the token would allow more than intended.
-    pub async fn fields(self, call: &Call) -> Result<T, Error> {
+    pub async fn fields(self, call: &RequestContext) -> Result<T, Error> {
         let format = body::format(&call.headers)?;
         let Value::Object(mut given) = body::parse(format, self.bytes(call).await?).await.map_err(Error::bad_request)? else {
             return Err(Error::bad_request("expected an object"));
@@ -42,7 +42,7 @@ impl<T: DeserializeOwned + JsonSchema> Input<T> {
                 .get(*field)
                 .is_some_and(|value| T::deserialize(json!({*field: value})).is_err())
         };
-        let mut found = Violations::default();
+        let mut found = FieldViolations::default();
         for field in known.iter().copied().filter(is_wrong) {
             let expected = match schema["properties"][field]["type"].as_str() {
                 Some("string") => "a text",

@@ -8,8 +8,8 @@ pub(crate) mod operation;
 pub(crate) mod route;
 pub(crate) mod shared;
 
-pub(crate) use call::{Call, REQUEST_ID_HEADER, set_revision};
-pub(crate) use input::Input;
-pub(crate) use operation::{Content, Operation, Right, collections, served_kinds};
-pub(crate) use route::Route;
+pub(crate) use call::{REQUEST_ID_HEADER, RequestContext, set_revision};
+pub(crate) use input::TypedBody;
+pub(crate) use operation::{ApiOperation, BodySchema, RequiredRight, collections, served_kinds};
+pub(crate) use route::ApiRoute;
 pub(crate) use shared::Shared;

@@ -9,11 +9,11 @@ use http::HeaderMap;
 use time::OffsetDateTime;
 use tokio::sync::Semaphore;
 use ursa_pki::token;
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
-use super::operation::{Operation, Right};
-use crate::Api;
-use crate::access::{Authenticator, User, bearer};
+use super::operation::{ApiOperation, RequiredRight};
+use crate::ApiContext;
+use crate::access::{ApiUser, Authenticator, bearer};
 
 /// Maximum number of concurrent requests that read history. Each may use a CPU for seconds. Administrators have a separate limit of the same size.
 pub(crate) const MAX_HISTORY_READERS: usize = 2;
@@ -28,7 +28,7 @@ pub(crate) const MAX_WATCHERS: usize = 4096;
 
 /// State that all handlers share.
 pub(crate) struct Shared {
-    pub(crate) api: Api,
+    pub(crate) api: ApiContext,
     pub(crate) authenticator: Authenticator,
     /// One permit for each request that may wait until the zones have stored a change.
     pub(crate) waiters: Arc<Semaphore>,
@@ -39,7 +39,7 @@ pub(crate) struct Shared {
     /// Permits for clients that watch lists: one set for users, one for administrators.
     pub(crate) watchers: [Arc<Semaphore>; 2],
     /// The declarations of all routes.
-    pub(crate) operations: Vec<Operation>,
+    pub(crate) operations: Vec<ApiOperation>,
     /// The query parameters of all routes that ignore unknown ones.
     pub(crate) lenient_parameters: Vec<&'static str>,
     /// The paths of the routes that need no user token.
@@ -53,10 +53,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(api: Api, operations: Vec<Operation>) -> Self {
+    pub(crate) fn new(api: ApiContext, operations: Vec<ApiOperation>) -> Self {
         let permits = |count| Arc::new(Semaphore::new(count));
-        let paths = |wanted: fn(&&Operation) -> bool| Vec::from_iter(operations.iter().filter(wanted).map(|route| route.path.clone()));
-        let lenient = operations.iter().filter(|route| route.lenient).flat_map(Operation::parameters);
+        let paths = |wanted: fn(&&ApiOperation) -> bool| Vec::from_iter(operations.iter().filter(wanted).map(|route| route.path.clone()));
+        let lenient = operations.iter().filter(|route| route.lenient).flat_map(ApiOperation::parameters);
         Self {
             api,
             authenticator: Authenticator::default(),
@@ -66,7 +66,7 @@ impl Shared {
             watchers: [MAX_WATCHERS; 2].map(permits),
             history_readers: [MAX_HISTORY_READERS; 2].map(permits),
             lenient_parameters: BTreeSet::from_iter(lenient.map(|known| known.name)).into_iter().collect(),
-            public: paths(|route| route.right == Right::Public),
+            public: paths(|route| route.right == RequiredRight::Public),
             without_leader: paths(|route| route.without_leader),
             operations,
             openapi: OnceLock::new(),
@@ -76,10 +76,10 @@ impl Shared {
     /// Authenticates a request. Returns the user, and the token's id if this control plane issued the token.
     pub(crate) fn authenticate(
         &self,
-        catalog: &Catalog,
+        catalog: &ResourceCatalog,
         headers: &HeaderMap,
         now: OffsetDateTime,
-    ) -> Result<(User, Option<String>), token::Error> {
+    ) -> Result<(ApiUser, Option<String>), token::Error> {
         let token = bearer(headers);
         match self
             .api

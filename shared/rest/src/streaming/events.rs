@@ -10,21 +10,21 @@ use std::{sync::Arc, time::Duration};
 
 use axum::body::Bytes;
 use tokio::sync::watch;
-use ursa_api::{events::EventBody, lists::Log};
-use ursa_backend::Events;
+use ursa_api::{events::EventBody, lists::LogPage};
+use ursa_backend::EventSource;
 use ursa_model::{Kind, Timestamp, duration::GoDuration, kind::ALL};
-use ursa_state::events::{Filter, NODE, Reason, Severity, Subject, USER};
+use ursa_state::events::{EventFilter, EventReason, EventSeverity, EventSubject, NODE, USER};
 
 use super::follow::{Follower, LAST_EVENT_ID, Permission, SLOW, Source, WhyEnded};
-use crate::base::{Answer, EVENT_STREAM, Error, RawAnswer, accepts, forward, ok};
+use crate::base::{EVENT_STREAM, Error, HandlerResult, RawHandlerResult, accepts, forward, ok};
 use crate::routes;
-use crate::routing::{Call, Route};
+use crate::routing::{ApiRoute, RequestContext};
 
 const TITLE: &str = "Could not read the events";
 /// Maximum number of events that are read in one batch for a streaming client.
 const AT_ONCE: usize = 100;
 
-pub(crate) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes"]
         /// Recorded events, or with `follow` a stream of new ones
         GET "/events" => get, Reader, without_leader: true, media: [EVENT_STREAM], query: [
@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
     }
 }
 
-async fn get(call: Call) -> Answer<Log<EventBody>> {
+async fn get(call: RequestContext) -> HandlerResult<LogPage<EventBody>> {
     let events = call.api().backend.events().ok_or_else(|| {
         Error::no_kind(
             "this control plane keeps no events: events.max_bytes in its configuration is 0, or it has no disk for them".to_owned(),
@@ -60,7 +60,7 @@ async fn get(call: Call) -> Answer<Log<EventBody>> {
     let more = found.len() > size;
     found.truncate(size);
     let last = found.last().map(|event| event.id).filter(|_| more);
-    let page = Log {
+    let page = LogPage {
         items: found.iter().map(EventBody::from).collect(),
         next: last.map(|last| call.link_with(&[("offset", &last.to_string())])),
     };
@@ -71,7 +71,7 @@ fn invalid(field: &str, reason: impl Into<String>) -> Error {
     Error::invalid_field(TITLE, field, reason)
 }
 
-fn filter(call: &Call) -> Result<Filter, Error> {
+fn filter(call: &RequestContext) -> Result<EventFilter, Error> {
     let query = &call.query;
     let subject = subject(query.first("subject"))?;
     if let Ok(kind) = subject.kind.parse::<Kind>() {
@@ -84,7 +84,7 @@ fn filter(call: &Call) -> Result<Filter, Error> {
         (mesh, other) if mesh == other => mesh.to_owned(),
         (mesh, other) => return Err(invalid("mesh", format!("is {mesh:?}, but the subject is in {other:?}"))),
     };
-    Ok(Filter {
+    Ok(EventFilter {
         kind: subject.kind,
         name: subject.name,
         mesh,
@@ -98,9 +98,9 @@ fn filter(call: &Call) -> Result<Filter, Error> {
 }
 
 /// Parses the `subject` filter: `<kind>`, `<kind>/<name>`, or `<kind>/<mesh>/<name>`. The log names resources in the same way.
-fn subject(text: &str) -> Result<Subject, Error> {
+fn subject(text: &str) -> Result<EventSubject, Error> {
     if text.is_empty() {
-        return Ok(Subject::default());
+        return Ok(EventSubject::default());
     }
     let parts: Vec<&str> = text.split('/').collect();
     let (kind, mesh, name) = match parts.as_slice() {
@@ -118,18 +118,18 @@ fn subject(text: &str) -> Result<Subject, Error> {
             "must begin with the type of a resource, such as Dataplane or Zone, or with Node or User",
         )
     })?;
-    Ok(Subject {
+    Ok(EventSubject {
         kind: kind.to_owned(),
         mesh: mesh.to_owned(),
         name: name.to_owned(),
     })
 }
 
-fn severity(text: &str) -> Result<Option<Severity>, Error> {
+fn severity(text: &str) -> Result<Option<EventSeverity>, Error> {
     match text.to_ascii_lowercase().as_str() {
         "" => Ok(None),
-        "normal" => Ok(Some(Severity::Normal)),
-        "warning" => Ok(Some(Severity::Warning)),
+        "normal" => Ok(Some(EventSeverity::Normal)),
+        "warning" => Ok(Some(EventSeverity::Warning)),
         _ => Err(invalid("type", "must be Normal or Warning")),
     }
 }
@@ -138,7 +138,7 @@ fn reason(text: &str) -> Result<&'static str, Error> {
     if text.is_empty() {
         return Ok("");
     }
-    let mut names = Reason::ALL.iter().map(|reason| reason.name());
+    let mut names = EventReason::ALL.iter().map(|reason| reason.name());
     names.clone().find(|name| name.eq_ignore_ascii_case(text)).ok_or_else(|| {
         let first = names.next().unwrap_or_default();
         let all = names.fold(first.to_owned(), |all, name| all + ", " + name);
@@ -170,7 +170,7 @@ fn time(field: &str, text: &str) -> Result<Option<Timestamp>, Error> {
     Ok(Some(Timestamp(Timestamp::now().0.saturating_sub(millis))))
 }
 
-fn follows(call: &Call) -> Result<bool, Error> {
+fn follows(call: &RequestContext) -> Result<bool, Error> {
     let follows = match call.query.first("follow") {
         "" => accepts(&call.headers, EVENT_STREAM),
         "true" => true,
@@ -185,7 +185,7 @@ fn follows(call: &Call) -> Result<bool, Error> {
 }
 
 /// Sends the stored events after a position, then new ones as they are recorded.
-async fn follow(call: &Call, events: Arc<dyn Events>, filter: Filter) -> RawAnswer {
+async fn follow(call: &RequestContext, events: Arc<dyn EventSource>, filter: EventFilter) -> RawHandlerResult {
     let after = match call.headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or_default()) {
         Some(id) => Some(id.parse().map_err(|_| invalid("Last-Event-ID", "must be the id of an event"))?),
         None => filter.since.map(|_| 0),
@@ -193,7 +193,7 @@ async fn follow(call: &Call, events: Arc<dyn Events>, filter: Filter) -> RawAnsw
     let after = match after {
         Some(after) => after,
         None => {
-            let newest = events.older(Filter::default(), None, 1).await;
+            let newest = events.older(EventFilter::default(), None, 1).await;
             let newest = newest.map_err(|unavailable| Error::unavailable(&unavailable))?;
             newest.first().map_or(0, |event| event.id)
         }
@@ -218,8 +218,8 @@ async fn follow(call: &Call, events: Arc<dyn Events>, filter: Filter) -> RawAnsw
 
 /// The recorded events after a position, for one client.
 struct Recorded {
-    events: Arc<dyn Events>,
-    filter: Filter,
+    events: Arc<dyn EventSource>,
+    filter: EventFilter,
     after: u64,
     newest: watch::Receiver<u64>,
     greeted: bool,

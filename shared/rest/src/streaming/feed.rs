@@ -15,12 +15,12 @@ use axum::body::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
-use ursa_model::{Kind, Resource, kind::Tier};
+use ursa_model::{Kind, Resource, kind::StorageTier};
 use ursa_runtime::tasks::OnExit;
-use ursa_state::{Catalog, Change, HistoryId, ObservedView, Revision, RevisionChanges, View, weight};
+use ursa_state::{HistoryId, ObservedView, ResourceCatalog, ResourceChange, Revision, RevisionChanges, StoreView, weight};
 
 use super::position::Position;
-use crate::{Api, base::Envelope};
+use crate::{ApiContext, base::Envelope};
 
 /// Limits of a feed's buffer: number of batches, and total size of their resources. The newest batch is always kept.
 const MAX_BATCHES: usize = 4096;
@@ -91,7 +91,7 @@ struct Named<'a> {
 
 /// One change, with its messages serialized on first use.
 pub(crate) struct FeedEntry {
-    change: Change,
+    change: ResourceChange,
     /// The change's revision, and the stream id from which a client can resume after this change. `None` for observed state, which is not
     /// in the replicated store and has no history to resume from.
     at: Option<(Revision, String)>,
@@ -100,7 +100,7 @@ pub(crate) struct FeedEntry {
 }
 
 impl FeedEntry {
-    fn new(change: Change, at: Option<(Revision, String)>) -> Self {
+    fn new(change: ResourceChange, at: Option<(Revision, String)>) -> Self {
         Self {
             change,
             at,
@@ -111,7 +111,7 @@ impl FeedEntry {
 
     /// Returns the message for one client, whose filter is `wants`. `None` if the change does not concern that client. A resource that
     /// stops matching the filter is reported as deleted.
-    pub(crate) fn message(&self, api: &Api, form: Form, wants: impl Fn(&Resource) -> bool) -> Option<Bytes> {
+    pub(crate) fn message(&self, api: &ApiContext, form: Form, wants: impl Fn(&Resource) -> bool) -> Option<Bytes> {
         let (id, revision) = self.at.as_ref().map(|(revision, id)| (id.as_str(), *revision)).unzip();
         if let Some(after) = self.change.after.as_deref().filter(|after| wants(after)) {
             let text = self.put[form as usize].get_or_init(|| {
@@ -201,7 +201,7 @@ pub(crate) struct Gone;
 /// Buffers the recent changes of one kind for all clients that watch it.
 pub(crate) struct Feed {
     kind: Kind,
-    tier: Tier,
+    tier: StorageTier,
     log: Mutex<Log>,
     /// A counter that increases when the feed has new changes. Clients wait on it. The channel is closed when the feed's task has ended.
     newest: watch::Receiver<u64>,
@@ -209,7 +209,7 @@ pub(crate) struct Feed {
 
 struct Log {
     /// The newest view of the watched tier. The other tier is empty, because a stale view would keep old values in memory.
-    state: Catalog,
+    state: ResourceCatalog,
     /// The start of the buffer: `batches` holds all changes after this stream position.
     floor: u64,
     batches: VecDeque<(u64, Arc<Batch>)>,
@@ -230,7 +230,7 @@ impl Log {
     }
 
     /// Adds the changes of a newer view of the store. Returns whether clients must be woken.
-    fn take_durable(&mut self, kind: Kind, view: View) -> bool {
+    fn take_durable(&mut self, kind: Kind, view: StoreView) -> bool {
         let older = std::mem::replace(&mut self.state.durable, view.clone());
         let history = view.history_id();
         let changes = view.changes_since(older.revision()).ok().filter(|_| history == older.history_id());
@@ -265,16 +265,16 @@ impl Log {
 }
 
 impl Feed {
-    pub(crate) fn tier(&self) -> Tier {
+    pub(crate) fn tier(&self) -> StorageTier {
         self.tier
     }
 
     /// Returns the start position for a new client, and the view from which to list the existing resources. For a kind in the replicated
     /// store, that view is `read`. A kind in the in-memory `Observed` tier has no history, so the feed's own view is returned instead.
-    pub(crate) fn begin(&self, read: &Catalog) -> (u64, Catalog) {
+    pub(crate) fn begin(&self, read: &ResourceCatalog) -> (u64, ResourceCatalog) {
         match self.tier {
-            Tier::Durable => (read.durable.revision(), read.clone()),
-            Tier::Observed => {
+            StorageTier::Durable => (read.durable.revision(), read.clone()),
+            StorageTier::Observed => {
                 let state = self.log.lock().state.clone();
                 (state.observed.sequence(), state)
             }
@@ -289,19 +289,19 @@ impl Feed {
     /// Returns the changes after `position`, which belongs to the store history with the id `history`.
     pub(crate) fn after(&self, history: HistoryId, position: u64) -> Result<Next, Gone> {
         let log = self.log.lock();
-        if self.tier == Tier::Durable && log.state.durable.history_id() != history {
+        if self.tier == StorageTier::Durable && log.state.durable.history_id() != history {
             return Err(Gone);
         }
         if position >= log.floor {
             let next = log.batches.partition_point(|(_, batch)| batch.position <= position);
             let reached = match self.tier {
-                Tier::Durable => log.state.durable.revision(),
-                Tier::Observed => log.state.observed.sequence(),
+                StorageTier::Durable => log.state.durable.revision(),
+                StorageTier::Observed => log.state.observed.sequence(),
             };
             let next = log.batches.get(next).map(|(_, batch)| Next::Changed(batch.clone()));
             return Ok(next.unwrap_or(Next::NothingUpTo(reached.max(position))));
         }
-        if self.tier == Tier::Observed {
+        if self.tier == StorageTier::Observed {
             return Err(Gone);
         }
         let view = log.state.durable.clone();
@@ -314,7 +314,7 @@ impl Feed {
     /// Whether the changes after a position are still available.
     pub(crate) fn keeps(&self, position: u64) -> bool {
         let log = self.log.lock();
-        position >= log.floor || (self.tier == Tier::Durable && position >= log.state.durable.floor())
+        position >= log.floor || (self.tier == StorageTier::Durable && position >= log.state.durable.floor())
     }
 }
 
@@ -324,7 +324,7 @@ pub(crate) struct Feeds(Mutex<HashMap<Kind, Weak<Feed>>>);
 
 impl Feeds {
     /// Returns the feed of a kind, and starts it if needed. `None` if the backend does not support watching.
-    pub(crate) fn join(&self, kind: Kind, api: &Api, read: &Catalog) -> Option<Arc<Feed>> {
+    pub(crate) fn join(&self, kind: Kind, api: &ApiContext, read: &ResourceCatalog) -> Option<Arc<Feed>> {
         let mut all = self.0.lock();
         let running = all.get(&kind).and_then(Weak::upgrade);
         if let Some(feed) = running.filter(|feed| feed.newest.has_changed().is_ok()) {
@@ -333,14 +333,14 @@ impl Feeds {
         let (mut views, tasks) = api.backend.views()?;
         let mut observed = api.backend.observed();
         let tier = read.role.tier(kind);
-        let mut state = Catalog {
+        let mut state = ResourceCatalog {
             role: read.role,
-            durable: View::default(),
+            durable: StoreView::default(),
             observed: ObservedView::default(),
         };
         match tier {
-            Tier::Durable => state.durable = views.borrow_and_update().clone(),
-            Tier::Observed => state.observed = observed.borrow_and_update().clone(),
+            StorageTier::Durable => state.durable = views.borrow_and_update().clone(),
+            StorageTier::Observed => state.observed = observed.borrow_and_update().clone(),
         }
         let (taken, newest) = watch::channel(0);
         let feed = Arc::new(Feed {
@@ -348,8 +348,8 @@ impl Feeds {
             tier,
             log: Mutex::new(Log {
                 floor: match tier {
-                    Tier::Durable => state.durable.revision(),
-                    Tier::Observed => state.observed.sequence(),
+                    StorageTier::Durable => state.durable.revision(),
+                    StorageTier::Observed => state.observed.sequence(),
                 },
                 state,
                 batches: VecDeque::new(),
@@ -366,14 +366,14 @@ impl Feeds {
                     biased;
                     () = cancel.cancelled() => false,
                     () = taken.closed() => false,
-                    changed = views.changed(), if tier == Tier::Durable => changed.is_ok(),
-                    changed = observed.changed(), if tier == Tier::Observed => changed.is_ok(),
+                    changed = views.changed(), if tier == StorageTier::Durable => changed.is_ok(),
+                    changed = observed.changed(), if tier == StorageTier::Observed => changed.is_ok(),
                 };
                 let Some(feed) = weak.upgrade().filter(|_| alive) else { return };
                 let mut log = feed.log.lock();
                 let news = match tier {
-                    Tier::Durable => log.take_durable(kind, views.borrow_and_update().clone()),
-                    Tier::Observed => log.take_observed(kind, observed.borrow_and_update().clone()),
+                    StorageTier::Durable => log.take_durable(kind, views.borrow_and_update().clone()),
+                    StorageTier::Observed => log.take_observed(kind, observed.borrow_and_update().clone()),
                 };
                 drop(log);
                 if news {

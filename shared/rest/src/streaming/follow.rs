@@ -27,13 +27,13 @@ use time::OffsetDateTime;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use ursa_model::{
     Kind,
-    kind::access_role::{Access, Action},
+    kind::access_role::{AccessVerb, RequestedAction},
 };
-use ursa_runtime::{CancellationToken, Tasks, heartbeat, lease::within, serve::ShutdownSignal, tasks::OnExit};
-use ursa_state::{Catalog, ObservedView, Role};
+use ursa_runtime::{CancellationToken, TaskGroup, heartbeat, lease::within, serve::ShutdownSignal, tasks::OnExit};
+use ursa_state::{ControlPlaneRole, ObservedView, ResourceCatalog};
 
 use crate::access::Roles;
-use crate::routing::{Call, Shared};
+use crate::routing::{RequestContext, Shared};
 
 /// Header with the id of the last event that a client has received, as browsers send it.
 pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
@@ -49,11 +49,11 @@ const STOPPING: &str = "the control plane is stopping: ask another node, or try 
 /// The client's credentials, checked again during the stream.
 pub(crate) struct Permission {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) role: Role,
+    pub(crate) role: ControlPlaneRole,
     /// The request's Authorization header, if it had one.
     pub(crate) headers: HeaderMap,
     /// The access that the stream needs, unless every reader has it.
-    pub(crate) needs: Option<(Access, Kind)>,
+    pub(crate) needs: Option<(AccessVerb, Kind)>,
     /// The mesh in which the stream needs that access. Empty for all meshes.
     pub(crate) mesh: String,
     /// The name for which the stream needs that access. Empty for all names.
@@ -63,13 +63,15 @@ pub(crate) struct Permission {
 impl Permission {
     /// Returns the caller's credentials for a streaming response, so that they can be checked again while the stream is open. `kind` is the
     /// resource kind that the stream reads, if any.
-    pub(crate) fn of(call: &Call, kind: Option<Kind>) -> Self {
+    pub(crate) fn of(call: &RequestContext, kind: Option<Kind>) -> Self {
         let token = call.headers.get(header::AUTHORIZATION).cloned();
         Self {
             shared: call.shared.clone(),
             role: call.catalog.role,
             headers: token.into_iter().map(|token| (header::AUTHORIZATION, token)).collect(),
-            needs: kind.filter(|kind| kind.descriptor().admin_only).map(|kind| (Access::Read, kind)),
+            needs: kind
+                .filter(|kind| kind.descriptor().admin_only)
+                .map(|kind| (AccessVerb::Read, kind)),
             name: String::new(),
             mesh: call.param("mesh").to_owned(),
         }
@@ -80,7 +82,7 @@ impl Permission {
         // If the backend provides no store updates, the signing keys and roles cannot change. So the client's credentials need no new
         // check.
         let Some((views, _)) = api.backend.views() else { return Ok(()) };
-        let catalog = Catalog {
+        let catalog = ResourceCatalog {
             role: self.role,
             durable: views.borrow().clone(),
             observed: ObservedView::default(),
@@ -88,7 +90,7 @@ impl Permission {
         let who = self.shared.authenticate(&catalog, &self.headers, OffsetDateTime::now_utc());
         let (user, _) = who.map_err(|_| "the token is not valid any more")?;
         let Some((access, kind)) = self.needs else { return Ok(()) };
-        let read = Action::Resource {
+        let read = RequestedAction::Resource {
             access,
             kind,
             mesh: &self.mesh,
@@ -130,7 +132,7 @@ pub(crate) struct Follower {
     pub(crate) permission: Permission,
     /// The concurrency permit, held until the stream ends.
     pub(crate) place: OwnedSemaphorePermit,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskGroup,
     pub(crate) ending: ShutdownSignal,
     pub(crate) content_type: &'static str,
 }

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use serde::Serialize;
 use tokio::sync::watch;
-use ursa_model::{Kind, Resource, ResourceKey, kind::Tier};
-use ursa_state::{Catalog, HistoryId, Revision};
+use ursa_model::{Kind, Resource, ResourceKey, kind::StorageTier};
+use ursa_state::{HistoryId, ResourceCatalog, Revision};
 
 use super::feed::{Batch, Feed, Feeds, Form, Gone, Next, Put};
 use super::follow::{Follower, LAST_EVENT_ID, Permission, Source, WhyEnded};
 use super::position::Position;
-use crate::base::{EVENT_STREAM, Envelope, Error, Filter, LINES, Query, RawAnswer, accepts, query::WATCH_TITLE as TITLE};
-use crate::routing::{Call, Shared};
+use crate::base::{EVENT_STREAM, Envelope, Error, Filter, LINES, QueryString, RawHandlerResult, accepts, query::WATCH_TITLE as TITLE};
+use crate::routing::{RequestContext, Shared};
 
 const AGAIN: &str = "watch without revision and Last-Event-ID to start again with the full list";
 /// Target size in bytes of one chunk of the initial list. A single resource may be larger.
@@ -25,7 +25,7 @@ const PIECE: usize = 32 * 1024;
 const AT_ONCE: usize = 1000;
 
 /// Rejects the `watch` parameter on a route that cannot be watched. `instead` tells the user what to do.
-pub(crate) fn refuse(query: &Query, instead: &str) -> Result<(), Error> {
+pub(crate) fn refuse(query: &QueryString, instead: &str) -> Result<(), Error> {
     match query.watch()? {
         true => Err(Error::invalid_field(TITLE, "watch", instead)),
         false => Ok(()),
@@ -33,7 +33,7 @@ pub(crate) fn refuse(query: &Query, instead: &str) -> Result<(), Error> {
 }
 
 /// The position from which the request wants to resume, if any.
-fn resumed(call: &Call, kind: Kind) -> Result<Option<Position>, Error> {
+fn resumed(call: &RequestContext, kind: Kind) -> Result<Option<Position>, Error> {
     // A reconnecting browser repeats its original URL, and sends its current position in the header.
     let (field, text) = match call.headers.get(LAST_EVENT_ID) {
         Some(id) => ("Last-Event-ID", id.to_str().unwrap_or("?")),
@@ -80,7 +80,7 @@ fn before(position: Position) -> Revision {
 }
 
 /// Starts the streaming response to a list request that has `?watch`.
-pub(crate) fn start(kind: Kind, overview: bool, feeds: &Feeds, call: &Call) -> RawAnswer {
+pub(crate) fn start(kind: Kind, overview: bool, feeds: &Feeds, call: &RequestContext) -> RawHandlerResult {
     if overview {
         let reason = "an overview cannot be watched: watch the list without _overview, and that of the insights";
         return Err(Error::invalid_field(TITLE, "watch", reason));
@@ -152,7 +152,7 @@ enum Stage {
 }
 
 struct Listing {
-    state: Catalog,
+    state: ResourceCatalog,
     /// The key of the last resource examined.
     last: ResourceKey,
     /// The number of resources that were sent to the client so far.
@@ -208,7 +208,7 @@ fn wants(mesh: &str, filter: &Filter, resource: &Resource) -> bool {
 impl Watcher {
     /// The position from which the client can resume. `None` if it must start again with a full list.
     fn position(&self) -> Option<Position> {
-        if self.is_lost || self.feed.tier() == Tier::Observed || matches!(self.stage, Stage::Listing(_)) {
+        if self.is_lost || self.feed.tier() == StorageTier::Observed || matches!(self.stage, Stage::Listing(_)) {
             return None;
         }
         Some(self.resumed.unwrap_or(Position {

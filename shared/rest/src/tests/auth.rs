@@ -1,10 +1,10 @@
 //! Tokens: the permissions that they give, and how they are issued.
 
-use ursa_pki::token::{DataplaneClaims, KeySet, Revocations, Validated, ZoneClaims, validate};
+use ursa_pki::token::{DataplaneClaims, KeySet, Revocations, ValidatedToken, ZoneClaims, validate};
 
 use super::*;
 
-fn check<C: Claims>(server: &Server, family: &Family, token: &str) -> Validated<C> {
+fn check<C: TokenClaims>(server: &Server, family: &TokenSecretFamily, token: &str) -> ValidatedToken<C> {
     let (id, key) = server.key(family);
     validate(
         token,
@@ -21,7 +21,7 @@ async fn tokens_are_issued_as_raw_text() {
     let body = json!({"name": "dp-1", "mesh": "default", "tags": {"kuma.io/workload": ["a"]}, "workload": "a", "validFor": "1h"});
     let got = server.post("/tokens/dataplane", body).await.is(200);
     assert_eq!(got.header("content-type"), "text/plain");
-    let valid: Validated<DataplaneClaims> = check(&server, &Family::dataplane("default"), &got.text());
+    let valid: ValidatedToken<DataplaneClaims> = check(&server, &TokenSecretFamily::dataplane("default"), &got.text());
     assert_eq!(
         (valid.claims.name.as_str(), valid.claims.workload.as_str(), valid.key_id.as_str()),
         ("dp-1", "a", "1")
@@ -34,7 +34,7 @@ async fn tokens_are_issued_as_raw_text() {
         .post("/tokens/zone", json!({"zone": "west", "scope": null, "validFor": ""}))
         .await
         .is(200);
-    let valid: Validated<ZoneClaims> = check(&server, &Family::zone(), &got.text());
+    let valid: ValidatedToken<ZoneClaims> = check(&server, &TokenSecretFamily::zone(), &got.text());
     assert_eq!(valid.claims.zone, "west");
     assert!((valid.expires_at - OffsetDateTime::now_utc()).whole_days() > 3640);
 
@@ -95,7 +95,7 @@ async fn signing_key_rotation_uses_the_newest_key() {
         .await
         .is(200)
         .text();
-    let valid: Validated<UserClaims> = check(&server, &Family::user(), &new);
+    let valid: ValidatedToken<UserClaims> = check(&server, &TokenSecretFamily::user(), &new);
     assert_eq!(valid.key_id, "10");
     let who = async |token: &str| {
         let request = Request::get("/who-am-i")
@@ -230,7 +230,7 @@ async fn valid_token_can_be_renewed() {
         .await
         .text();
     let new = renew(&old).await.is(200).text();
-    let read = |token: &str| check::<DataplaneClaims>(&server, &Family::dataplane("default"), token);
+    let read = |token: &str| check::<DataplaneClaims>(&server, &TokenSecretFamily::dataplane("default"), token);
     assert_eq!(
         (read(&new).claims.workload.as_str(), read(&new).jti == read(&old).jti),
         ("web", true)
@@ -238,13 +238,13 @@ async fn valid_token_can_be_renewed() {
     assert!((read(&new).expires_at - OffsetDateTime::now_utc()).whole_hours() >= 47);
     let zone = server.post("/tokens/zone", json!({"zone": "west"})).await.text();
     assert_eq!(
-        check::<ZoneClaims>(&server, &Family::zone(), &renew(&zone).await.is(200).text())
+        check::<ZoneClaims>(&server, &TokenSecretFamily::zone(), &renew(&zone).await.is(200).text())
             .claims
             .zone,
         "west"
     );
     let ended = server.sign(
-        &Family::zone(),
+        &TokenSecretFamily::zone(),
         &ZoneClaims {
             zone: "west".into(),
             scope: Vec::new(),

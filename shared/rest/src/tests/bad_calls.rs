@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_pki::token::{DataplaneClaims, ZoneClaims};
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::{
     table::{As, BAD, MTP, PROCESS, Row, Table, gets, puts, rows, text},
@@ -17,7 +17,7 @@ async fn invalid_caller_tokens_get_the_expected_errors() {
         name: ursa_backend::ADMIN.into(),
         groups: vec![ursa_backend::ADMIN.into()],
     };
-    let (_, user_key) = server.key(&Family::user());
+    let (_, user_key) = server.key(&TokenSecretFamily::user());
     let dataplane = DataplaneClaims {
         name: "dp".into(),
         mesh: "default".into(),
@@ -49,32 +49,35 @@ async fn invalid_caller_tokens_get_the_expected_errors() {
     server.store(
         Kind::GlobalSecret,
         "",
-        Family::user().revocations(),
+        TokenSecretFamily::user().revocations(),
         &[],
         serde_json::to_value(ursa_model::kind::secret::Secret::of(format!("other,{jti}\n").as_bytes())).unwrap(),
     );
     let bad_tokens: Vec<(&'static str, String)> = vec![
         (
             "an expired token",
-            server.sign(&Family::user(), &admin, now - Duration::from_secs(7200)),
+            server.sign(&TokenSecretFamily::user(), &admin, now - Duration::from_secs(7200)),
         ),
         (
             "a token of the future",
-            server.sign(&Family::user(), &admin, now + Duration::from_secs(7200)),
+            server.sign(&TokenSecretFamily::user(), &admin, now + Duration::from_secs(7200)),
         ),
-        ("a dataplane token", server.sign(&Family::dataplane("default"), &dataplane, now)),
+        (
+            "a dataplane token",
+            server.sign(&TokenSecretFamily::dataplane("default"), &dataplane, now),
+        ),
         (
             "a user's claims signed by a mesh",
-            server.sign(&Family::dataplane("default"), &admin, now),
+            server.sign(&TokenSecretFamily::dataplane("default"), &admin, now),
         ),
         (
             "a dataplane token signed by the users' key",
-            server.sign(&Family::user(), &dataplane, now),
+            server.sign(&TokenSecretFamily::user(), &dataplane, now),
         ),
         (
             "a zone token",
             server.sign(
-                &Family::zone(),
+                &TokenSecretFamily::zone(),
                 &ZoneClaims {
                     zone: "west".into(),
                     scope: vec![],
@@ -274,7 +277,7 @@ async fn invalid_deletes_get_the_expected_errors() {
         &[("kuma.io/origin", "zone"), ("kuma.io/zone", "west")],
         json!({}),
     );
-    let put = |kind, mesh, name, spec: Value| Observation::Put {
+    let put = |kind, mesh, name, spec: Value| ObservedChange::Put {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels: Default::default(),
         spec: spec.into(),

@@ -128,7 +128,7 @@ async fn token_secrets_are_validated_on_write() {
         (
             "a public key to sign with",
             "zone-token-signing-key-3",
-            server.key(&Family::zone()).1.public_pem().as_bytes(),
+            server.key(&TokenSecretFamily::zone()).1.public_pem().as_bytes(),
             key,
         ),
         ("ids line by line", "user-token-revocations", b"a\nb\n", "separated by commas"),
@@ -201,10 +201,10 @@ async fn invalid_stored_signing_key_is_reported_and_allows_startup() {
     t.check().await;
 
     // The invalid signing key must not prevent a control plane from starting, whether or not an administrator's token is already stored.
-    let made = bootstrap::ensure_defaults(&server.memory, &Site::Global, &bootstrap::Options::default()).await;
+    let made = bootstrap::ensure_defaults(&server.memory, &ControlPlaneMode::Global, &bootstrap::BootstrapOptions::default()).await;
     assert_eq!(made.unwrap().admin_token.unwrap(), server.admin);
-    let bare = Memory::new(&Site::Global);
-    let put = Put {
+    let bare = Memory::new(&ControlPlaneMode::Global);
+    let put = PutOp {
         key: ResourceKey::new(Kind::GlobalSecret, "", "user-token-signing-key-7").unwrap(),
         labels: Default::default(),
         spec: junk,
@@ -212,8 +212,12 @@ async fn invalid_stored_signing_key_is_reported_and_allows_startup() {
         owner: None,
         expect: Default::default(),
     };
-    bare.apply(&Command::Change(Changeset::atomic(RequestId(1), Timestamp(1), vec![Op::Put(put)])));
-    let made = bootstrap::ensure_defaults(&bare, &Site::Global, &bootstrap::Options::default())
+    bare.apply(&StoreCommand::Change(Changeset::atomic(
+        RequestId(1),
+        Timestamp(1),
+        vec![WriteOp::Put(put)],
+    )));
+    let made = bootstrap::ensure_defaults(&bare, &ControlPlaneMode::Global, &bootstrap::BootstrapOptions::default())
         .await
         .unwrap();
     assert_eq!((made.admin_token, made.cluster_id.is_some()), (None, true));

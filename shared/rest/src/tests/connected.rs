@@ -1,7 +1,7 @@
 //! Tests the count of connected proxies in the status of a service.
 
 use ursa_model::Labels;
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::*;
 
@@ -26,7 +26,7 @@ async fn service_says_how_many_of_its_proxies_are_connected() {
         ("nothing", "east", json!({}), json!({})),
     ];
     let put = |(name, zone, selector, counts): (&str, &str, Value, Value)| {
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key: ResourceKey::new(Kind::MeshService, "default", name).unwrap(),
             labels: of_zone(zone, name),
             spec: json!({"selector": selector, "ports": [{"port": 80}]}),
@@ -36,7 +36,7 @@ async fn service_says_how_many_of_its_proxies_are_connected() {
         })
     };
     let set = Changeset::atomic(RequestId(7), Timestamp(1), services.map(put).into());
-    assert!(server.memory.apply(&Command::Change(set)).rejected.is_none());
+    assert!(server.memory.apply(&StoreCommand::Change(set)).rejected.is_none());
 
     for (name, zone, workload, connection) in [
         ("web-1", "east", "web", json!({"connectTime": "2026-01-01T00:00:00Z"})),
@@ -48,7 +48,7 @@ async fn service_says_how_many_of_its_proxies_are_connected() {
         ),
         ("db-1", "east", "db", json!({"connectTime": "2026-01-01T00:00:00Z"})),
     ] {
-        let of = |kind, spec: Value| Observation::Put {
+        let of = |kind, spec: Value| ObservedChange::Put {
             key: ResourceKey::new(kind, "default", name).unwrap(),
             labels: of_zone(zone, workload),
             spec: spec.into(),

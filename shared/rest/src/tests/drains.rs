@@ -1,6 +1,6 @@
 //! Drains of zones at the API: who may start them, and which requests are refused.
 
-use ursa_rollout::drain::{Drain, Record};
+use ursa_rollout::drain::{DrainRecord, ZoneDrain};
 
 use super::{roles::with_rules, *};
 
@@ -88,8 +88,8 @@ fn stored_drain_format_round_trips_unchanged() {
         r#""bake":"30s","extraLatency":"200ms","ignore":["slow"],"forced":true,"without":["west"],"drill":"5s","problem":"p","#,
         r#""report":[{"name":"before","percent":0,"seconds":1,"calls":2,"failed":1,"p99":3.0,"zones":{"east":2}}]}"#
     );
-    let record: Record = serde_json::from_str(text).unwrap();
-    let Some(Op::Put(put)) = record.put("east", &Default::default()) else {
+    let record: DrainRecord = serde_json::from_str(text).unwrap();
+    let Some(WriteOp::Put(put)) = record.put("east", &Default::default()) else {
         panic!("it has no write")
     };
     assert_eq!((put.key.name(), put.spec), ("ursa-zone-drain-east", json!({"config": text})));
@@ -113,7 +113,7 @@ async fn unreadable_record_of_a_drain_stays_until_a_user_replaces_it() {
                 "{status}"
             );
             server.post("/zones/west/_drain", json!({"force": true})).await.is(200);
-            let supervised = Vec::from_iter(Drain::active(&server.memory.now().durable).map(|drain| drain.zone));
+            let supervised = Vec::from_iter(ZoneDrain::active(&server.memory.now().durable).map(|drain| drain.zone));
             assert_eq!(supervised, ["west"]);
             server.post(path, json!({"force": true, "now": true})).await.is(200);
             assert_eq!(server.admin_get(DRAIN).await.json()["phase"], phase);

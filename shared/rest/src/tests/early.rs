@@ -2,14 +2,14 @@
 //! quorum that it is the newest.
 
 use super::*;
-use crate::Info;
+use crate::ServerInfo;
 use parking_lot::Mutex;
-use ursa_backend::{Backend, BoxFuture, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
-use ursa_state::{Applied, Basis, Catalog};
+use ursa_backend::{ApiBackend, BoxFuture, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable};
+use ursa_state::{ApplyOutcome, CommitCondition, ResourceCatalog};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
 /// The basis of the fake node's provisional view.
-const FIRST: Basis = Basis::Follower { revision: 1 };
+const FIRST: CommitCondition = CommitCondition::Follower { revision: 1 };
 
 /// The outcome that the fake leader gives to a write that was planned on its local, unconfirmed view.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,7 +26,7 @@ enum Outcome {
 struct Leader {
     memory: Memory,
     /// The node's outdated view, if it has one.
-    old: Option<Catalog>,
+    old: Option<ResourceCatalog>,
     outcome: Outcome,
     /// If set, a proposal that follows a read barrier (a linearizable read) fails with this error.
     later: Option<ProposeError>,
@@ -35,15 +35,15 @@ struct Leader {
     seen: Mutex<Vec<&'static str>>,
 }
 
-impl Backend for Leader {
-    fn catalog(&self, freshness: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>> {
-        if freshness == Freshness::Linearizable {
+impl ApiBackend for Leader {
+    fn catalog(&self, freshness: ReadFreshness) -> BoxFuture<'_, Result<ResourceCatalog, StoreUnavailable>> {
+        if freshness == ReadFreshness::Linearizable {
             self.seen.lock().push("barrier");
         }
         self.memory.catalog(freshness)
     }
 
-    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         self.seen.lock().push("propose");
         match self.later.clone() {
             Some(error) => Box::pin(std::future::ready(Err(error))),
@@ -51,15 +51,15 @@ impl Backend for Leader {
         }
     }
 
-    fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, Basis)>> {
+    fn provisional(&self) -> BoxFuture<'_, Option<(ResourceCatalog, CommitCondition)>> {
         Box::pin(async { Some((self.old.clone().unwrap_or_else(|| self.memory.now()), FIRST)) })
     }
 
-    fn propose_on(&self, basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
+    fn propose_on(&self, basis: CommitCondition, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ProvisionalProposeError>> {
         self.seen.lock().push("early");
         Box::pin(async move {
             match self.outcome {
-                Outcome::Behind if basis == FIRST => Err(ProvisionalProposeError::Behind(Basis::CaughtUp { term: 5 })),
+                Outcome::Behind if basis == FIRST => Err(ProvisionalProposeError::Behind(CommitCondition::CaughtUp { term: 5 })),
                 Outcome::Committed | Outcome::Behind => Ok(self.memory.propose(set).await?),
                 Outcome::Deposed => Err(ProvisionalProposeError::Deposed),
                 Outcome::Unknown(committed) => {
@@ -74,12 +74,12 @@ impl Backend for Leader {
 }
 
 /// A server with the state of `server`, on a node that is the leader or believes it is.
-fn led(server: &Server, old: Option<Catalog>, outcome: Outcome) -> (Server, Arc<Leader>) {
+fn led(server: &Server, old: Option<ResourceCatalog>, outcome: Outcome) -> (Server, Arc<Leader>) {
     led_until(server, old, outcome, None)
 }
 
 /// As [`led`], but proposals after a read barrier fail with this error.
-fn led_until(server: &Server, old: Option<Catalog>, outcome: Outcome, later: Option<ProposeError>) -> (Server, Arc<Leader>) {
+fn led_until(server: &Server, old: Option<ResourceCatalog>, outcome: Outcome, later: Option<ProposeError>) -> (Server, Arc<Leader>) {
     let leader = Arc::new(Leader {
         memory: server.memory.clone(),
         old,
@@ -87,16 +87,22 @@ fn led_until(server: &Server, old: Option<Catalog>, outcome: Outcome, later: Opt
         later,
         seen: Mutex::default(),
     });
-    let info = Info {
+    let info = ServerInfo {
         hostname: String::new(),
         version: String::new(),
         instance_id: String::new(),
         based_on_kuma: None,
     };
     let server = Server {
-        router: router(Api::new(Site::Global, leader.clone(), info, Value::Null, Stages::default())),
+        router: router(ApiContext::new(
+            ControlPlaneMode::Global,
+            leader.clone(),
+            info,
+            Value::Null,
+            PropagationLog::default(),
+        )),
         memory: server.memory.clone(),
-        stages: Stages::default(),
+        stages: PropagationLog::default(),
         admin: server.admin.clone(),
     };
     (server, leader)
@@ -123,14 +129,20 @@ async fn single_write_at_the_leader_skips_the_read_barrier() {
 async fn added_routes_always_use_the_read_barrier() {
     let server = Server::global().await;
     let (late, leader) = led(&server, None, Outcome::Committed);
-    let info = Info {
+    let info = ServerInfo {
         hostname: String::new(),
         version: String::new(),
         instance_id: String::new(),
         based_on_kuma: None,
     };
     let more = crate::routes! { [] PUT "/more" => |_| async { crate::ok(&()) }, Reader; };
-    let api = Api::new(Site::Global, leader.clone(), info, Value::Null, Stages::default());
+    let api = ApiContext::new(
+        ControlPlaneMode::Global,
+        leader.clone(),
+        info,
+        Value::Null,
+        PropagationLog::default(),
+    );
     let with_more = Server {
         router: crate::router_with(api, more),
         ..late
@@ -201,7 +213,7 @@ async fn write_with_unknown_outcome_is_neither_duplicated_nor_failed() {
         assert!(late.memory.now().get(&key()).is_none());
     }
     // The first proposal was committed, so the write succeeds even if the second proposal fails or the nodes are unreachable.
-    let away = Unavailable {
+    let away = StoreUnavailable {
         reason: "away",
         leader: None,
     };

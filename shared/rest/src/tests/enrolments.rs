@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_backend::fleet::MACHINE;
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::*;
 
@@ -56,7 +56,7 @@ async fn enrolment_token_turns_one_machine_into_a_zone() {
 async fn zone_that_is_online_is_replaced_only_if_that_was_asked_for() {
     let server = Server::global().await;
     let insight = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]});
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
         labels: Default::default(),
         spec: insight.into(),
@@ -182,15 +182,15 @@ fn connect(server: &Server, name: &str, credential: &Value) {
     server.store(Kind::Dataplane, "default", name, &[(MACHINE, &machine(credential))], spec);
 }
 
-fn apply(server: &Server, ops: Vec<Op>) {
+fn apply(server: &Server, ops: Vec<WriteOp>) {
     let set = Changeset::atomic(RequestId(Uuid::new_v4().as_u128()), Timestamp::now(), ops);
-    assert!(server.memory.apply(&Command::Change(set)).rejected.is_none());
+    assert!(server.memory.apply(&StoreCommand::Change(set)).rejected.is_none());
 }
 
 fn disconnect(server: &Server, name: &str) {
     apply(
         server,
-        vec![Op::delete(ResourceKey::new(Kind::Dataplane, "default", name).unwrap())],
+        vec![WriteOp::delete(ResourceKey::new(Kind::Dataplane, "default", name).unwrap())],
     );
 }
 

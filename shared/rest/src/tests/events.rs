@@ -1,16 +1,16 @@
 //! `GET /events`: pages, filters, permissions, and live events.
 
 use http_body_util::BodyExt;
-use ursa_state::events::{Reason, Report, Subject};
+use ursa_state::events::{EventReason, EventSubject, NewEvent};
 
 use super::{
     table::{As, Table, gets},
     *,
 };
-use ursa_backend::Unavailable;
+use ursa_backend::StoreUnavailable;
 
-fn proxy(reason: Reason, name: &str, message: &str) -> Report {
-    Report::new(reason, Subject::named(Kind::Dataplane, "default", name), message).in_zone("east")
+fn proxy(reason: EventReason, name: &str, message: &str) -> NewEvent {
+    NewEvent::new(reason, EventSubject::named(Kind::Dataplane, "default", name), message).in_zone("east")
 }
 
 fn ids(page: &Value) -> Vec<u64> {
@@ -23,9 +23,9 @@ async fn lost_proxy_is_listed_for_a_day_unless_it_came_back() {
     let server = Server::global().await;
     let lost = |name: &str, hours_ago: u64| {
         let at = Timestamp(Timestamp::now().0 - hours_ago * 3_600_000);
-        server.memory.happened(Report {
+        server.memory.happened(NewEvent {
             at,
-            ..proxy(Reason::ProxyLost, name, "it died")
+            ..proxy(EventReason::ProxyLost, name, "it died")
         });
     };
     lost("yesterday", 25);
@@ -33,10 +33,10 @@ async fn lost_proxy_is_listed_for_a_day_unless_it_came_back() {
     lost("running", 3);
     lost("left-in-order", 2);
     for name in ["twice", "left-in-order"] {
-        server.memory.happened(proxy(Reason::ProxyConnected, name, ""));
+        server.memory.happened(proxy(EventReason::ProxyConnected, name, ""));
     }
     lost("twice", 0);
-    server.memory.observe([ursa_state::observed::Observation::Put {
+    server.memory.observe([ursa_state::observed::ObservedChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "running").unwrap(),
         labels: Default::default(),
         spec: json!({"networking": {"address": "192.0.2.1"}}).into(),
@@ -64,9 +64,9 @@ async fn lost_proxy_is_listed_for_a_day_unless_it_came_back() {
         );
     }
     let at = Timestamp(Timestamp::now().0 + 1);
-    server.memory.happened(Report {
+    server.memory.happened(NewEvent {
         at,
-        ..proxy(Reason::ProxyLost, "twice", "again")
+        ..proxy(EventReason::ProxyLost, "twice", "again")
     });
     assert_eq!(total().await, 1, "a later loss is not forgotten");
 }
@@ -77,15 +77,15 @@ async fn events_come_newest_first_in_pages_and_by_filter() {
     for n in 0..5 {
         server
             .memory
-            .happened(proxy(Reason::ProxyConnected, &format!("dp-{n}"), "connected"));
+            .happened(proxy(EventReason::ProxyConnected, &format!("dp-{n}"), "connected"));
     }
     let refused = "cannot bind '127.0.0.1:80': \"Address\nalready in use\" </script>";
     server
         .memory
-        .happened(proxy(Reason::ConfigRefused, "dp-0", refused).at_revision(9).times(3));
+        .happened(proxy(EventReason::ConfigRefused, "dp-0", refused).at_revision(9).times(3));
     server
         .memory
-        .happened(Report::new(Reason::ZoneOffline, Subject::zone("east"), "away"));
+        .happened(NewEvent::new(EventReason::ZoneOffline, EventSubject::zone("east"), "away"));
     let page = server.get("/events?size=3").await.is(200).json();
     assert_eq!(ids(&page), [7, 6, 5]);
     let event = &page["items"][1];
@@ -135,10 +135,12 @@ async fn events_come_newest_first_in_pages_and_by_filter() {
 async fn events_are_found_by_the_subjects_original_name() {
     let server = Server::global().await;
     for name in ["mine-9-bdb7cxwvf2wcz67b", "mine-9-canary", "mine-9"] {
-        server.memory.happened(proxy(Reason::ProxyConnected, name, "connected"));
+        server.memory.happened(proxy(EventReason::ProxyConnected, name, "connected"));
     }
-    let identity = Subject::named(Kind::MeshIdentity, "default", "identity-fx89fx8cww447z7x");
-    server.memory.happened(Report::new(Reason::CertificateNotIssued, identity, "no CA"));
+    let identity = EventSubject::named(Kind::MeshIdentity, "default", "identity-fx89fx8cww447z7x");
+    server
+        .memory
+        .happened(NewEvent::new(EventReason::CertificateNotIssued, identity, "no CA"));
     for (subject, wanted) in [
         ("Dataplane/mine-9", vec![3, 1]),
         ("Dataplane/default/mine-9", vec![3, 1]),
@@ -179,12 +181,14 @@ async fn invalid_event_queries_are_rejected_with_reasons() {
 #[tokio::test]
 async fn secret_events_are_admin_only_and_reads_need_no_leader() {
     let server = Server::global().await;
-    let secret = Subject::named(Kind::Secret, "default", "key");
-    server.memory.happened(Report::new(Reason::ResourceCreated, secret, "created"));
+    let secret = EventSubject::named(Kind::Secret, "default", "key");
     server
         .memory
-        .happened(Report::new(Reason::LeaderLost, Subject::node(2), "nobody leads"));
-    server.memory.fail_reads(Some(Unavailable {
+        .happened(NewEvent::new(EventReason::ResourceCreated, secret, "created"));
+    server
+        .memory
+        .happened(NewEvent::new(EventReason::LeaderLost, EventSubject::node(2), "nobody leads"));
+    server.memory.fail_reads(Some(StoreUnavailable {
         reason: "there is no leader",
         leader: None,
     }));
@@ -225,7 +229,7 @@ impl Stream {
 #[tokio::test]
 async fn event_stream_sends_stored_and_then_new_events() {
     let server = Server::global().await;
-    let happened = |name: &str| server.memory.happened(proxy(Reason::ProxyConnected, name, "line\nbreak"));
+    let happened = |name: &str| server.memory.happened(proxy(EventReason::ProxyConnected, name, "line\nbreak"));
     happened("a");
     happened("b");
     let mut resumed = Stream::open(&server, "/events", Some(1)).await;
@@ -251,7 +255,7 @@ async fn slow_reader_is_disconnected_with_a_reason() {
     let server = Server::global().await;
     let mut slow = Stream::open(&server, "/events?since=1h", None).await;
     for n in 0..4_000 {
-        server.memory.happened(proxy(Reason::ProxyConnected, &n.to_string(), ""));
+        server.memory.happened(proxy(EventReason::ProxyConnected, &n.to_string(), ""));
     }
     // The client reads nothing for a minute.
     tokio::time::sleep(Duration::from_secs(60)).await;

@@ -23,7 +23,7 @@ impl Server {
 
     /// Drops the history before `floor`.
     fn compact(&self, floor: u64) {
-        self.memory.apply(&Command::Compact { floor });
+        self.memory.apply(&StoreCommand::Compact { floor });
     }
 }
 

@@ -1,6 +1,6 @@
 //! The inspect endpoints, the Kubernetes format, and kinds that do not exist here.
 
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::*;
 
@@ -256,7 +256,7 @@ async fn at_the_global_proxies_of_all_zones_are_inspected() {
         ("kuma.io/zone", "west"),
         ("kuma.io/display-name", "frontend"),
     ];
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "frontend-abc").unwrap(),
         labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
         spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 8080}]}}).into(),
@@ -278,7 +278,7 @@ async fn zone_shows_the_hostnames_that_it_gave_a_service() {
     let key = ResourceKey::new(Kind::MeshService, "default", "backend").unwrap();
     let stored = server.memory.now().get(&key).unwrap().clone();
     let addresses = json!([{"hostname": "backend.svc.mesh.local", "origin": "HostnameGenerator"}]);
-    let put = Put {
+    let put = PutOp {
         key,
         labels: stored.labels.clone(),
         spec: stored.spec.to_value(),
@@ -286,8 +286,8 @@ async fn zone_shows_the_hostnames_that_it_gave_a_service() {
         owner: None,
         expect: Default::default(),
     };
-    let set = Changeset::atomic(RequestId(1), Timestamp(1_700_000_000_000), vec![Op::Put(put)]);
-    server.memory.apply(&Command::Change(set));
+    let set = Changeset::atomic(RequestId(1), Timestamp(1_700_000_000_000), vec![WriteOp::Put(put)]);
+    server.memory.apply(&StoreCommand::Change(set));
     let names = server.get("/meshes/default/meshservices/backend/_hostnames").await.is(200).json();
     assert_eq!(
         names,

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 
 use super::*;
-use crate::oidc::Settings;
+use crate::oidc::OidcSettings;
 
 /// A provider's signing key, and a server that trusts it.
 struct Login {
@@ -13,19 +13,24 @@ struct Login {
 }
 
 impl Login {
-    async fn new(settings: Settings) -> Self {
+    async fn new(settings: OidcSettings) -> Self {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let point = pair.public_key_raw();
         let part = |range: std::ops::Range<usize>| URL_SAFE_NO_PAD.encode(&point[range]);
         let keys = json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "k", "x": part(1..33), "y": part(33..65)}]});
-        let settings = Settings {
+        let settings = OidcSettings {
             issuer_url: "https://login.example".into(),
             client_id: "ursa".into(),
             ..settings
         };
         let Server { memory, admin, .. } = Server::global().await;
         Self {
-            server: Server::with_logins(Site::Global, memory, admin, Some(Provider::knowing(settings, &keys))),
+            server: Server::with_logins(
+                ControlPlaneMode::Global,
+                memory,
+                admin,
+                Some(OidcVerifier::knowing(settings, &keys)),
+            ),
             key: EncodingKey::from_ec_pem(pair.serialize_pem().as_bytes()).unwrap(),
         }
     }
@@ -71,7 +76,7 @@ async fn part(body: &mut Body) -> Option<String> {
 
 #[tokio::test]
 async fn slash_at_the_end_of_the_issuer_makes_no_difference() {
-    let login = Login::new(Settings::default()).await;
+    let login = Login::new(OidcSettings::default()).await;
     for issuer in ["https://login.example", "https://login.example/"] {
         let token = login.token(60, &json!({"iss": issuer, "groups": ["shop"]}));
         let who = login.get("/who-am-i", &token).await.is(200).json();
@@ -83,7 +88,7 @@ async fn slash_at_the_end_of_the_issuer_makes_no_difference() {
 
 #[tokio::test]
 async fn who_am_i_explains_missing_groups() {
-    let login = Login::new(Settings::default()).await;
+    let login = Login::new(OidcSettings::default()).await;
     let who = login
         .get("/who-am-i", &login.token(60, &json!({"_claim_names": {"groups": "src1"}})))
         .await;
@@ -92,7 +97,7 @@ async fn who_am_i_explains_missing_groups() {
 
 #[tokio::test(start_paused = true)]
 async fn list_can_be_watched_with_a_token_of_the_provider() {
-    let login = Login::new(Settings::default()).await;
+    let login = Login::new(OidcSettings::default()).await;
     let mut zones = login.follow("/zones?watch", &login.token(60, &json!({}))).await;
     for _ in 0..4 {
         let message = part(&mut zones).await.unwrap();
@@ -102,12 +107,12 @@ async fn list_can_be_watched_with_a_token_of_the_provider() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_of_events_ends_with_its_token() {
-    let login = Login::new(Settings::default()).await;
+    let login = Login::new(OidcSettings::default()).await;
     let server = &login.server;
     let mut events = login.follow("/events?follow=true", &server.user_token("jane", &[])).await;
     assert_eq!(part(&mut events).await.unwrap(), ":\n\n");
     assert_eq!(part(&mut events).await.unwrap(), ":\n\n");
-    let (key, _) = server.key(&Family::user());
+    let (key, _) = server.key(&TokenSecretFamily::user());
     server
         .delete(&format!("/global-secrets/user-token-signing-key-{key}"))
         .await
@@ -124,7 +129,7 @@ async fn stream_of_events_ends_with_its_token() {
 
 #[tokio::test(start_paused = true)]
 async fn secrets_are_watched_no_longer_than_a_role_allows_it() {
-    let login = Login::new(Settings::default()).await;
+    let login = Login::new(OidcSettings::default()).await;
     let server = &login.server;
     let role = json!({"type": "AccessRole", "name": "r", "rules": [{"types": ["Secret"], "access": ["READ"]}]});
     server.put("/access-roles/r", role).await.is(201);

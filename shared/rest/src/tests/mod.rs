@@ -10,13 +10,13 @@ use time::OffsetDateTime;
 use tokio::sync::OnceCell;
 use tower::ServiceExt;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_pki::token::{self, Claims, Family, SigningKey, UserClaims};
-use ursa_runtime::Stages;
-use ursa_state::{Changeset, Command, Op, Put, RequestId};
+use ursa_pki::token::{self, SigningKey, TokenClaims, TokenSecretFamily, UserClaims};
+use ursa_runtime::PropagationLog;
+use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, WriteOp};
 use uuid::Uuid;
 
-use crate::{Api, EnrolmentEndpoint, Info, oidc::Provider, router, testing::Memory};
-use ursa_backend::{Site, bootstrap, keys};
+use crate::{ApiContext, EnrolmentEndpoint, ServerInfo, oidc::OidcVerifier, router, testing::Memory};
+use ursa_backend::{ControlPlaneMode, bootstrap, keys};
 
 mod auth;
 mod bad_calls;
@@ -59,7 +59,7 @@ mod zone_keys;
 struct Server {
     router: Router,
     memory: Memory,
-    stages: Stages,
+    stages: PropagationLog,
     admin: String,
 }
 
@@ -95,8 +95,8 @@ impl Got {
     }
 }
 
-fn zone_site(federated: bool) -> Site {
-    Site::Zone {
+fn zone_site(federated: bool) -> ControlPlaneMode {
+    ControlPlaneMode::Zone {
         name: "west".parse().unwrap(),
         federated,
     }
@@ -107,16 +107,16 @@ fn zone_site(federated: bool) -> Site {
 static GLOBAL: OnceCell<(Memory, String)> = OnceCell::const_new();
 static FEDERATED: OnceCell<(Memory, String)> = OnceCell::const_new();
 
-async fn bootstrapped(site: &Site) -> (Memory, String) {
+async fn bootstrapped(site: &ControlPlaneMode) -> (Memory, String) {
     let memory = Memory::new(site);
-    let made = bootstrap::ensure_defaults(&memory, site, &bootstrap::Options::default())
+    let made = bootstrap::ensure_defaults(&memory, site, &bootstrap::BootstrapOptions::default())
         .await
         .unwrap();
     (memory, made.admin_token.unwrap())
 }
 
 /// Like [`bootstrapped`], but the processes of one nextest run share the result through a file, because making RSA keys is slow.
-async fn bootstrapped_once(name: &str, site: &Site) -> (Memory, String) {
+async fn bootstrapped_once(name: &str, site: &ControlPlaneMode) -> (Memory, String) {
     let Ok(run) = std::env::var("NEXTEST_RUN_ID") else {
         return bootstrapped(site).await;
     };
@@ -134,8 +134,8 @@ async fn bootstrapped_once(name: &str, site: &Site) -> (Memory, String) {
 
 impl Server {
     async fn global() -> Self {
-        let (memory, admin) = GLOBAL.get_or_init(|| bootstrapped_once("global", &Site::Global)).await;
-        Self::over(Site::Global, memory.fork(), admin.clone())
+        let (memory, admin) = GLOBAL.get_or_init(|| bootstrapped_once("global", &ControlPlaneMode::Global)).await;
+        Self::over(ControlPlaneMode::Global, memory.fork(), admin.clone())
     }
 
     /// A federated zone that has received the mesh `default` and its signing key.
@@ -144,7 +144,11 @@ impl Server {
         let (memory, admin) = FEDERATED.get_or_init(|| bootstrapped_once("zone", &site)).await;
         let server = Self::over(site, memory.fork(), admin.clone());
         server.store(Kind::Mesh, "", "default", &[("kuma.io/origin", "global")], json!({}));
-        let global = GLOBAL.get_or_init(|| bootstrapped_once("global", &Site::Global)).await.0.now();
+        let global = GLOBAL
+            .get_or_init(|| bootstrapped_once("global", &ControlPlaneMode::Global))
+            .await
+            .0
+            .now();
         let key = global
             .get(&ResourceKey::new(Kind::Secret, "default", "dataplane-token-signing-key-default-1").unwrap())
             .unwrap()
@@ -159,20 +163,20 @@ impl Server {
         server
     }
 
-    fn over(site: Site, memory: Memory, admin: String) -> Self {
+    fn over(site: ControlPlaneMode, memory: Memory, admin: String) -> Self {
         Self::with_logins(site, memory, admin, None)
     }
 
-    fn with_logins(site: Site, memory: Memory, admin: String, provider: Option<Provider>) -> Self {
-        let info = Info {
+    fn with_logins(site: ControlPlaneMode, memory: Memory, admin: String, provider: Option<OidcVerifier>) -> Self {
+        let info = ServerInfo {
             hostname: "h".into(),
-            version: Info::DEFAULT_VERSION.into(),
+            version: ServerInfo::DEFAULT_VERSION.into(),
             instance_id: "i-1".into(),
             based_on_kuma: None,
         };
-        let stages = Stages::default();
+        let stages = PropagationLog::default();
         let config = json!({"store": {"data_dir": "/x"}, "password": "*****"});
-        let mut api = Api::new(site, Arc::new(memory.clone()), info, config, stages.clone());
+        let mut api = ApiContext::new(site, Arc::new(memory.clone()), info, config, stages.clone());
         api.entrance = Some(EnrolmentEndpoint {
             ca_pem: "a CA".into(),
             port: 5685,
@@ -189,7 +193,7 @@ impl Server {
 
     /// Stores a resource directly, bypassing the API, as zone sync does.
     fn store(&self, kind: Kind, mesh: &str, name: &str, labels: &[(&str, &str)], spec: Value) {
-        let put = Put {
+        let put = PutOp {
             key: ResourceKey::new(kind, mesh, name).unwrap(),
             labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
             spec,
@@ -200,9 +204,9 @@ impl Server {
         let set = Changeset::atomic(
             RequestId(Uuid::new_v4().as_u128()),
             Timestamp(1_700_000_000_000),
-            vec![Op::Put(put)],
+            vec![WriteOp::Put(put)],
         );
-        assert!(self.memory.apply(&Command::Change(set)).rejected.is_none());
+        assert!(self.memory.apply(&StoreCommand::Change(set)).rejected.is_none());
     }
 
     async fn send(&self, request: Request<Body>) -> Got {
@@ -252,7 +256,7 @@ impl Server {
     }
 
     /// The key that signs tokens of a family.
-    fn key(&self, family: &Family) -> (String, SigningKey) {
+    fn key(&self, family: &TokenSecretFamily) -> (String, SigningKey) {
         let secrets = keys::of_family(&self.memory.now(), family, "default");
         family.signing_key(keys::named(&secrets)).unwrap()
     }
@@ -262,11 +266,11 @@ impl Server {
             name: name.into(),
             groups: groups.iter().map(|g| (*g).to_owned()).collect(),
         };
-        self.sign(&Family::user(), &claims, OffsetDateTime::now_utc())
+        self.sign(&TokenSecretFamily::user(), &claims, OffsetDateTime::now_utc())
     }
 
     /// Signs a token that is valid for one hour from `at`. Dataplane tokens use the key of the mesh `default`.
-    fn sign<C: Claims>(&self, family: &Family, claims: &C, at: OffsetDateTime) -> String {
+    fn sign<C: TokenClaims>(&self, family: &TokenSecretFamily, claims: &C, at: OffsetDateTime) -> String {
         let (id, key) = self.key(family);
         token::issue(&key, &id, claims, Duration::from_secs(3600), at).unwrap().token
     }

@@ -112,14 +112,20 @@ async fn caller_without_a_token_is_denied_where_the_document_says_so() {
 #[tokio::test]
 async fn added_route_is_checked_and_described_by_its_declaration() {
     let server = Server::global().await;
-    let info = Info {
+    let info = ServerInfo {
         hostname: String::new(),
         version: String::new(),
         instance_id: String::new(),
         based_on_kuma: None,
     };
-    let api = Api::new(Site::Global, Arc::new(server.memory.clone()), info, Value::Null, Stages::default());
-    let handler = |_: crate::Call| async { crate::ok(&true) };
+    let api = ApiContext::new(
+        ControlPlaneMode::Global,
+        Arc::new(server.memory.clone()),
+        info,
+        Value::Null,
+        PropagationLog::default(),
+    );
+    let handler = |_: crate::RequestContext| async { crate::ok(&true) };
     let more = crate::routes! { [tag: "More"]
         /// An open route
         GET "/open" => handler, Reader, query: [MESH];

@@ -19,9 +19,9 @@ fn remove(server: &Server, name: &str) {
     let set = Changeset::atomic(
         RequestId(Uuid::new_v4().as_u128()),
         Timestamp(1_700_000_000_000),
-        vec![Op::delete(key)],
+        vec![WriteOp::delete(key)],
     );
-    server.memory.apply(&Command::Change(set));
+    server.memory.apply(&StoreCommand::Change(set));
 }
 
 /// Reads all pages, starting at `path`. Returns the names, and the `total` of the last page.

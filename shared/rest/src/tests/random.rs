@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
-use ursa_model::{Scope, kind::ALL};
+use ursa_model::{KindScope, kind::ALL};
 
 use super::*;
 
@@ -107,7 +107,7 @@ fn arb_document() -> impl Strategy<Value = (Kind, Value)> {
             ] {
                 document.insert(key.into(), value);
             }
-            if kind.descriptor().scope == Scope::Mesh {
+            if kind.descriptor().scope == KindScope::Mesh {
                 document.insert("mesh".into(), json!("default"));
             }
             (kind, Value::Object(document))
@@ -116,8 +116,8 @@ fn arb_document() -> impl Strategy<Value = (Kind, Value)> {
 
 fn path(kind: Kind) -> String {
     match kind.descriptor().scope {
-        Scope::Global => format!("/{}/x", kind.descriptor().path),
-        Scope::Mesh => format!("/meshes/default/{}/x", kind.descriptor().path),
+        KindScope::Global => format!("/{}/x", kind.descriptor().path),
+        KindScope::Mesh => format!("/meshes/default/{}/x", kind.descriptor().path),
     }
 }
 

@@ -93,7 +93,7 @@ async fn start_replaces_an_administrators_token_that_was_revoked_by_hand() {
     let id = listed(&server, "mesh-system:admin").await["id"].take();
     let list = ursa_model::kind::secret::Secret::of(id.as_str().unwrap().as_bytes());
     server.store(Kind::GlobalSecret, "", "user-token-revocations", &[], json!(list));
-    bootstrap::ensure_defaults(&server.memory, &Site::Global, &bootstrap::Options::default())
+    bootstrap::ensure_defaults(&server.memory, &ControlPlaneMode::Global, &bootstrap::BootstrapOptions::default())
         .await
         .unwrap();
     assert_eq!(status_with(&server, &stored_admin(&server)).await, 200);
@@ -188,7 +188,7 @@ async fn renewed(server: &Server, token: &str) -> String {
 }
 
 fn id_of(token: &str) -> String {
-    ursa_pki::token::Summary::of(token).unwrap().id
+    ursa_pki::token::TokenSummary::of(token).unwrap().id
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tests what AccessRoles allow to users who are not administrators, and what stays forbidden.
 
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::*;
 
@@ -69,7 +69,7 @@ async fn whoever_may_delete_a_mesh_does_not_read_its_secrets_by_a_dry_run() {
 #[tokio::test]
 async fn each_envoy_admin_query_needs_its_own_permission() {
     let (server, jane) = with_rules(json!([{"access": ["VIEW_STATS", "VIEW_CLUSTERS"]}])).await;
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "dp-1").unwrap(),
         labels: Default::default(),
         spec: json!({"networking": {"address": "127.0.0.1"}}).into(),
@@ -214,14 +214,20 @@ async fn invalid_role_rule_is_rejected_by_field() {
 
 #[tokio::test]
 async fn reads_need_a_token_if_anonymous_reads_are_off() {
-    let (memory, _) = bootstrapped(&Site::Global).await;
-    let info = Info {
+    let (memory, _) = bootstrapped(&ControlPlaneMode::Global).await;
+    let info = ServerInfo {
         hostname: "h".into(),
-        version: Info::DEFAULT_VERSION.into(),
+        version: ServerInfo::DEFAULT_VERSION.into(),
         instance_id: "i-1".into(),
         based_on_kuma: None,
     };
-    let mut api = Api::new(Site::Global, Arc::new(memory), info, json!({}), Stages::default());
+    let mut api = ApiContext::new(
+        ControlPlaneMode::Global,
+        Arc::new(memory),
+        info,
+        json!({}),
+        PropagationLog::default(),
+    );
     api.access.anonymous_reads = false;
     let router = router(api);
     let status = async |path: &str| {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use proptest::prelude::*;
 use ursa_model::Timestamp;
-use ursa_state::{KeyFilter, observed::Observation};
+use ursa_state::{KeyFilter, observed::ObservedChange};
 
 use super::{
     history::{P, permission},
@@ -221,7 +221,7 @@ async fn rollback_to_a_now_invalid_resource_is_rejected_by_name() {
 
     // A rollback cannot delete a mesh with proxies, or a zone that is connected.
     server.put("/meshes/busy", json!({"type": "Mesh", "name": "busy"})).await.is(201);
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "busy", "d").unwrap(),
         labels: Default::default(),
         spec: a_dataplane("d").into(),
@@ -336,20 +336,26 @@ async fn concurrent_write_makes_the_rollback_conflict() {
     let server = Server::global().await;
     let one = server.put_p("one").await;
     server.put_p("two").await;
-    let info = Info {
+    let info = ServerInfo {
         hostname: String::new(),
         version: String::new(),
         instance_id: String::new(),
         based_on_kuma: None,
     };
-    let api = Api::new(Site::Global, Arc::new(server.memory.clone()), info, json!({}), Stages::default());
+    let api = ApiContext::new(
+        ControlPlaneMode::Global,
+        Arc::new(server.memory.clone()),
+        info,
+        json!({}),
+        PropagationLog::default(),
+    );
     let catalog = server.memory.now();
     let view = &catalog.durable;
     let differences = view.past().diff(one, view.revision(), KeyFilter::Matching(&|_| true)).unwrap();
     let plan = rollback_plan::plan(&api, &catalog, &[], differences, false);
     server.put_p("three").await;
     let set = Changeset::atomic(RequestId(1), Timestamp(1), plan.ops);
-    let applied = server.memory.apply(&Command::Change(set));
+    let applied = server.memory.apply(&StoreCommand::Change(set));
     assert!(
         matches!(applied.rejected, Some((0, ursa_state::OpError::Conflict { .. }))),
         "{applied:?}"

@@ -1,9 +1,9 @@
 //! The endpoints that describe the control plane and its state.
 
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::*;
-use ursa_backend::{Backend, ProposeError, Unavailable, bootstrap::ensure_defaults};
+use ursa_backend::{ApiBackend, ProposeError, StoreUnavailable, bootstrap::ensure_defaults};
 
 #[tokio::test]
 async fn index_has_the_fields_that_kumactl_needs() {
@@ -111,7 +111,7 @@ async fn overviews_join_resources_with_their_insights() {
             .await
             .is(201);
     }
-    let put = |kind, mesh, name, spec: Value| Observation::Put {
+    let put = |kind, mesh, name, spec: Value| ObservedChange::Put {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels: Default::default(),
         spec: spec.into(),
@@ -204,7 +204,7 @@ async fn legacy_paths_return_empty_lists() {
 #[tokio::test]
 async fn reads_without_a_leader_fail_unless_stale_is_allowed() {
     let server = Server::global().await;
-    server.memory.fail_reads(Some(Unavailable {
+    server.memory.fail_reads(Some(StoreUnavailable {
         reason: "there is no leader",
         leader: None,
     }));
@@ -225,7 +225,7 @@ async fn reads_without_a_leader_fail_unless_stale_is_allowed() {
 
 #[tokio::test]
 async fn defaults_are_created_once_in_one_changeset() {
-    let site = Site::Global;
+    let site = ControlPlaneMode::Global;
     let memory = Memory::new(&site);
     let first = ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
     let revisions: std::collections::BTreeSet<u64> = memory.now().durable.iter().map(|r| r.create_revision).collect();
@@ -262,14 +262,14 @@ async fn defaults_are_created_once_in_one_changeset() {
 /// know this kind.
 #[tokio::test]
 async fn existing_global_gets_no_default_hostname_generators() {
-    let site = Site::Global;
+    let site = ControlPlaneMode::Global;
     let memory = Memory::new(&site);
     ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
     let all = memory
         .now()
         .durable
         .list(Kind::HostnameGenerator)
-        .map(|r| Op::delete(r.key.clone()))
+        .map(|r| WriteOp::delete(r.key.clone()))
         .collect();
     let set = Changeset::atomic(RequestId(1), Timestamp::now(), all);
     memory.propose(set).await.unwrap();
@@ -294,7 +294,7 @@ async fn federated_zone_creates_only_its_local_defaults() {
     );
     // A deleted generator is not created again.
     let one = ResourceKey::new(Kind::HostnameGenerator, "", "local-mesh-external-service").unwrap();
-    let set = Changeset::atomic(RequestId(1), Timestamp::now(), vec![Op::delete(one)]);
+    let set = Changeset::atomic(RequestId(1), Timestamp::now(), vec![WriteOp::delete(one)]);
     memory.propose(set).await.unwrap();
     assert_eq!(ensure_defaults(&memory, &site, &Default::default()).await.unwrap().created, 0);
 }

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use ursa_backend::Backend;
-use ursa_state::observed::Observation;
+use ursa_backend::ApiBackend;
+use ursa_state::observed::ObservedChange;
 
 use super::{
     table::{As, Table, gets},
@@ -220,7 +220,7 @@ async fn invalid_watch_request_is_rejected_with_advice() {
     let server = Server::global().await;
     let begin = put(&server, "a", "x").await;
     let newest = put(&server, "b", "x").await;
-    server.memory.apply(&Command::Compact { floor: newest });
+    server.memory.apply(&StoreCommand::Compact { floor: newest });
     let title = "Could not watch the list";
     let (gone, again) = ("Revision is no longer kept", "watch without revision");
     let mut table = Table::of(&server);
@@ -248,7 +248,7 @@ async fn invalid_watch_request_is_rejected_with_advice() {
 async fn watch_of_observed_resources_has_no_resume_ids() {
     let server = Server::global().await;
     let key = |name: &str| ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
-    let seen = |name: &str, port: u16| Observation::Put {
+    let seen = |name: &str, port: u16| ObservedChange::Put {
         key: key(name),
         labels: Default::default(),
         spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port}]}}).into(),
@@ -261,7 +261,7 @@ async fn watch_of_observed_resources_has_no_resume_ids() {
     server.memory.observe([seen("b", 2)]);
     let message = stream.next().await.unwrap();
     assert_eq!((short(&message), message.get("id")), ("put b".to_owned(), None));
-    server.memory.observe([Observation::Delete(key("a")), seen("c", 1)]);
+    server.memory.observe([ObservedChange::Delete(key("a")), seen("c", 1)]);
     assert_eq!(short(&stream.next().await.unwrap()), "delete a");
     assert_eq!(short(&stream.next().await.unwrap()), "put c");
 }
@@ -270,7 +270,7 @@ async fn watch_of_observed_resources_has_no_resume_ids() {
 async fn watch_retains_no_old_values_of_the_other_tier() {
     let server = Server::global().await;
     let key = ResourceKey::new(Kind::Dataplane, "default", "a").unwrap();
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: key.clone(),
         labels: Default::default(),
         spec: json!({"networking": {"address": "127.0.0.1"}}).into(),
@@ -280,7 +280,7 @@ async fn watch_retains_no_old_values_of_the_other_tier() {
     let proxy = Arc::downgrade(server.memory.observed().borrow().get(&key).unwrap());
     let mut meshes = Stream::of(&server, "/meshes?watch").await;
     meshes.until_mark().await;
-    server.memory.observe([Observation::Delete(key)]);
+    server.memory.observe([ObservedChange::Delete(key)]);
     assert!(proxy.upgrade().is_none());
     drop(meshes);
 
@@ -290,7 +290,7 @@ async fn watch_retains_no_old_values_of_the_other_tier() {
     let mut proxies = Stream::of(&server, "/dataplanes?watch").await;
     proxies.until_mark().await;
     let floor = put(&server, "a", "blue").await;
-    server.memory.apply(&Command::Compact { floor });
+    server.memory.apply(&StoreCommand::Compact { floor });
     assert!(policy.upgrade().is_none());
 }
 
@@ -336,7 +336,7 @@ async fn idle_watch_gets_keepalives_until_its_token_expires() {
         (&json!("mark"), &json!(newest)),
         "it can go on from here"
     );
-    let (keys, _) = server.key(&Family::user());
+    let (keys, _) = server.key(&TokenSecretFamily::user());
     server
         .delete(&format!("/global-secrets/user-token-signing-key-{keys}"))
         .await

@@ -2,10 +2,10 @@
 
 use ursa_runtime::{serve::ShutdownSignal, stages};
 
-use ursa_state::observed::Observation;
+use ursa_state::observed::ObservedChange;
 
 use super::*;
-use ursa_backend::{ProposeError, Unavailable};
+use ursa_backend::{ProposeError, StoreUnavailable};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
 
@@ -102,7 +102,7 @@ async fn unknown_write_outcome_returns_504_and_can_be_retried() {
 async fn store_failures_return_errors_and_change_nothing() {
     let server = Server::global().await;
     let before = server.memory.fingerprint();
-    let lost = Unavailable {
+    let lost = StoreUnavailable {
         reason: "the leader is another node",
         leader: Some("n2".into()),
     };
@@ -136,21 +136,24 @@ async fn store_failures_return_errors_and_change_nothing() {
 /// A node whose disk refuses writes, and which is behind the others.
 struct Full(Memory);
 
-impl ursa_backend::Backend for Full {
-    fn catalog(&self, freshness: ursa_backend::Freshness) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Catalog, Unavailable>> {
-        let behind = Unavailable {
+impl ursa_backend::ApiBackend for Full {
+    fn catalog(
+        &self,
+        freshness: ursa_backend::ReadFreshness,
+    ) -> ursa_backend::BoxFuture<'_, Result<ursa_state::ResourceCatalog, StoreUnavailable>> {
+        let behind = StoreUnavailable {
             reason: "behind",
             leader: None,
         };
         Box::pin(async move {
             match freshness {
-                ursa_backend::Freshness::Linearizable => Err(behind),
-                ursa_backend::Freshness::Stale => Ok(self.0.now()),
+                ursa_backend::ReadFreshness::Linearizable => Err(behind),
+                ursa_backend::ReadFreshness::Stale => Ok(self.0.now()),
             }
         })
     }
 
-    fn propose(&self, _: Changeset) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Applied, ProposeError>> {
+    fn propose(&self, _: Changeset) -> ursa_backend::BoxFuture<'_, Result<ursa_state::ApplyOutcome, ProposeError>> {
         panic!("nothing is proposed");
     }
 
@@ -162,7 +165,7 @@ impl ursa_backend::Backend for Full {
 #[tokio::test]
 async fn write_at_a_node_with_a_full_disk_fails_at_once() {
     let server = Server::global().await;
-    let info = Info {
+    let info = ServerInfo {
         hostname: String::new(),
         version: String::new(),
         instance_id: String::new(),
@@ -170,9 +173,15 @@ async fn write_at_a_node_with_a_full_disk_fails_at_once() {
     };
     let backend = Arc::new(Full(server.memory.clone()));
     let mut full = Server {
-        router: router(Api::new(Site::Global, backend, info, Value::Null, Stages::default())),
+        router: router(ApiContext::new(
+            ControlPlaneMode::Global,
+            backend,
+            info,
+            Value::Null,
+            PropagationLog::default(),
+        )),
         memory: server.memory.clone(),
-        stages: Stages::default(),
+        stages: PropagationLog::default(),
         admin: server.admin.clone(),
     };
     let got = full.put(PATH, a_permission("default", "p")).await.is(507);
@@ -188,15 +197,18 @@ async fn write_at_a_node_with_a_full_disk_fails_at_once() {
 }
 
 /// A backend that reads from an old view and writes to the newest state. It simulates a request that races with another write.
-struct Overtaken(Memory, parking_lot::Mutex<Option<ursa_state::Catalog>>);
+struct Overtaken(Memory, parking_lot::Mutex<Option<ursa_state::ResourceCatalog>>);
 
-impl ursa_backend::Backend for Overtaken {
-    fn catalog(&self, _: ursa_backend::Freshness) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Catalog, Unavailable>> {
+impl ursa_backend::ApiBackend for Overtaken {
+    fn catalog(
+        &self,
+        _: ursa_backend::ReadFreshness,
+    ) -> ursa_backend::BoxFuture<'_, Result<ursa_state::ResourceCatalog, StoreUnavailable>> {
         let catalog = self.1.lock().clone().unwrap_or_else(|| self.0.now());
         Box::pin(async move { Ok(catalog) })
     }
 
-    fn propose(&self, set: Changeset) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Applied, ProposeError>> {
+    fn propose(&self, set: Changeset) -> ursa_backend::BoxFuture<'_, Result<ursa_state::ApplyOutcome, ProposeError>> {
         self.0.propose(set)
     }
 }
@@ -206,16 +218,22 @@ async fn write_that_loses_a_race_returns_a_conflict() {
     let server = Server::global().await;
     server.put(PATH, a_permission("default", "p")).await.is(201);
     let backend = Arc::new(Overtaken(server.memory.clone(), parking_lot::Mutex::new(Some(server.memory.now()))));
-    let info = Info {
+    let info = ServerInfo {
         hostname: String::new(),
         version: String::new(),
         instance_id: String::new(),
         based_on_kuma: None,
     };
     let late = Server {
-        router: router(Api::new(Site::Global, backend, info, Value::Null, Stages::default())),
+        router: router(ApiContext::new(
+            ControlPlaneMode::Global,
+            backend,
+            info,
+            Value::Null,
+            PropagationLog::default(),
+        )),
         memory: server.memory.clone(),
-        stages: Stages::default(),
+        stages: PropagationLog::default(),
         admin: server.admin.clone(),
     };
     let mut other = a_permission("default", "p");
@@ -250,7 +268,7 @@ fn progress(server: &Server, zone: &str, stored: Option<u64>, instance: &str) {
     if let Some(progress) = progress {
         spec["ursaProgress"] = progress;
     }
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
         labels: Default::default(),
         spec: spec.into(),
@@ -299,7 +317,7 @@ async fn write_is_not_applied_if_a_zone_refuses_it() {
     let view = server.memory.now().durable;
     let refused = json!([{"type": "MeshTrafficPermission", "mesh": "default", "name": "p", "revision": (view.revision() + 1).to_string()}]);
     let progress = json!({"history": view.history_id().to_string(), "stored": "1000", "refused": refused});
-    server.memory.observe([Observation::Put {
+    server.memory.observe([ObservedChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
         labels: Default::default(),
         spec: json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}], "ursaProgress": progress}).into(),
@@ -468,7 +486,7 @@ async fn idempotency_key_makes_a_retry_safe() {
 async fn no_quorum_error_includes_the_nodes_revision() {
     let server = Server::global().await;
     let revision = server.memory.now().durable.revision();
-    server.memory.fail_reads(Some(ursa_backend::Unavailable {
+    server.memory.fail_reads(Some(ursa_backend::StoreUnavailable {
         reason: "there is no leader",
         leader: None,
     }));

@@ -1,7 +1,7 @@
 //! Documents as users write them are accepted with the intended meaning, or refused with a reason and advice. Documents that the API
 //! returns can be written back.
 
-use ursa_model::{Scope, kind::ALL};
+use ursa_model::{KindScope, kind::ALL};
 
 use super::{
     table::{As, BAD, MESHES, MTP, PROCESS, Table, puts, text},
@@ -328,8 +328,8 @@ fn of_all_kinds() -> Vec<(Kind, Value)> {
 
 fn url(kind: Kind, mesh: &str, name: &str) -> String {
     match kind.descriptor().scope {
-        Scope::Global => format!("/{}/{name}", kind.descriptor().path),
-        Scope::Mesh => format!("/meshes/{mesh}/{}/{name}", kind.descriptor().path),
+        KindScope::Global => format!("/{}/{name}", kind.descriptor().path),
+        KindScope::Mesh => format!("/meshes/{mesh}/{}/{name}", kind.descriptor().path),
     }
 }
 
@@ -362,7 +362,7 @@ async fn fetched_resources_can_be_written_back() {
     let long = "a.".repeat(40) + "a";
     let mut seen = std::collections::BTreeSet::new();
     for (is_global, server) in &servers {
-        let site = if *is_global { Site::Global } else { zone_site(true) };
+        let site = if *is_global { ControlPlaneMode::Global } else { zone_site(true) };
         for (kind, spec) in of_all_kinds() {
             if site.is_read_only(kind) {
                 continue;
@@ -370,12 +370,12 @@ async fn fetched_resources_can_be_written_back() {
             let name = if kind.descriptor().label_name { "x" } else { long.as_str() };
             let origin = if *is_global { "global" } else { "zone" };
             let mut document = json!({"type": kind, "name": name, "labels": {"team": "a", "kuma.io/origin": origin}});
-            if kind.descriptor().scope == Scope::Mesh {
+            if kind.descriptor().scope == KindScope::Mesh {
                 document["mesh"] = json!("default");
             }
             let fields = match kind.descriptor().encoding {
-                ursa_model::kind::Encoding::Json => json!({"spec": spec}),
-                ursa_model::kind::Encoding::Proto(_) => spec,
+                ursa_model::kind::SpecEncoding::Json => json!({"spec": spec}),
+                ursa_model::kind::SpecEncoding::Proto(_) => spec,
             };
             document.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
             let path = url(kind, "default", name);

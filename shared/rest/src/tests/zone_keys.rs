@@ -1,6 +1,6 @@
 //! A zone's own keys of proxy tokens, and the labels that decide which secrets a zone gets.
 
-use ursa_backend::{proxy_key::ProxyKey, proxy_signing};
+use ursa_backend::{proxy_key::ProxyTokenKey, proxy_signing};
 use ursa_model::kind::secret::{PRIVATE_KEY, Secret, ZONES};
 use ursa_pki::token::DataplaneClaims;
 
@@ -9,7 +9,7 @@ use super::*;
 const KEY: &str = "dataplane-token-signing-key-default";
 
 fn accepts(server: &Server, token: &str) -> bool {
-    let known = keys::known(&server.memory.now(), &Family::dataplane("default"), "default");
+    let known = keys::known(&server.memory.now(), &TokenSecretFamily::dataplane("default"), "default");
     token::validate::<DataplaneClaims>(token, &known.keys, &known.revoked, OffsetDateTime::now_utc()).is_ok()
 }
 
@@ -27,11 +27,11 @@ fn receive(zone: &Server, serial: u64) {
 /// Runs one pass of the zone's task, and returns the number of its own keys.
 fn follow(zone: &Server) -> usize {
     if let Some(set) = proxy_signing::follow_global(&zone.memory.now().durable) {
-        assert!(zone.memory.apply(&Command::Change(set)).rejected.is_none());
+        assert!(zone.memory.apply(&StoreCommand::Change(set)).rejected.is_none());
     }
     let view = zone.memory.now().durable;
     assert!(proxy_signing::follow_global(&view).is_none());
-    ProxyKey::all(&view, "default").iter().filter(|key| !key.is_global()).count()
+    ProxyTokenKey::all(&view, "default").iter().filter(|key| !key.is_global()).count()
 }
 
 #[tokio::test]
@@ -66,9 +66,9 @@ async fn key_rotation_revokes_keys_from_before_the_zone_joined() {
     assert_eq!(follow(&zone), 3, "concurrent requests make one key");
     assert!(old.iter().chain(&new).all(|token| accepts(&zone, token)));
 
-    let removal = Op::delete(ResourceKey::new(Kind::Secret, "default", &format!("{KEY}-1")).unwrap());
+    let removal = WriteOp::delete(ResourceKey::new(Kind::Secret, "default", &format!("{KEY}-1")).unwrap());
     let set = Changeset::atomic(RequestId(Uuid::new_v4().as_u128()), Timestamp::now(), vec![removal]);
-    assert!(zone.memory.apply(&Command::Change(set)).rejected.is_none());
+    assert!(zone.memory.apply(&StoreCommand::Change(set)).rejected.is_none());
     assert!(!old.iter().any(|token| accepts(&zone, token)));
     assert_eq!(follow(&zone), 1);
     assert!(accepts(&zone, &new[0]));
@@ -92,7 +92,7 @@ async fn omitting_a_label_does_not_send_a_secret_to_more_zones() {
     };
     let labels = async |name: &str| global.admin_get(&format!("/meshes/default/secrets/{name}")).await.json()["labels"].take();
     let (first, second) = (format!("{KEY}-1"), format!("{KEY}-2"));
-    let pem = global.key(&Family::dataplane("default")).1.private_pem();
+    let pem = global.key(&TokenSecretFamily::dataplane("default")).1.private_pem();
     put(&first, json!({}), &pem).await.is(200);
     assert_eq!(labels(&first).await[PRIVATE_KEY], "global-only");
     put(&second, json!({}), &pem).await.is(201);

@@ -4,29 +4,29 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
-    Kind, Resource, Spec,
+    Kind, Resource, ResourceSpec,
     kind::{
         common::{TargetKind, selected},
         mesh_external_service::MeshExternalService,
-        mesh_http_route::{BackendRef, FilterType, MeshHTTPRoute, RuleConf},
+        mesh_http_route::{BackendRef, FilterType, HttpRouteConf, MeshHTTPRoute},
         mesh_multi_zone_service::MeshMultiZoneService,
-        mesh_service::{MeshService, Port},
+        mesh_service::{MeshService, MeshServicePort},
     },
     labels,
 };
-use ursa_policy::{Destination, Destinations, Parsed, labels_of_backend, resolve_backend};
-use ursa_state::Catalog;
+use ursa_policy::{DestinationIndex, ParsedResource, ServiceDestination, labels_of_backend, resolve_backend};
+use ursa_state::ResourceCatalog;
 
 use crate::base::MAX_VIOLATIONS;
 
 /// Returns the warnings about a route's backends. Each warning names its field.
-pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+pub(super) fn about(resource: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
     let Ok(route) = resource.spec::<MeshHTTPRoute>() else {
         return Vec::new();
     };
     let items = route.to.iter().enumerate();
     let rules = items.flat_map(|(i, to)| to.rules.iter().enumerate().map(move |(j, rule)| (i, j, &rule.default)));
-    let rules: Vec<(usize, usize, &RuleConf)> = rules.collect();
+    let rules: Vec<(usize, usize, &HttpRouteConf)> = rules.collect();
     let backends = || rules.iter().flat_map(|(.., conf)| backends_of(conf));
     if backends().next().is_none() {
         return Vec::new();
@@ -39,33 +39,41 @@ pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
 }
 
 /// Returns all backends of a rule, including mirror targets.
-fn backends_of(conf: &RuleConf) -> impl Iterator<Item = &BackendRef> {
+fn backends_of(conf: &HttpRouteConf) -> impl Iterator<Item = &BackendRef> {
     let mirrors = conf.filters.iter().flatten().filter_map(|filter| filter.request_mirror.as_ref());
     conf.backend_refs.iter().flatten().chain(mirrors.map(|mirror| &mirror.backend_ref))
 }
 
 /// Returns the resources of `kind` whose display name is in `names`. If `names` is `None`, returns all resources of that kind in the mesh.
-fn called<T: Spec>(catalog: &Catalog, kind: Kind, mesh: &str, names: Option<&BTreeSet<String>>) -> Vec<Arc<Parsed<T>>> {
+fn called<T: ResourceSpec>(
+    catalog: &ResourceCatalog,
+    kind: Kind,
+    mesh: &str,
+    names: Option<&BTreeSet<String>>,
+) -> Vec<Arc<ParsedResource<T>>> {
     let all = catalog.list_in(kind, mesh).into_iter();
     let called = all.filter(|resource| names.is_none_or(|names| names.contains(resource.display_name())));
-    called.filter_map(|resource| Parsed::parse(resource).ok()).map(Arc::new).collect()
+    called
+        .filter_map(|resource| ParsedResource::parse(resource).ok())
+        .map(Arc::new)
+        .collect()
 }
 
 /// The services that a route may lead to.
 struct Services<'a> {
-    destinations: Destinations,
+    destinations: DestinationIndex,
     /// The route's namespace.
     namespace: &'a str,
 }
 
 impl<'a> Services<'a> {
     /// Collects the services that these backends of a policy may refer to.
-    fn of<'b>(policy: &'a Resource, backends: impl Iterator<Item = &'b BackendRef>, catalog: &Catalog) -> Self {
+    fn of<'b>(policy: &'a Resource, backends: impl Iterator<Item = &'b BackendRef>, catalog: &ResourceCatalog) -> Self {
         // If a backend has no display name label, it may select any service. `names` is then `None`, and all services are read.
         let name = |backend: &BackendRef| backend.labels.as_ref()?.get(labels::DISPLAY_NAME).cloned();
         let names: Option<BTreeSet<String>> = backends.map(name).collect();
         let (mesh, names) = (policy.mesh(), names.as_ref());
-        let destinations = Destinations::new(
+        let destinations = DestinationIndex::new(
             called::<MeshService>(catalog, Kind::MeshService, mesh, names),
             called::<MeshMultiZoneService>(catalog, Kind::MeshMultiZoneService, mesh, names),
         );
@@ -75,7 +83,7 @@ impl<'a> Services<'a> {
         }
     }
 
-    fn about_rule(&self, at: &str, conf: &RuleConf) -> Vec<String> {
+    fn about_rule(&self, at: &str, conf: &HttpRouteConf) -> Vec<String> {
         let filters = conf.filters.as_deref().unwrap_or_default();
         let mut found = Vec::new();
         for (k, filter) in filters.iter().enumerate() {
@@ -152,7 +160,7 @@ struct Unreachable {
     reason: String,
 }
 
-fn ports(destination: &Destination) -> String {
-    let all: Vec<String> = destination.ports().iter().map(Port::section).collect();
+fn ports(destination: &ServiceDestination) -> String {
+    let all: Vec<String> = destination.ports().iter().map(MeshServicePort::section).collect();
     if all.is_empty() { "none".to_owned() } else { all.join(", ") }
 }

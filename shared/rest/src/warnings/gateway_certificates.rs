@@ -1,19 +1,19 @@
 //! Checks the Secrets from which gateways take their certificates, when a Secret or a MeshGateway is written.
 
 use ursa_model::{
-    Kind, Resource, ResourceKey, Violations, hostname,
+    FieldViolations, Kind, Resource, ResourceKey, hostname,
     kind::{mesh_gateway::MeshGateway, secret::Secret},
 };
 use ursa_pki::server::{ServerCertificate, host_names};
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 fn content(secret: &Resource) -> Vec<u8> {
     secret.spec::<Secret>().ok().and_then(|secret| secret.bytes()).unwrap_or_default()
 }
 
 /// Refuses a Secret that would replace a gateway's working certificate with one that cannot be served.
-pub(crate) fn check_renewal(new: &Resource, old: Option<&Resource>, catalog: &Catalog) -> Violations {
-    let mut found = Violations::default();
+pub(crate) fn check_renewal(new: &Resource, old: Option<&Resource>, catalog: &ResourceCatalog) -> FieldViolations {
+    let mut found = FieldViolations::default();
     let Some(old) = old.filter(|old| old.kind() == Kind::Secret) else {
         return found;
     };
@@ -38,7 +38,7 @@ pub(crate) fn check_renewal(new: &Resource, old: Option<&Resource>, catalog: &Ca
 }
 
 /// Returns a warning for each gateway listener that has certificates, but none for its own hostname.
-pub(crate) fn warnings(gateway: &Resource, catalog: &Catalog) -> Vec<String> {
+pub(crate) fn warnings(gateway: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
     let listeners = gateway.spec::<MeshGateway>().map(|spec| spec.listeners).unwrap_or_default();
     let mut found = Vec::new();
     for (i, listener) in listeners.iter().enumerate() {

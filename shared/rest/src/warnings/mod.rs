@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_backend::validation::token_family;
 use ursa_diagnosis::{
-    Finding,
-    hazards::{self, Survey},
+    CheckFinding,
+    hazards::{self, MeshCheckCache},
 };
 use ursa_model::{
     Kind, Resource, ResourceKey,
@@ -27,16 +27,16 @@ use ursa_model::{
     },
     labels::{
         K8S_NAMESPACE,
-        table::{self, Form},
+        table::{self, LabelOrAnnotation},
     },
     read::ParsedSpec,
-    request_rules::{self, Fallback},
+    request_rules::{self, OldZoneFallback},
     sni::sni,
-    validate::Violation,
+    validate::FieldViolation,
 };
-use ursa_pki::token::{Family, stored::Purpose};
-use ursa_policy::select::Role;
-use ursa_state::{Catalog, Op};
+use ursa_pki::token::{TokenSecretFamily, stored::SecretPurpose};
+use ursa_policy::select::PolicyRole;
+use ursa_state::{ResourceCatalog, WriteOp};
 
 use crate::base::MAX_VIOLATIONS;
 
@@ -45,27 +45,27 @@ pub(crate) mod gateway_certificates;
 mod roles;
 
 /// Warnings about a resource as it will be stored in the catalog.
-pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+pub(crate) fn about(resource: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
     let mesh = if resource.kind() == Kind::Mesh {
         resource.name()
     } else {
         resource.mesh()
     };
-    let mut found = surveyed(resource, catalog, &Survey::new(catalog, mesh));
+    let mut found = surveyed(resource, catalog, &MeshCheckCache::new(catalog, mesh));
     found.extend(ursa_diagnosis::misspelt::names(resource, catalog));
     found
 }
 
 /// Warnings about the combined effect of the operations of one write.
-pub(crate) fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<String> {
+pub(crate) fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<String> {
     hazards::of_changes(ops, catalog).iter().map(text).collect()
 }
 
-fn text(finding: &Finding) -> String {
+fn text(finding: &CheckFinding) -> String {
     format!("{}. {}", finding.message, finding.advice)
 }
 
-fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
+fn surveyed(resource: &Resource, catalog: &ResourceCatalog, survey: &MeshCheckCache) -> Vec<String> {
     let mut found = match resource.kind() {
         Kind::MeshService => about_service(resource),
         Kind::Secret | Kind::GlobalSecret => about_secret(resource)
@@ -83,14 +83,14 @@ fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Stri
     found.extend(hazards::of(resource, survey).iter().map(text));
     found.extend(about_destinations(resource, catalog));
     found.extend(about_older_zones(resource, catalog));
-    let mistakes = table::mistakes(resource.kind(), Form::Label, &resource.labels);
+    let mistakes = table::mistakes(resource.kind(), LabelOrAnnotation::Label, &resource.labels);
     found.extend(mistakes.iter().filter(|one| one.is_warning()).map(ToString::to_string));
     found
 }
 
 /// Warns about each zone that a failover rule excludes, and that does not exist. Only the global control plane knows all zones.
-fn about_excluded_zones(resource: &Resource, catalog: &Catalog) -> Vec<String> {
-    if catalog.role != ursa_state::Role::Global {
+fn about_excluded_zones(resource: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
+    if catalog.role != ursa_state::ControlPlaneRole::Global {
         return Vec::new();
     }
     fn items<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
@@ -115,7 +115,7 @@ fn about_excluded_zones(resource: &Resource, catalog: &Catalog) -> Vec<String> {
 
 /// Warns if a policy authorizes individual HTTP requests while some zones run Kuma or an older Ursa. Those zones lack this feature, so they
 /// get a stricter form of the policy.
-fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
+fn about_older_zones(resource: &Resource, catalog: &ResourceCatalog) -> Option<String> {
     let effect = match resource.kind() {
         _ if resource.zone().is_some() => return None,
         Kind::MeshTrafficPermission => {
@@ -125,7 +125,7 @@ fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
         Kind::MeshHTTPRoute => "a rule with ExternalAuth answers 500",
         _ => return None,
     };
-    if request_rules::fallback(resource.kind(), &resource.spec.value()) == Fallback::Unchanged {
+    if request_rules::fallback(resource.kind(), &resource.spec.value()) == OldZoneFallback::Unchanged {
         return None;
     }
     let zones = older_zones(catalog)?;
@@ -136,7 +136,7 @@ fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
 
 /// Warns if the label `ursa.io/outbound` restricts the outbound calls of a Mesh, while some zones run Kuma or an older Ursa. Those zones
 /// ignore the label.
-fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
+fn about_mesh(mesh: &Resource, catalog: &ResourceCatalog) -> Option<String> {
     let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
     Some(format!(
         "these zones ignore the label {OUTBOUND}, and keep their own defaults: {zones}"
@@ -145,7 +145,7 @@ fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
 
 /// Lists the zones that run Kuma or an older Ursa. Such zones support neither the authorization of individual requests nor the Mesh label
 /// `ursa.io/outbound`. `None` if there are no such zones.
-fn older_zones(catalog: &Catalog) -> Option<String> {
+fn older_zones(catalog: &ResourceCatalog) -> Option<String> {
     let is_older = |insight: &ZoneInsight| !insight.subscriptions.is_empty() && !insight.ursa_request_rules;
     let insights = catalog.list_in(Kind::ZoneInsight, "");
     let older = insights
@@ -156,14 +156,16 @@ fn older_zones(catalog: &Catalog) -> Option<String> {
 }
 
 /// Warns about each entry in a policy's `to` list whose destination does not exist. Such an entry has no effect.
-fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+fn about_destinations(resource: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
     if !resource.kind().descriptor().policy.is_some_and(|policy| policy.to) {
         return Vec::new();
     }
     let spec = resource.spec.value();
     let items = spec.get("to").and_then(Value::as_array).into_iter().flatten();
     // A producer policy targets only resources of its own namespace.
-    let home = resource.label(K8S_NAMESPACE).filter(|_| Role::of(resource) == Role::Producer);
+    let home = resource
+        .label(K8S_NAMESPACE)
+        .filter(|_| PolicyRole::of(resource) == PolicyRole::Producer);
     let about = |(i, item): (usize, &Value)| {
         let target = TargetRef::deserialize(item.get("targetRef")?).ok()?;
         let (kind, mut wanted) = (target.kind.kind()?, target.labels.filter(|labels| !labels.is_empty())?);
@@ -181,24 +183,24 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
 /// Computes the warnings of stored resources. Use one value for all resources of one catalog, so that each Dataplane is read only once.
 #[derive(Default)]
 pub struct StoredWarnings {
-    by_mesh: BTreeMap<String, Survey>,
+    by_mesh: BTreeMap<String, MeshCheckCache>,
 }
 
 impl StoredWarnings {
     /// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now, and one if it
     /// selects no proxy. Other kinds get none. Pass the same `catalog` in every call.
-    pub fn of(&mut self, stored: &Resource, catalog: &Catalog) -> Vec<String> {
+    pub fn of(&mut self, stored: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
         of_stored(stored, catalog, self.survey(stored, catalog))
     }
 
     /// Returns the Dataplanes that a stored policy selects. Returns `None` for a shadow policy, and for other kinds.
-    pub fn proxies(&mut self, stored: &Resource, catalog: &Catalog) -> Option<Vec<&Resource>> {
+    pub fn proxies(&mut self, stored: &Resource, catalog: &ResourceCatalog) -> Option<Vec<&Resource>> {
         self.survey(stored, catalog).selected_by(stored)
     }
 
-    fn survey(&mut self, stored: &Resource, catalog: &Catalog) -> &Survey {
+    fn survey(&mut self, stored: &Resource, catalog: &ResourceCatalog) -> &MeshCheckCache {
         let survey = self.by_mesh.entry(stored.mesh().to_owned());
-        survey.or_insert_with(|| Survey::new(catalog, stored.mesh()))
+        survey.or_insert_with(|| MeshCheckCache::new(catalog, stored.mesh()))
     }
 }
 
@@ -207,7 +209,7 @@ pub(crate) fn are_shown_for(kind: Kind) -> bool {
     kind.descriptor().policy.is_some() || matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity)
 }
 
-fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
+fn of_stored(stored: &Resource, catalog: &ResourceCatalog, survey: &MeshCheckCache) -> Vec<String> {
     let kind = stored.kind();
     if !are_shown_for(kind) {
         return Vec::new();
@@ -219,7 +221,7 @@ fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Strin
         let harmful = harmful
             .0
             .into_iter()
-            .map(|Violation { field, reason }| format!("{field}: {reason}"));
+            .map(|FieldViolation { field, reason }| format!("{field}: {reason}"));
         harmful.chain(warnings)
     });
     of_spec
@@ -230,7 +232,7 @@ fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Strin
 }
 
 /// Adds the [`StoredWarnings`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
-pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
+pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &ResourceCatalog) -> Cow<'a, Resource> {
     let found = StoredWarnings::default().of(&shown, catalog);
     if found.is_empty() {
         return shown;
@@ -250,22 +252,22 @@ pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) ->
 fn about_secret(resource: &Resource) -> Option<String> {
     let (kind, mesh, name) = (resource.kind(), resource.mesh(), resource.name());
     let key = match kind {
-        Kind::Secret => Family::dataplane(mesh).key_name(1),
-        _ => Family::of_global(name).map_or_else(String::new, |f| f.key_name(1)),
+        Kind::Secret => TokenSecretFamily::dataplane(mesh).key_name(1),
+        _ => TokenSecretFamily::of_global(name).map_or_else(String::new, |f| f.key_name(1)),
     };
     let looks = match kind {
         Kind::Secret => name.starts_with("dataplane-token-signing-key-"),
         _ => !key.is_empty(),
     };
-    let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != Purpose::Misnamed));
+    let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != SecretPurpose::Misnamed));
     (looks && used != Some(true)).then(|| format!("{kind} {name:?} signs no tokens: a signing key needs a name such as {key:?}"))
 }
 
 /// Warns if a secret is limited to a zone that does not exist, or is withdrawn from zones that know its content.
-fn about_secrets_zones(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+fn about_secrets_zones(resource: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
     use ursa_model::kind::secret::{ZONES, is_withheld, zones};
     let (limit, mut found) = (zones(&resource.labels), Vec::new());
-    if catalog.role != ursa_state::Role::Global {
+    if catalog.role != ursa_state::ControlPlaneRole::Global {
         return Vec::from_iter(limit.map(|_| format!("the label {ZONES} has no effect here: a zone sends its secrets to nobody")));
     }
     for zone in limit.iter().flatten() {

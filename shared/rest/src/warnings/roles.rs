@@ -3,7 +3,7 @@
 use ursa_backend::keys::RECOVERY_KIT_PREFIX;
 use ursa_model::{
     Kind, Resource,
-    kind::access_role::{Access, AccessRole, Rule},
+    kind::access_role::{AccessRole, AccessRoleRule, AccessVerb},
 };
 
 use crate::base::MAX_VIOLATIONS;
@@ -18,12 +18,12 @@ pub(super) fn about(role: &Resource) -> Vec<String> {
 }
 
 /// Says what the users of a rule can get, and how to prevent that.
-fn excess(rule: &Rule) -> Option<&'static str> {
+fn excess(rule: &AccessRoleRule) -> Option<&'static str> {
     let has_type = |kind: Kind| rule.types.iter().any(|name| name == kind.name());
-    let writes = rule.access.contains(&Access::Create) || rule.access.contains(&Access::Update);
+    let writes = rule.access.contains(&AccessVerb::Create) || rule.access.contains(&AccessVerb::Update);
     let is_credential = |name: &String| name == "admin-user-token" || name.contains("signing-key") || name.starts_with(RECOVERY_KIT_PREFIX);
     let has_credentials =
-        (writes || rule.access.contains(&Access::Read)) && (rule.names.is_empty() || rule.names.iter().any(is_credential));
+        (writes || rule.access.contains(&AccessVerb::Read)) && (rule.names.is_empty() || rule.names.iter().any(is_credential));
     if has_credentials && has_type(Kind::GlobalSecret) {
         Some(
             "become administrators or zones: GlobalSecrets hold the administrator's token and the keys that sign tokens. List only other GlobalSecrets in `names`",

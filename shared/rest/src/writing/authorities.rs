@@ -3,30 +3,30 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use ursa_api::authorities::{Authorities, Obstacles, Rotation, RotationResult};
+use ursa_api::authorities::{CaRotationView, MeshCaStatus, RotationBlockers, RotationResult};
 use ursa_model::{
-    Kind, Origin, ResourceKey, Timestamp,
+    Kind, ResourceKey, ResourceOrigin, Timestamp,
     kind::{
-        ca_rotation::{CaRotation, Step},
+        ca_rotation::{CaRotation, CaRotationStep},
         mesh_identity::MeshIdentity,
     },
 };
 use ursa_questions::{
     question,
-    survey::{Survey, ZoneAuthorities},
+    survey::{ZoneAuthorities, ZoneReplies},
 };
 use ursa_rollout::{ca, relays};
-use ursa_state::{Applied, Catalog};
+use ursa_state::{ApplyOutcome, ResourceCatalog};
 
 use super::write::{Write, WriteId, commit_with};
-use crate::base::{Answer, Error, ok};
+use crate::base::{Error, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{Call, Input, Right, Route};
+use crate::routing::{ApiRoute, RequestContext, RequiredRight, TypedBody};
 
 const TITLE: &str = "Could not rotate the CA";
 
-pub(super) fn routes() -> Vec<Route> {
-    let right = Right::AnyRole("the resource of type \"MeshIdentity\"");
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let right = RequiredRight::AnyRole("the resource of type \"MeshIdentity\"");
     let may_change = "The role must allow changing the MeshIdentity.";
     routes! { [tag: "Changes"]
         /// The CAs of each zone, and what a rotation waits for
@@ -39,12 +39,12 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-async fn survey(call: &Call) -> Result<Survey<ZoneAuthorities>, Error> {
+async fn survey(call: &RequestContext) -> Result<ZoneReplies<ZoneAuthorities>, Error> {
     let mesh = call.mesh()?.to_owned();
-    Ok(call.survey(question::Authorities { mesh }).await)
+    Ok(call.survey(question::AuthoritiesQuery { mesh }).await)
 }
 
-async fn get(call: Call) -> Answer<Authorities> {
+async fn get(call: RequestContext) -> HandlerResult<MeshCaStatus> {
     let mut survey = survey(&call).await?;
     let relays = relays::of_mesh(&call.catalog.durable, call.mesh()?);
     let shown = call.catalog.durable.list_in(Kind::CaRotation, call.mesh()?).filter_map(|stored| {
@@ -54,7 +54,7 @@ async fn get(call: Call) -> Answer<Authorities> {
         let waits_for = ca::next(stored.name(), &rotation, &survey, &relays)
             .err()
             .filter(|_| is_decided_here);
-        Some(Rotation {
+        Some(CaRotationView {
             identity: stored.name().to_owned(),
             step: rotation.step,
             message: rotation.describe().to_string(),
@@ -80,7 +80,7 @@ async fn get(call: Call) -> Answer<Authorities> {
             }));
         }
     }
-    let answer = Authorities {
+    let answer = MeshCaStatus {
         zones: survey.zones,
         missing: survey.missing,
         rotations,
@@ -102,12 +102,12 @@ struct Request {
 #[serde(untagged)]
 enum RotationOutcome {
     Stored(RotationResult),
-    DryRun(Obstacles),
+    DryRun(RotationBlockers),
 }
 
 /// Looks up the MeshIdentity that the request's path names. Returns the key of its CaRotation, the MeshIdentity, and its active rotation if
 /// there is one. Fails if the caller may not change the MeshIdentity.
-fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>), Error> {
+fn subject(call: &RequestContext) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>), Error> {
     if !call.api().site.is_global() || call.api().read_only {
         return Err(Error::bad_request(
             "a CA is rotated at the global control plane, and its API must not be read-only",
@@ -128,7 +128,7 @@ fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>
     }
     call.authorize()?;
     call.require_change(&key(Kind::MeshIdentity)?, identity.map(|identity| &*identity.spec))?;
-    if identity.is_some_and(|identity| identity.origin() == Some(Origin::Zone)) {
+    if identity.is_some_and(|identity| identity.origin() == Some(ResourceOrigin::Zone)) {
         return Err(Error::invalid_field(
             TITLE,
             "name",
@@ -139,7 +139,7 @@ fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>
     Ok((key_of_rotation, spec, rotation))
 }
 
-async fn rotate(call: Call, body: Input<Request>) -> Answer<RotationOutcome> {
+async fn rotate(call: RequestContext, body: TypedBody<Request>) -> HandlerResult<RotationOutcome> {
     let (key, identity, running) = subject(&call)?;
     if !identity.generates_ca() || !identity.creates_trust() {
         let reason = "zones do not generate its CA and its MeshTrust. Write a new certificate and key where the MeshIdentity reads them: \
@@ -164,7 +164,7 @@ async fn rotate(call: Call, body: Input<Request>) -> Answer<RotationOutcome> {
     if request.dry_run {
         let relays = relays::of_mesh(&call.catalog.durable, key.mesh());
         let waits_for = ca::obstacles(&rotation, &survey(&call).await?, &relays);
-        return ok(&RotationOutcome::DryRun(Obstacles {
+        return ok(&RotationOutcome::DryRun(RotationBlockers {
             dry_run: true,
             waits_for,
             without: rotation.without,
@@ -173,17 +173,17 @@ async fn rotate(call: Call, body: Input<Request>) -> Answer<RotationOutcome> {
     commit(&call, id, &key, &rotation).await
 }
 
-async fn abort(call: Call) -> Answer<RotationOutcome> {
+async fn abort(call: RequestContext) -> HandlerResult<RotationOutcome> {
     let (key, _, running) = subject(&call)?;
     let running = running.ok_or_else(|| Error::conflict(format_args!("no rotation of {} is running", key.name())))?;
-    let step = Step::Aborted;
+    let step = CaRotationStep::Aborted;
     commit(&call, WriteId::of(&call, &[])?, &key, &CaRotation { step, ..running }).await
 }
 
-async fn commit(call: &Call, id: WriteId, key: &ResourceKey, rotation: &CaRotation) -> Answer<RotationOutcome> {
+async fn commit(call: &RequestContext, id: WriteId, key: &ResourceKey, rotation: &CaRotation) -> HandlerResult<RotationOutcome> {
     let ops = vec![ca::put(key, rotation, &call.catalog.durable)];
     let write = Write::new(key.to_string(), ops, Vec::new(), id, None);
-    let answer = |applied: &Applied, _: Option<&Catalog>, _| match applied.rejected {
+    let answer = |applied: &ApplyOutcome, _: Option<&ResourceCatalog>, _| match applied.rejected {
         Some(_) => Err(Error::conflict("the rotation has just taken a step: try again")),
         None => ok(&RotationOutcome::Stored(RotationResult {
             step: rotation.step,

@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_api::{history::ChangeWithValues, writes::ChangesetResult};
-use ursa_model::{Kind, ResourceKey, Scope, Violations};
-use ursa_state::{Applied, Catalog, Change, Expect, Op, Revision};
+use ursa_model::{FieldViolations, Kind, KindScope, ResourceKey};
+use ursa_state::{ApplyOutcome, ResourceCatalog, ResourceChange, Revision, WriteOp, WritePrecondition};
 
 use super::resource::{may_delete, plan_put, why_read_only};
 use super::rollout_guard::{Aborts, is_in_rollout, keep};
 use super::write::{NO_VERSION, Write, WriteId, commit_with, now_ns};
 use super::{ownership, plan, rollback::committed, rules::Document};
-use crate::base::{Answer, Envelope, Error, body, ok};
+use crate::base::{Envelope, Error, HandlerResult, body, ok};
 use crate::reading::{history::valued, past, wait};
-use crate::routing::{Call, Input, Route};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 use crate::{routes, warnings};
 
 const TITLE: &str = "Could not change the resources";
@@ -26,7 +26,7 @@ const MAX_RESOURCES: usize = 5_000;
 const MAX_MESHES: usize = 20;
 const DEFAULT_MESH: &str = "default";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes"]
         /// Write and delete several resources, all or none
         POST "/changesets" => post, AnyRole("several resources at once"), condition: "The role must allow each change.", query: [
@@ -103,7 +103,7 @@ impl Request {
     }
 
     /// Validates the request, and returns its store operations and warnings. `mesh` is the default for resources that name no mesh.
-    pub(super) async fn plan(self, call: &Call, mesh: &str, title: &'static str) -> Result<(Vec<Op>, Vec<String>), Error> {
+    pub(super) async fn plan(self, call: &RequestContext, mesh: &str, title: &'static str) -> Result<(Vec<WriteOp>, Vec<String>), Error> {
         let mut plan = Plan::default();
         plan.put(call, self.put, mesh, self.is_restore).await?;
         plan.delete(call, self.delete, mesh)?;
@@ -117,15 +117,15 @@ impl Request {
 /// The ops of a changeset, with the warnings and violations found so far.
 #[derive(Default)]
 struct Plan {
-    ops: Vec<Op>,
+    ops: Vec<WriteOp>,
     warnings: Vec<String>,
-    found: Violations,
+    found: FieldViolations,
 }
 
 impl Plan {
     /// Validates the resources to write, and adds their operations to the plan. Each resource is checked as if the previous ones were
     /// already stored.
-    async fn put(&mut self, call: &Call, documents: Vec<Value>, default_mesh: &str, is_restored: bool) -> Result<(), Error> {
+    async fn put(&mut self, call: &RequestContext, documents: Vec<Value>, default_mesh: &str, is_restored: bool) -> Result<(), Error> {
         let mut all = Vec::with_capacity(documents.len());
         for (n, document) in documents.into_iter().enumerate() {
             match read(call, document, default_mesh) {
@@ -186,7 +186,7 @@ impl Plan {
     }
 
     /// Plans the deletes. The resources of a Mesh are deleted before the Mesh.
-    fn delete(&mut self, call: &Call, references: Vec<Reference>, default_mesh: &str) -> Result<(), Error> {
+    fn delete(&mut self, call: &RequestContext, references: Vec<Reference>, default_mesh: &str) -> Result<(), Error> {
         let mut all = BTreeSet::new();
         for Reference { kind, mesh, name } in references {
             let of = [&*kind, &*mesh, &*name]
@@ -202,7 +202,7 @@ impl Plan {
                 }
             };
             let mesh = match (kind.descriptor().scope, mesh.as_str()) {
-                (Scope::Mesh, "") => default_mesh,
+                (KindScope::Mesh, "") => default_mesh,
                 (_, mesh) => mesh,
             };
             match ResourceKey::new(kind, mesh, &name) {
@@ -222,8 +222,8 @@ impl Plan {
             if let Err(error) = may_delete(call.api(), &call.catalog, existing) {
                 self.found.0.extend(error.into_violations(&key.to_string()).0);
             }
-            self.ops.push(Op::Delete {
-                expect: Expect::Version(existing.version),
+            self.ops.push(WriteOp::Delete {
+                expect: WritePrecondition::Version(existing.version),
                 key,
             });
         }
@@ -233,7 +233,7 @@ impl Plan {
 
 /// Returns the key of a resource in `ops` that has changed since the revision in the query parameter `unchangedSince`. Returns `None` if no
 /// such resource has changed, or if the parameter is absent.
-fn changed_since(call: &Call, ops: &[Op]) -> Result<Option<ResourceKey>, Error> {
+fn changed_since(call: &RequestContext, ops: &[WriteOp]) -> Result<Option<ResourceKey>, Error> {
     let asked = call.query.first("unchangedSince");
     if asked.is_empty() {
         return Ok(None);
@@ -248,11 +248,11 @@ fn changed_since(call: &Call, ops: &[Op]) -> Result<Option<ResourceKey>, Error> 
         ))
     })?;
     let changed: BTreeSet<&ResourceKey> = changes.flat_map(|revision| &revision.changes).map(|change| &change.key).collect();
-    Ok(ops.iter().map(Op::key).find(|key| changed.contains(key)).cloned())
+    Ok(ops.iter().map(WriteOp::key).find(|key| changed.contains(key)).cloned())
 }
 
 /// Parses a kind's name. Fails if the kind is unknown or cannot be written at this control plane.
-fn writable(call: &Call, name: &str) -> Result<Kind, Error> {
+fn writable(call: &RequestContext, name: &str) -> Result<Kind, Error> {
     let kind = name.parse::<Kind>().ok().filter(|kind| !kind.descriptor().internal);
     let kind = kind.ok_or_else(|| match name {
         "" => Error::bad_request("`type` is missing: it says what the resource is, such as MeshTimeout"),
@@ -265,7 +265,7 @@ fn writable(call: &Call, name: &str) -> Result<Kind, Error> {
 }
 
 /// Parses one resource. An error comes with the resource's name, if the document has one.
-fn read(call: &Call, document: Value, default_mesh: &str) -> Result<(Kind, Document), (String, Error)> {
+fn read(call: &RequestContext, document: Value, default_mesh: &str) -> Result<(Kind, Document), (String, Error)> {
     let text = |key: &str| document.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     // A Kubernetes object has `kind` instead of `type`. Accept it here, so that `Document::read` can explain the right format.
     let kind = Some(text("type")).filter(|kind| !kind.is_empty()).unwrap_or_else(|| text("kind"));
@@ -275,13 +275,13 @@ fn read(call: &Call, document: Value, default_mesh: &str) -> Result<(Kind, Docum
     };
     let kind = writable(call, &kind).map_err(|error| (of.clone(), error))?;
     let mut document = Document::read(kind, document).map_err(|error| (of, error))?;
-    if kind.descriptor().scope == Scope::Mesh && document.mesh.is_empty() {
+    if kind.descriptor().scope == KindScope::Mesh && document.mesh.is_empty() {
         document.mesh = default_mesh.to_owned();
     }
     Ok((kind, document))
 }
 
-async fn post(call: Call, body: Input<Request>) -> Answer<ChangesetResult<ChangeWithValues<Envelope<'static>>>> {
+async fn post(call: RequestContext, body: TypedBody<Request>) -> HandlerResult<ChangesetResult<ChangeWithValues<Envelope<'static>>>> {
     let format = body::format(&call.headers)?;
     let wait = wait::asked(&call)?;
     let (shows_plan, planned) = match call.query.first("plan") {
@@ -310,9 +310,9 @@ async fn post(call: Call, body: Input<Request>) -> Answer<ChangesetResult<Change
         let Some(op) = ops.first().filter(|_| id.chosen && !dry_run) else {
             return Err(Error::precondition_failed(why.clone()));
         };
-        ops = vec![Op::Delete {
+        ops = vec![WriteOp::Delete {
             key: op.key().clone(),
-            expect: Expect::Version(NO_VERSION),
+            expect: WritePrecondition::Version(NO_VERSION),
         }];
     }
     if dry_run {
@@ -343,7 +343,7 @@ async fn post(call: Call, body: Input<Request>) -> Answer<ChangesetResult<Change
         id,
         wait,
     };
-    let answer = |applied: &Applied, after: Option<&Catalog>, warnings| match &outdated {
+    let answer = |applied: &ApplyOutcome, after: Option<&ResourceCatalog>, warnings| match &outdated {
         Some(why) if applied.rejected.is_some() => Err(Error::precondition_failed(why.clone())),
         _ => ok(&done(&call, applied.revision, false, committed(applied, after, TITLE)?, warnings)),
     };
@@ -351,12 +351,12 @@ async fn post(call: Call, body: Input<Request>) -> Answer<ChangesetResult<Change
 }
 
 /// Returns the changes that the ops would make.
-pub(super) fn preview(call: &Call, ops: Vec<Op>) -> Result<Vec<Change>, Error> {
+pub(super) fn preview(call: &RequestContext, ops: Vec<WriteOp>) -> Result<Vec<ResourceChange>, Error> {
     let (_, changes) = call.catalog.durable.preview(ops).map_err(|(_, why)| Error::conflict(why))?;
     Ok(changes)
 }
 
-fn done<T>(call: &Call, revision: u64, dry_run: bool, changes: Vec<T>, warnings: Vec<String>) -> ChangesetResult<T> {
+fn done<T>(call: &RequestContext, revision: u64, dry_run: bool, changes: Vec<T>, warnings: Vec<String>) -> ChangesetResult<T> {
     ChangesetResult {
         history: call.catalog.durable.history_id().to_string(),
         revision,

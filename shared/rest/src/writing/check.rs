@@ -4,19 +4,19 @@
 use std::borrow::Cow;
 
 use ursa_backend::{
-    Site,
+    ControlPlaneMode,
     validation::{
-        Findings,
+        ValidationFindings,
         earlier::{StoredVersion, has_spec},
-        widening::{Widenings, zone_label},
+        widening::{ScopeWidenings, zone_label},
     },
 };
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Violations, ZoneName,
+    FieldViolations, Kind, Labels, Resource, ResourceKey, ZoneName,
     kind::zone_insight::ZoneInsight,
     labels::{MAX_LABELS, ZONE},
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use super::rules::{self, Document};
 
@@ -28,18 +28,18 @@ const UPDATE_LABELS: &str = "Could not update a resource";
 /// A rejected write. It has all violations, and the title of the first check that failed.
 pub(crate) struct Refused {
     pub(crate) title: &'static str,
-    pub(crate) found: Violations,
+    pub(crate) found: FieldViolations,
 }
 
 /// The violations found so far.
 #[derive(Default)]
 struct Checks {
     title: Option<&'static str>,
-    found: Violations,
+    found: FieldViolations,
 }
 
 impl Checks {
-    fn add(&mut self, title: &'static str, found: Violations) {
+    fn add(&mut self, title: &'static str, found: FieldViolations) {
         if found.is_empty() {
             return;
         }
@@ -53,8 +53,8 @@ impl Checks {
 }
 
 /// Turns the violations that a document shares with the `stored` version of its resource into warnings, and returns these.
-pub(crate) fn tolerate(stored: &Resource, document: &mut Cow<'_, Document>, findings: &mut Findings) -> Vec<String> {
-    if document.found.is_empty() && *findings == Findings::default() {
+pub(crate) fn tolerate(stored: &Resource, document: &mut Cow<'_, Document>, findings: &mut ValidationFindings) -> Vec<String> {
+    if document.found.is_empty() && *findings == ValidationFindings::default() {
         return Vec::new();
     }
     let stored = StoredVersion::of(stored, &document.spec);
@@ -70,7 +70,7 @@ pub(crate) fn tolerate(stored: &Resource, document: &mut Cow<'_, Document>, find
 }
 
 /// Finds the parts of a user's document that look like a limit, and limit nothing. What the `stored` version has too is only a warning.
-pub(crate) fn widenings(site: &Site, kind: Kind, document: &Document, stored: Option<&Resource>) -> Widenings {
+pub(crate) fn widenings(site: &ControlPlaneMode, kind: Kind, document: &Document, stored: Option<&Resource>) -> ScopeWidenings {
     let mut found = document.empty_fields.clone();
     if !found.refused.is_empty() {
         found = found.tolerated_if(document.is_restored || stored.is_some_and(|stored| has_spec(stored, &document.spec)));
@@ -87,7 +87,12 @@ pub(crate) fn widenings(site: &Site, kind: Kind, document: &Document, stored: Op
 
 /// Checks the number of the `labels` to store, because zone sync counts the computed ones too. Returns a warning if the resource stays
 /// at this control plane anyway, or if the `stored` version has as many.
-pub(crate) fn label_count(site: &Site, kind: Kind, labels: &Labels, stored: Option<&Resource>) -> Result<Option<String>, Violations> {
+pub(crate) fn label_count(
+    site: &ControlPlaneMode,
+    kind: Kind,
+    labels: &Labels,
+    stored: Option<&Resource>,
+) -> Result<Option<String>, FieldViolations> {
     let count = labels.len();
     if count <= MAX_LABELS {
         return Ok(None);
@@ -98,7 +103,7 @@ pub(crate) fn label_count(site: &Site, kind: Kind, labels: &Labels, stored: Opti
     if !is_synced || stored.is_some_and(|stored| count <= stored.labels.len()) {
         return Ok(Some(format!("labels: {reason}")));
     }
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     found.add("labels", reason);
     Err(found)
 }
@@ -106,13 +111,13 @@ pub(crate) fn label_count(site: &Site, kind: Kind, labels: &Labels, stored: Opti
 /// Validates a document that replaces `existing`, or that creates the resource. Returns the labels to store. The caller runs the slow
 /// [`ursa_backend::validation::validate`] first, and passes its result as `findings`.
 pub(crate) fn document(
-    site: &Site,
+    site: &ControlPlaneMode,
     kind: Kind,
     mesh: &str,
     name: &str,
     document: &Document,
     existing: Option<&Resource>,
-    findings: Findings,
+    findings: ValidationFindings,
 ) -> Result<Labels, Refused> {
     let mut checks = Checks::default();
     checks.add(rules::PROCESS, rules::check_request(site, kind, mesh, name, document));
@@ -138,8 +143,8 @@ pub(crate) fn document(
 }
 
 /// Checks that a resource may be deleted. A Mesh must have no proxies, and a Zone must not be connected.
-pub(crate) fn unused(catalog: &Catalog, unknown_zones: &[ZoneName], subject: &ResourceKey) -> Violations {
-    let mut found = Violations::default();
+pub(crate) fn unused(catalog: &ResourceCatalog, unknown_zones: &[ZoneName], subject: &ResourceKey) -> FieldViolations {
+    let mut found = FieldViolations::default();
     match subject.kind() {
         Kind::Mesh => {
             if !catalog.list_in(Kind::Dataplane, subject.name()).is_empty() {
@@ -181,7 +186,7 @@ mod tests {
         let mut document = Document::read(Kind::MeshTLS, written).unwrap();
         for (is_restored, expected) in [(false, (2, 0)), (true, (0, 2))] {
             document.is_restored = is_restored;
-            let found = widenings(&Site::Global, Kind::MeshTLS, &document, None);
+            let found = widenings(&ControlPlaneMode::Global, Kind::MeshTLS, &document, None);
             assert_eq!((found.refused.0.len(), found.warnings.len()), expected);
         }
     }

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
-use ursa_rollout::drain::{self, Drain, Goal, Plan, Refusal, Request, Status};
+use ursa_rollout::drain::{self, DrainDirection, DrainPlan, DrainRefusal, DrainRequest, DrainStatus, ZoneDrain};
 use ursa_state::{
-    Applied, Catalog, Expect, Op,
+    ApplyOutcome, ResourceCatalog, WriteOp, WritePrecondition,
     records::{self, RecordKind},
 };
 
 use super::held;
 use super::write::{NO_VERSION, Write, commit_with};
-use crate::base::{Answer, Error, ok};
-use crate::routing::{Call, Input, Route};
+use crate::base::{Error, HandlerResult, ok};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 use crate::{reading::wait, routes};
 
 const START: &str = "Could not change the zone's drain";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     let may_change = "The role must allow changing the Zone.";
     routes! { [tag: "Changes", global_only: true]
         /// The newest drain of each zone that has had one
@@ -26,15 +26,15 @@ pub(super) fn routes() -> Vec<Route> {
         /// The state of a zone's drain, with its report
         GET "/zones/{name}/_drain" => status, Reader, query: [text("wait", "Has no effect"), text("waitForProxies", "Has no effect")];
         /// Move a zone's calls to other zones in steps, and move them back if they get worse
-        POST "/zones/{name}/_drain" => (Goal::Drain, change), AnyRole("drains"), condition: may_change, query: [WAIT, WAIT_FOR_PROXIES],
+        POST "/zones/{name}/_drain" => (DrainDirection::Drain, change), AnyRole("drains"), condition: may_change, query: [WAIT, WAIT_FOR_PROXIES],
             example: r#"{"dryRun": true, "bake": "1m", "extraLatency": "200ms", "ignore": [], "for": "10m", "now": false, "force": false}"#;
         /// Bring a drained zone's calls back in steps
-        POST "/zones/{name}/_undrain" => (Goal::Undrain, change), AnyRole("drains"), condition: may_change, query: [WAIT, WAIT_FOR_PROXIES],
+        POST "/zones/{name}/_undrain" => (DrainDirection::Undrain, change), AnyRole("drains"), condition: may_change, query: [WAIT, WAIT_FOR_PROXIES],
             example: r#"{"bake": "1m", "now": false, "force": false}"#;
     }
 }
 
-fn zone(call: &Call) -> Result<Arc<Resource>, Error> {
+fn zone(call: &RequestContext) -> Result<Arc<Resource>, Error> {
     let key = ResourceKey::new(Kind::Zone, "", call.param("name")).ok();
     let stored = key.and_then(|key| call.catalog.get(&key).cloned());
     stored.ok_or(Error::not_found("Could not find the zone"))
@@ -42,18 +42,18 @@ fn zone(call: &Call) -> Result<Arc<Resource>, Error> {
 
 #[derive(Serialize, schemars::JsonSchema)]
 struct Drains {
-    items: Vec<Status>,
+    items: Vec<DrainStatus>,
 }
 
-async fn list(call: Call) -> Answer<Drains> {
-    let items: Vec<Status> = Drain::all(&call.catalog.durable)
-        .map(|drain| Status::of(&drain.zone, &call.catalog))
+async fn list(call: RequestContext) -> HandlerResult<Drains> {
+    let items: Vec<DrainStatus> = ZoneDrain::all(&call.catalog.durable)
+        .map(|drain| DrainStatus::of(&drain.zone, &call.catalog))
         .collect();
     ok(&Drains { items })
 }
 
-async fn status(call: Call) -> Answer<Status> {
-    let mut status = Status::of(zone(&call)?.name(), &call.catalog);
+async fn status(call: RequestContext) -> HandlerResult<DrainStatus> {
+    let mut status = DrainStatus::of(zone(&call)?.name(), &call.catalog);
     if let Some(lost) = held::lost_drain(&call, &status.zone)
         .await
         .filter(|lost| !lost.followers.is_empty())
@@ -67,18 +67,18 @@ async fn status(call: Call) -> Answer<Status> {
     ok(&status)
 }
 
-fn refused(refusal: Refusal) -> Error {
+fn refused(refusal: DrainRefusal) -> Error {
     match refusal {
-        Refusal::Invalid(found) => Error::invalid(START, found),
-        Refusal::Conflict(why) => Error::conflict(why),
+        DrainRefusal::Invalid(found) => Error::invalid(START, found),
+        DrainRefusal::Conflict(why) => Error::conflict(why),
     }
 }
 
-async fn change(goal: Goal, call: Call, body: Input<Request>) -> Answer<drain::Answer> {
+async fn change(goal: DrainDirection, call: RequestContext, body: TypedBody<DrainRequest>) -> HandlerResult<drain::DrainResult> {
     let stored = zone(&call)?;
     call.require_change(&stored.key, Some(&stored.spec.to_value()))?;
     let hint = ", such as {\"bake\": \"1m\"}";
-    let (request, id) = body.write_request(&call, Some(Request::default()), hint).await?;
+    let (request, id) = body.write_request(&call, Some(DrainRequest::default()), hint).await?;
     request.validate(goal).map_err(refused)?;
     // If zones still follow a drain that this control plane lacks, continue from their step. Storing any record replaces that drain.
     let (zone, mut catalog) = (stored.name(), call.catalog.clone());
@@ -88,16 +88,16 @@ async fn change(goal: Goal, call: Call, body: Input<Request>) -> Answer<drain::A
     }
     let catalog = &catalog;
     let (plan, next) = match goal {
-        Goal::Drain => {
-            let plan = Plan::of(zone, catalog, call.api().backend.respondent().as_deref()).await;
+        DrainDirection::Drain => {
+            let plan = DrainPlan::of(zone, catalog, call.api().backend.respondent().as_deref()).await;
             let next = request.drain(zone, &plan, catalog, Timestamp::now());
             (Some(plan), next)
         }
-        Goal::Undrain => (None, request.undrain(zone, catalog, Timestamp::now())),
+        DrainDirection::Undrain => (None, request.undrain(zone, catalog, Timestamp::now())),
     };
-    let success = |catalog: &Catalog, warnings| {
-        let (plan, status) = (plan.clone(), Status::of(zone, catalog));
-        ok(&drain::Answer { plan, status, warnings })
+    let success = |catalog: &ResourceCatalog, warnings| {
+        let (plan, status) = (plan.clone(), DrainStatus::of(zone, catalog));
+        ok(&drain::DrainResult { plan, status, warnings })
     };
     if request.dry_run {
         return success(catalog, Vec::new());
@@ -110,16 +110,16 @@ async fn change(goal: Goal, call: Call, body: Input<Request>) -> Answer<drain::A
         Ok(Some(record)) => (record.put(zone, &call.catalog.durable), None),
         // An earlier attempt of this request may have caused the conflict. So propose an operation whose precondition always fails. If the
         // store knows the request id, it returns the earlier attempt's result. Otherwise it rejects the operation.
-        Err(Refusal::Conflict(why)) if id.chosen => {
-            let expect = Expect::Version(NO_VERSION);
+        Err(DrainRefusal::Conflict(why)) if id.chosen => {
+            let expect = WritePrecondition::Version(NO_VERSION);
             let key = records::key(&RecordKind::Drain.named(zone));
-            (key.map(|key| Op::Delete { key, expect }), Some(why))
+            (key.map(|key| WriteOp::Delete { key, expect }), Some(why))
         }
         Err(refusal) => return Err(refused(refusal)),
     };
     let ops = vec![op.ok_or_else(|| Error::internal(START))?];
     let write = Write::new(format!("the drain of zone {zone}"), ops, Vec::new(), id, wait::asked(&call)?);
-    let answer = |applied: &Applied, after: Option<&Catalog>, warnings| match applied.rejected {
+    let answer = |applied: &ApplyOutcome, after: Option<&ResourceCatalog>, warnings| match applied.rejected {
         None => success(after.unwrap_or(catalog), warnings),
         Some(_) => {
             let why = conflict.as_deref().unwrap_or("the drain has just taken a step: try again");

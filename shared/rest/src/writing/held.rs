@@ -6,32 +6,32 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources, InBackup, Restored};
+use ursa_api::deletions::{BackupDifference, HeldDrain, HeldResource, HeldResources, RestoredResources};
 use ursa_backend::validation::token_family;
 use ursa_model::{
     Kind, ResourceKey, Timestamp,
-    drain::{DRAINED, Shift},
+    drain::{DRAINED, TrafficShift},
     duration::GoDuration,
-    kind::{Encoding, zone_insight::ZoneInsight},
+    kind::{SpecEncoding, zone_insight::ZoneInsight},
     labels,
 };
 use ursa_questions::{
     question::{self, HeldAction},
-    survey::Survey,
+    survey::ZoneReplies,
 };
-use ursa_rollout::drain::{Drain, Goal, Phase, Record};
-use ursa_state::{Applied, Catalog, Expect, Op};
+use ursa_rollout::drain::{DrainDirection, DrainPhase, DrainRecord, ZoneDrain};
+use ursa_state::{ApplyOutcome, ResourceCatalog, WriteOp, WritePrecondition};
 
 use super::changesets;
 use super::write::{Write, WriteId, commit_with};
-use crate::base::{Answer, Error, ok};
-use crate::routing::{Call, Route};
+use crate::base::{Error, HandlerResult, ok};
+use crate::routing::{ApiRoute, RequestContext};
 use crate::{reading::wait, routes};
 
 const TITLE: &str = "Could not restore the resources";
 const ACCESS: &str = "pending deletions";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes", global_only: true]
         /// The resources that zones hold although this control plane lacks them
         GET "/zones/_held" => list, Reader, query: [ZONE], condition: "Only administrators see the names of secrets.";
@@ -45,12 +45,12 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Asks these zones about the resources that they hold. An empty list asks all zones.
-async fn ask(call: &Call, zones: Vec<String>, action: HeldAction) -> Survey<HeldResources> {
-    call.survey(question::HeldDeletions { zones, action }).await
+async fn ask(call: &RequestContext, zones: Vec<String>, action: HeldAction) -> ZoneReplies<HeldResources> {
+    call.survey(question::HeldDeletionsQuery { zones, action }).await
 }
 
 /// Returns the zone in the parameter `zone`, or no zone if the parameter is absent.
-fn selected(call: &Call) -> Result<Vec<String>, Error> {
+fn selected(call: &RequestContext) -> Result<Vec<String>, Error> {
     let exists = |zone| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| call.catalog.get(&key).is_some());
     match call.query.first("zone") {
         "" if call.query.names().any(|name| name == "zone") => Err(Error::bad_request("the parameter zone is empty")),
@@ -61,7 +61,7 @@ fn selected(call: &Call) -> Result<Vec<String>, Error> {
 }
 
 /// Sends the action to the selected zones, and answers with their lists.
-async fn act(call: &Call, action: HeldAction) -> Answer<Survey<HeldResources>> {
+async fn act(call: &RequestContext, action: HeldAction) -> HandlerResult<ZoneReplies<HeldResources>> {
     let mut survey = ask(call, selected(call)?, action).await;
     let is_admin = call.is_admin();
     for item in survey.zones.iter_mut().flat_map(|zone| &mut zone.items) {
@@ -73,11 +73,11 @@ async fn act(call: &Call, action: HeldAction) -> Answer<Survey<HeldResources>> {
     ok(&survey)
 }
 
-async fn list(call: Call) -> Answer<Survey<HeldResources>> {
+async fn list(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResources>> {
     act(&call, HeldAction::List).await
 }
 
-async fn decide(call: &Call, action: HeldAction, event: &str) -> Answer<Survey<HeldResources>> {
+async fn decide(call: &RequestContext, action: HeldAction, event: &str) -> HandlerResult<ZoneReplies<HeldResources>> {
     require_writes(call)?;
     let answer = act(call, action).await?;
     let (zone, kind) = (call.query.first("zone"), call.query.first("type"));
@@ -85,7 +85,7 @@ async fn decide(call: &Call, action: HeldAction, event: &str) -> Answer<Survey<H
     Ok(answer)
 }
 
-fn require_writes(call: &Call) -> Result<(), Error> {
+fn require_writes(call: &RequestContext) -> Result<(), Error> {
     match call.api().read_only {
         true => Err(Error::read_only("this control plane takes no writes by its API")),
         false => Ok(()),
@@ -94,7 +94,7 @@ fn require_writes(call: &Call) -> Result<(), Error> {
 
 /// Refuses a confirmation while zones hold the resources of a zone that has not reconnected. It would take that zone's services and newest
 /// root certificate away from its callers.
-async fn require_owners(call: &Call, kind: Option<Kind>) -> Result<(), Error> {
+async fn require_owners(call: &RequestContext, kind: Option<Kind>) -> Result<(), Error> {
     if kind.is_some_and(|kind| !kind.descriptor().flags.across_zones() || kind.descriptor().policy.is_some()) {
         return Ok(());
     }
@@ -119,7 +119,7 @@ async fn require_owners(call: &Call, kind: Option<Kind>) -> Result<(), Error> {
     }
 }
 
-async fn confirm(call: Call) -> Answer<Survey<HeldResources>> {
+async fn confirm(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResources>> {
     let kind = match call.query.first("type") {
         "" => None,
         text => Some(
@@ -133,25 +133,25 @@ async fn confirm(call: Call) -> Answer<Survey<HeldResources>> {
     decide(&call, HeldAction::Confirm(kind), "held_removals_confirmed").await
 }
 
-async fn keep(call: Call) -> Answer<Survey<HeldResources>> {
+async fn keep(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResources>> {
     decide(&call, HeldAction::Keep, "held_removals_kept").await
 }
 
 /// Returns the record that continues a drain at the step that zones still follow. A drain in part is paused, because its gates have lost
 /// their baseline.
-fn adopted(shift: Shift) -> Record {
+fn adopted(shift: TrafficShift) -> DrainRecord {
     let (percent, now) = (shift.percent.min(DRAINED), Timestamp::now().rfc3339());
     let (goal, phase, state) = match percent {
-        0 => (Goal::Undrain, Phase::Undrained, "undrained".to_owned()),
-        DRAINED => (Goal::Drain, Phase::Drained, "drained".to_owned()),
+        0 => (DrainDirection::Undrain, DrainPhase::Undrained, "undrained".to_owned()),
+        DRAINED => (DrainDirection::Drain, DrainPhase::Drained, "drained".to_owned()),
         _ => (
-            Goal::Drain,
-            Phase::Paused,
+            DrainDirection::Drain,
+            DrainPhase::Paused,
             format!("paused while {percent} % of its calls go to other zones"),
         ),
     };
-    Record {
-        shift: Shift { percent, ..shift },
+    DrainRecord {
+        shift: TrafficShift { percent, ..shift },
         goal,
         phase,
         message: format!("{state}: zones had held a drain that this control plane lacked"),
@@ -160,21 +160,21 @@ fn adopted(shift: Shift) -> Record {
         from: percent,
         bake: GoDuration(Duration::from_secs(60)),
         extra_latency: GoDuration(Duration::from_millis(200)),
-        ..Record::default()
+        ..DrainRecord::default()
     }
 }
 
 /// A drain that zones may follow although the global control plane has none for that zone.
 pub(super) struct LostDrain {
     /// The step that all answering zones follow. So one zone cannot make the others move their calls.
-    pub(super) record: Record,
+    pub(super) record: DrainRecord,
     /// The zones that are known to move calls because of the drain.
     pub(super) followers: Vec<String>,
 }
 
 /// Asks the zones whether they hold a drain of `zone` that is not stored here. After a restore, a zone that gives no answer may hold one.
-pub(super) async fn lost_drain(call: &Call, zone: &str) -> Option<LostDrain> {
-    if Drain::get(&call.catalog.durable, zone).is_some() {
+pub(super) async fn lost_drain(call: &RequestContext, zone: &str) -> Option<LostDrain> {
+    if ZoneDrain::get(&call.catalog.durable, zone).is_some() {
         return None;
     }
     let survey = ask(call, Vec::new(), HeldAction::List).await;
@@ -198,7 +198,7 @@ pub(super) async fn lost_drain(call: &Call, zone: &str) -> Option<LostDrain> {
 }
 
 /// Returns the document that stores a held resource, or the reason why the resource is left out.
-fn document(item: &HeldResource, catalog: &Catalog) -> Result<Value, &'static str> {
+fn document(item: &HeldResource, catalog: &ResourceCatalog) -> Result<Value, &'static str> {
     let kind = item.kind.parse::<Kind>().map_err(|_| "this version does not know its type")?;
     let descriptor = kind.descriptor();
     let key = ResourceKey::new(kind, &item.mesh, &item.name).map_err(|_| "its name is invalid")?;
@@ -222,7 +222,7 @@ fn document(item: &HeldResource, catalog: &Catalog) -> Result<Value, &'static st
     }
     given.retain(|label, _| ![labels::ORIGIN, labels::DISPLAY_NAME, labels::MESH].contains(&label.as_str()));
     let mut fields = match (descriptor.encoding, spec) {
-        (Encoding::Proto(_), Value::Object(fields)) => fields,
+        (SpecEncoding::Proto(_), Value::Object(fields)) => fields,
         (_, spec) => [("spec".to_owned(), spec)].into_iter().collect(),
     };
     let identity = [
@@ -236,7 +236,7 @@ fn document(item: &HeldResource, catalog: &Catalog) -> Result<Value, &'static st
 }
 
 /// Returns the operation that deletes a resource again which the backup has brought back, or the reason why it is left out.
-fn deletion(item: &HeldResource, catalog: &Catalog) -> Result<Op, &'static str> {
+fn deletion(item: &HeldResource, catalog: &ResourceCatalog) -> Result<WriteOp, &'static str> {
     let key = item
         .kind
         .parse()
@@ -249,9 +249,9 @@ fn deletion(item: &HeldResource, catalog: &Catalog) -> Result<Op, &'static str> 
         _ if !item.zone.is_empty() => Err("it ends when its own zone connects"),
         _ if item.drain.is_some() => Err("end the drain with `ursactl zone undrain`"),
         _ if item.rollout.is_some() => Err("end the rollout with `ursactl rollout abort`"),
-        Some(stored) if !matches!(stored.kind(), Kind::Mesh | Kind::GlobalSecret | Kind::Config) => Ok(Op::Delete {
+        Some(stored) if !matches!(stored.kind(), Kind::Mesh | Kind::GlobalSecret | Kind::Config) => Ok(WriteOp::Delete {
             key: stored.key.clone(),
-            expect: Expect::Version(stored.version),
+            expect: WritePrecondition::Version(stored.version),
         }),
         _ => Err("delete it with `ursactl delete`"),
     }
@@ -259,13 +259,13 @@ fn deletion(item: &HeldResource, catalog: &Catalog) -> Result<Op, &'static str> 
 
 /// Whether a zone holds the deletion of a Secret that may only have been limited to other zones. The zone cannot tell these apart.
 fn may_be_withdrawn(item: &HeldResource) -> bool {
-    item.in_backup == Some(InBackup::DeletedSince)
+    item.in_backup == Some(BackupDifference::DeletedSince)
         && item.kind == Kind::Secret.name()
         && token_family(Kind::Secret, &item.mesh, &item.name).is_none()
 }
 
 /// Whether every zone is known to hold the same change.
-fn is_held_by_all(item: &HeldResource, all: &Survey<HeldResources>) -> bool {
+fn is_held_by_all(item: &HeldResource, all: &ZoneReplies<HeldResources>) -> bool {
     let is_same = |other: &HeldResource| {
         (&other.kind, &other.mesh, &other.name, &other.in_backup) == (&item.kind, &item.mesh, &item.name, &item.in_backup)
     };
@@ -273,11 +273,11 @@ fn is_held_by_all(item: &HeldResource, all: &Survey<HeldResources>) -> bool {
 }
 
 /// Whether a drain of the zone is stored, and does not come from a backup.
-fn has_newer_drain(catalog: &Catalog, zone: &str) -> bool {
-    Drain::get(&catalog.durable, zone).is_some_and(|drain| !catalog.durable.is_from_backup(&drain.resource))
+fn has_newer_drain(catalog: &ResourceCatalog, zone: &str) -> bool {
+    ZoneDrain::get(&catalog.durable, zone).is_some_and(|drain| !catalog.durable.is_from_backup(&drain.resource))
 }
 
-async fn restore(call: Call) -> Answer<Restored> {
+async fn restore(call: RequestContext) -> HandlerResult<RestoredResources> {
     let (zones, dry_run, wait) = (selected(&call)?, call.query.flag("dryRun")?, wait::asked(&call)?);
     if zones.is_empty() {
         return Err(Error::bad_request(
@@ -289,7 +289,7 @@ async fn restore(call: Call) -> Answer<Restored> {
         let why = survey.missing.pop().map(|missing| missing.reason).unwrap_or_default();
         return Err(Error::conflict(format_args!("the zone's resources are not known: {why}")));
     };
-    let (mut result, mut documents, mut ops) = (Restored::default(), Vec::new(), Vec::new());
+    let (mut result, mut documents, mut ops) = (RestoredResources::default(), Vec::new(), Vec::new());
     let view = &call.catalog.durable;
     let of_all = match held.items.iter().any(may_be_withdrawn) {
         true => Some(ask(&call, Vec::new(), HeldAction::List).await),
@@ -300,7 +300,7 @@ async fn restore(call: Call) -> Answer<Restored> {
             _ if may_be_withdrawn(item) && !of_all.as_ref().is_some_and(|all| is_held_by_all(item, all)) => {
                 Err("another zone may still have it. Restore it from there, or delete it with `ursactl delete`")
             }
-            _ if item.in_backup == Some(InBackup::DeletedSince) => deletion(item, &call.catalog).map(|op| ops.push(op)),
+            _ if item.in_backup == Some(BackupDifference::DeletedSince) => deletion(item, &call.catalog).map(|op| ops.push(op)),
             Some(HeldDrain { zone, .. }) if has_newer_drain(&call.catalog, zone) => Err("the global control plane has another drain of it"),
             Some(HeldDrain { zone, .. }) if !view.list(Kind::Zone).any(|one| one.name() == zone) => Err("that zone has not connected"),
             Some(HeldDrain { zone, shift }) => adopted(shift.clone()).put(zone, view).map(|op| ops.push(op)).ok_or("it is invalid"),
@@ -332,8 +332,8 @@ async fn restore(call: Call) -> Answer<Restored> {
     require_writes(&call)?;
     let subject = format!("{} resources of zone {}", result.restored.len(), held.zone);
     let write = Write::new(subject, ops, std::mem::take(&mut result.warnings), WriteId::of(&call, &[])?, wait);
-    let answer = |applied: &Applied, _: Option<&Catalog>, warnings| match &applied.rejected {
-        None => ok(&Restored {
+    let answer = |applied: &ApplyOutcome, _: Option<&ResourceCatalog>, warnings| match &applied.rejected {
+        None => ok(&RestoredResources {
             warnings,
             ..result.clone()
         }),
@@ -344,23 +344,23 @@ async fn restore(call: Call) -> Answer<Restored> {
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::{Expect, ObservedView, Op, Put, Role, View};
+    use ursa_state::{ControlPlaneRole, ObservedView, PutOp, StoreView, WriteOp, WritePrecondition};
 
     use super::*;
 
     #[test]
     fn zone_cannot_replace_a_resource_or_supply_a_key_of_the_global() {
-        let put = Put {
+        let put = PutOp {
             key: ResourceKey::new(Kind::MeshTimeout, "default", "stored").unwrap(),
             labels: Default::default(),
             spec: json!({}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
-        let catalog = Catalog {
-            role: Role::Global,
-            durable: View::default().preview(vec![Op::Put(put)]).unwrap().0,
+        let catalog = ResourceCatalog {
+            role: ControlPlaneRole::Global,
+            durable: StoreView::default().preview(vec![WriteOp::Put(put)]).unwrap().0,
             observed: ObservedView::default(),
         };
         let of = |kind: &str, mesh: &str, name: &str, spec: Value| {

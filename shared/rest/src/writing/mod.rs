@@ -20,7 +20,7 @@ mod write;
 pub use write::propose_error;
 pub(crate) use write::{Write, WriteId, commit_with, rejected};
 
-pub(crate) fn routes(api: &crate::Api) -> Vec<crate::Route> {
+pub(crate) fn routes(api: &crate::ApiContext) -> Vec<crate::ApiRoute> {
     let all = [
         authorities::routes(),
         changesets::routes(),

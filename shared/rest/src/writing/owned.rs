@@ -1,25 +1,25 @@
 //! `GET /zones/{name}/_owned`: lists the resources on the global control plane that the zone's Kubernetes cluster owns, all at one
 //! revision. The zone compares them with the objects in its cluster.
 
-use ursa_api::owned::{Owned, OwnedResource, OwnedRollout};
+use ursa_api::owned::{OwnedResource, OwnedResources, OwnedRollout};
 use ursa_model::{
     Kind,
     kind::{ALL, rollout::Rollout},
     ownership::{self, can_be_owned},
 };
 
-use crate::base::{Answer, ok};
-use crate::routing::{Call, Route};
+use crate::base::{HandlerResult, ok};
+use crate::routing::{ApiRoute, RequestContext};
 use crate::{reading::stored, routes, warnings::StoredWarnings};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes", global_only: true]
         /// The resources and rollouts that a zone's cluster owns
         GET "/zones/{name}/_owned" => get, AnyRole("the resources that a cluster owns");
     }
 }
 
-async fn get(call: Call) -> Answer<Owned> {
+async fn get(call: RequestContext) -> HandlerResult<OwnedResources> {
     let (zone, view) = (call.param("name"), &call.catalog.durable);
     let kinds = ALL.iter().copied().filter(|kind| can_be_owned(*kind));
     let stored = kinds.flat_map(|kind| view.list(kind));
@@ -44,7 +44,7 @@ async fn get(call: Call) -> Answer<Owned> {
         status: stored.status().unwrap_or_default(),
     });
     let (newest, observed) = (view.at_global(), call.api().backend.observed().borrow().clone());
-    let body = Owned {
+    let body = OwnedResources {
         history: newest.history.to_string(),
         revision: newest.revision,
         resources: resources.collect(),

@@ -2,21 +2,21 @@
 //! mistakes. Access control is done by roles.
 
 use ursa_model::{
-    Kind, Origin, Resource,
+    Kind, Resource, ResourceOrigin,
     ownership::{CLUSTER, HEADER},
 };
-use ursa_state::Op;
+use ursa_state::WriteOp;
 
-use crate::{base::Error, routing::Call};
+use crate::{base::Error, routing::RequestContext};
 
 /// Returns the zone whose Kubernetes cluster owns this resource, if any. The resource is one that the global control plane stores.
 pub(crate) fn owner(stored: &Resource) -> Option<&str> {
-    stored.label(CLUSTER).filter(|_| stored.origin() == Some(Origin::Global))
+    stored.label(CLUSTER).filter(|_| stored.origin() == Some(ResourceOrigin::Global))
 }
 
 /// Protects resources that a Kubernetes cluster owns from other writers. Fails with 409 if an operation in `ops` changes such a resource
 /// and the request lacks `force=true`. With `force=true`, returns a warning for each such change.
-pub(crate) fn check(call: &Call, ops: &[Op]) -> Result<Vec<String>, Error> {
+pub(crate) fn check(call: &RequestContext, ops: &[WriteOp]) -> Result<Vec<String>, Error> {
     // Skip writes of a Rollout, because the ownership of its resources was checked when the rollout started.
     if !call.api().site.is_global() || ops.first().is_some_and(|op| op.key().kind() == Kind::Rollout) {
         return Ok(Vec::new());
@@ -25,7 +25,7 @@ pub(crate) fn check(call: &Call, ops: &[Op]) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     for op in ops {
         let Some(stored) = call.catalog.get(op.key()) else { continue };
-        let is_same = matches!(op, Op::Put(put) if put.spec == stored.spec && put.labels == stored.labels);
+        let is_same = matches!(op, WriteOp::Put(put) if put.spec == stored.spec && put.labels == stored.labels);
         let Some(zone) = owner(stored).filter(|zone| !is_same && writer != Some(zone)) else {
             continue;
         };

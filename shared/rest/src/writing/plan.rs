@@ -6,28 +6,28 @@
 
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use ursa_api::writes::Plan;
+use ursa_api::writes::ChangePlan;
 use ursa_model::{
     Kind,
-    kind::access_role::{Access, Action},
+    kind::access_role::{AccessVerb, RequestedAction},
 };
 use ursa_questions::{
-    question::{self, Planned},
-    survey::{Survey, ZonePlan},
+    question::{self, PlannedResource},
+    survey::{ZonePlan, ZoneReplies},
 };
-use ursa_state::Change;
+use ursa_state::ResourceChange;
 
-use crate::{base::Error, routing::Call};
+use crate::{base::Error, routing::RequestContext};
 
 /// Length in bytes of the hash that users see.
 const HASH_BYTES: usize = 6;
 
 /// Computes the effect of `changes` on the proxies, by asking the zones. The caller needs permission to view the configuration of
 /// proxies.
-pub(crate) async fn of(call: &Call, changes: &[Change]) -> Result<Plan, Error> {
+pub(crate) async fn of(call: &RequestContext, changes: &[ResourceChange]) -> Result<ChangePlan, Error> {
     for change in changes {
-        let view = Action::Resource {
-            access: Access::ViewConfigDump,
+        let view = RequestedAction::Resource {
+            access: AccessVerb::ViewConfigDump,
             kind: Kind::Dataplane,
             mesh: change.key.mesh(),
             name: "",
@@ -35,15 +35,15 @@ pub(crate) async fn of(call: &Call, changes: &[Change]) -> Result<Plan, Error> {
         };
         call.require(&[view], "the configuration of proxies, which a plan shows")?;
     }
-    let planned = |change: &Change| Planned {
+    let planned = |change: &ResourceChange| PlannedResource {
         key: change.key.clone(),
         labels: change.after.as_ref().map(|after| after.labels.clone()).unwrap_or_default(),
         spec: change.after.as_ref().map(|after| after.spec.to_value()),
     };
-    let planned: Vec<Planned> = changes.iter().map(planned).collect();
+    let planned: Vec<PlannedResource> = changes.iter().map(planned).collect();
     // Do not hash the content of secrets, for two reasons. A new mesh gets different random keys each time it is planned. Also, users
     // could use the hash to verify a guess of a secret.
-    let content = |change: &Planned| {
+    let content = |change: &PlannedResource| {
         json!([
             change.key,
             change.labels,
@@ -55,17 +55,17 @@ pub(crate) async fn of(call: &Call, changes: &[Change]) -> Result<Plan, Error> {
         .map(|change| change.before.as_ref().map(|before| before.mod_revision))
         .collect();
     let resources = json!([planned.iter().map(content).collect::<Vec<_>>(), revisions]);
-    let survey: Survey<ZonePlan> = call.survey(question::Plan { changes: planned }).await;
+    let survey: ZoneReplies<ZonePlan> = call.survey(question::PlanQuery { changes: planned }).await;
     let digests: Vec<_> = survey.zones.iter().map(|zone| (&zone.zone, &zone.digest)).collect();
     let missing: Vec<_> = survey.missing.iter().map(|missing| &missing.zone).collect();
     let hash = Sha256::digest(json!([resources, digests, missing]).to_string());
     let hash = hash.iter().take(HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
-    Ok(Plan { hash, survey })
+    Ok(ChangePlan { hash, survey })
 }
 
 /// Computes the plan again, and compares its hash with `wanted`. Returns `None` if they are equal, and otherwise the message with which
 /// to reject the write.
-pub(crate) async fn differs(call: &Call, changes: &[Change], wanted: &str) -> Result<Option<String>, Error> {
+pub(crate) async fn differs(call: &RequestContext, changes: &[ResourceChange], wanted: &str) -> Result<Option<String>, Error> {
     let now = of(call, changes).await?;
     Ok((!now.hash.eq_ignore_ascii_case(wanted.trim())).then(|| {
         "the plan is out of date: the files, the stored resources or the proxies of a zone have changed. Nothing was changed. \

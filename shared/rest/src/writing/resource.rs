@@ -6,32 +6,32 @@ use std::borrow::Cow;
 use http::{HeaderName, header};
 use ursa_api::writes::WriteResult;
 use ursa_backend::{
-    Site, defaults,
-    validation::{self, Findings},
+    ControlPlaneMode, defaults,
+    validation::{self, ValidationFindings},
 };
 use ursa_model::{
-    Kind, Origin, Resource, ResourceKey, Scope, Violations,
+    FieldViolations, Kind, KindScope, Resource, ResourceKey, ResourceOrigin,
     kind::mesh::{Mesh, complete_labels},
     labels, ownership,
 };
-use ursa_state::{Catalog, Expect, Op, Put};
+use ursa_state::{PutOp, ResourceCatalog, WriteOp, WritePrecondition};
 
 use super::check;
 use super::rollout_guard::{is_in_rollout, keep};
 use super::rules::{self, Document};
 use super::write::{Decision, NO_VERSION, PlanWrite, Write, WriteId, decide_and_commit, names_version, now_ns};
-use crate::base::{Answer, Envelope, Error, RawAnswer, body, etag};
+use crate::base::{Envelope, Error, HandlerResult, RawHandlerResult, body, etag};
 use crate::reading::{
     resource::key,
     wait::{self, Wait},
 };
-use crate::routing::{Call, Content, Input, Route, collections};
+use crate::routing::{ApiRoute, BodySchema, RequestContext, TypedBody, collections};
 use crate::warnings::{self, gateway_certificates};
-use crate::{Api, routes};
+use crate::{ApiContext, routes};
 
 const DELETE: &str = "Could not delete a resource";
 
-pub(super) fn routes(api: &Api) -> Vec<Route> {
+pub(super) fn routes(api: &ApiContext) -> Vec<ApiRoute> {
     let of_kind = |(kind, list, is_alias): (Kind, String, bool)| {
         let (item, one) = (format!("{list}/{{name}}"), kind.descriptor().singular_display);
         if api.is_read_only(kind) {
@@ -42,19 +42,19 @@ pub(super) fn routes(api: &Api) -> Vec<Route> {
         }
         routes! { [tag: kind.name(), lenient: true, hidden: is_alias, query: [WAIT, WAIT_FOR_PROXIES, FORCE]]
             PUT item => (kind, put), WriteKind(kind), id: format!("put{kind}"), summary: format!("Create or replace a {one}"),
-                request: Content::Named(kind.to_string()), status: [200, 201];
+                request: BodySchema::Named(kind.to_string()), status: [200, 201];
             DELETE item => (kind, delete), WriteKind(kind), id: format!("delete{kind}"), summary: format!("Delete a {one}");
         }
     };
     collections().flat_map(of_kind).collect()
 }
 
-async fn read_only(kind: Kind, call: Call) -> RawAnswer {
+async fn read_only(kind: Kind, call: RequestContext) -> RawHandlerResult {
     Err(Error::read_only(why_read_only(call.api(), kind)))
 }
 
 /// Why a kind is read-only.
-pub(super) fn why_read_only(api: &Api, kind: Kind) -> &'static str {
+pub(super) fn why_read_only(api: &ApiContext, kind: Kind) -> &'static str {
     if kind == Kind::Rollout {
         "start a rollout with `ursactl apply --rollout` or POST /meshes/MESH/rollouts, and end it with `ursactl rollout abort`"
     } else if kind == Kind::CaRotation {
@@ -69,7 +69,7 @@ pub(super) fn why_read_only(api: &Api, kind: Kind) -> &'static str {
 }
 
 /// Creates or replaces a resource.
-async fn put(kind: Kind, mut call: Call, body: Input<Envelope<'static>>) -> Answer<WriteResult> {
+async fn put(kind: Kind, mut call: RequestContext, body: TypedBody<Envelope<'static>>) -> HandlerResult<WriteResult> {
     let format = body::format(&call.headers)?;
     let wait = wait::asked(&call)?;
     if call.mesh().is_err() {
@@ -99,7 +99,7 @@ struct Request {
 }
 
 impl Request {
-    fn write(&self, subject: &ResourceKey, ops: Vec<Op>, warnings: Vec<String>) -> Write {
+    fn write(&self, subject: &ResourceKey, ops: Vec<WriteOp>, warnings: Vec<String>) -> Write {
         Write {
             subject: subject.to_string(),
             ops,
@@ -117,7 +117,7 @@ struct Replacement {
 }
 
 impl PlanWrite for Replacement {
-    async fn decide(&self, call: &Call, repeat: bool) -> Result<Decision, Error> {
+    async fn decide(&self, call: &RequestContext, repeat: bool) -> Result<Decision, Error> {
         decide_put(call, &self.request, &self.document, repeat).await
     }
 }
@@ -125,12 +125,12 @@ impl PlanWrite for Replacement {
 struct Removal(Request);
 
 impl PlanWrite for Removal {
-    async fn decide(&self, call: &Call, repeat: bool) -> Result<Decision, Error> {
+    async fn decide(&self, call: &RequestContext, repeat: bool) -> Result<Decision, Error> {
         decide_delete(call, &self.0, repeat)
     }
 }
 
-async fn decide_put(call: &Call, request: &Request, document: &Document, repeat: bool) -> Result<Decision, Error> {
+async fn decide_put(call: &RequestContext, request: &Request, document: &Document, repeat: bool) -> Result<Decision, Error> {
     let mesh = call.mesh()?;
     if let Some(subject) = key(request.kind, mesh, call.param("name")) {
         call.require_change(&subject, Some(&document.spec))?;
@@ -138,7 +138,7 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     }
     let mut plan = plan_put(call.api(), &call.catalog, request.kind, mesh, call.param("name"), document).await?;
     if let Some(expect) = requested_precondition(call, &plan.subject, repeat)?
-        && let Some(Op::Put(put)) = plan.ops.first_mut()
+        && let Some(WriteOp::Put(put)) = plan.ops.first_mut()
     {
         put.expect = expect;
     }
@@ -155,7 +155,7 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
 /// retry. The first attempt may be the reason why the condition fails now, so this function then returns a store precondition that cannot
 /// be met. The store returns the first attempt's result if it knows the request id, and otherwise rejects the write. Source: RFC 9110,
 /// section 13.1.
-fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
+fn requested_precondition(call: &RequestContext, subject: &ResourceKey, repeat: bool) -> Result<Option<WritePrecondition>, Error> {
     let stored = call.catalog.get(subject);
     let present = stored.map(|resource| etag(resource));
     let names = |header: HeaderName| {
@@ -168,10 +168,12 @@ fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> R
         Some(present.as_ref().is_some_and(is_there))
     };
     if names(header::IF_MATCH) != Some(false) && names(header::IF_NONE_MATCH) != Some(true) {
-        return Ok(stored.filter(|_| names_version(call)).map(|stored| Expect::Version(stored.version)));
+        return Ok(stored
+            .filter(|_| names_version(call))
+            .map(|stored| WritePrecondition::Version(stored.version)));
     }
     if repeat {
-        return Ok(Some(Expect::Version(NO_VERSION)));
+        return Ok(Some(WritePrecondition::Version(NO_VERSION)));
     }
     Err(Error::not_as_expected(present))
 }
@@ -182,12 +184,19 @@ pub(super) struct Plan {
     /// The title for error responses.
     pub(super) title: &'static str,
     /// The store operations. The first one writes the resource `subject` itself.
-    pub(super) ops: Vec<Op>,
+    pub(super) ops: Vec<WriteOp>,
     pub(super) warnings: Vec<String>,
 }
 
 /// Plans the creation or replacement of a resource. The resource's mesh must exist.
-pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Plan, Error> {
+pub(super) async fn plan_put(
+    api: &ApiContext,
+    catalog: &ResourceCatalog,
+    kind: Kind,
+    mesh: &str,
+    name: &str,
+    document: &Document,
+) -> Result<Plan, Error> {
     let existing = key(kind, mesh, name).and_then(|k| catalog.get(&k).cloned());
     if let Some(stored) = existing.as_ref().filter(|stored| is_zone_export(&api.site, stored, document)) {
         return Ok(unchanged(catalog, stored));
@@ -226,7 +235,7 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     let too_many = check::label_count(&api.site, kind, &labels, existing.as_deref());
     warnings.extend(too_many.map_err(|found| Error::invalid(rules::PROCESS, found))?);
 
-    let owner = (kind.descriptor().scope == Scope::Mesh)
+    let owner = (kind.descriptor().scope == KindScope::Mesh)
         .then(|| ResourceKey::mesh_itself(mesh))
         .transpose();
     let owner = owner.map_err(|why| Error::invalid_field(title, "mesh", why.to_string()))?;
@@ -237,8 +246,10 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     if !refused.is_empty() {
         return Err(Error::invalid(title, refused));
     }
-    let expect = existing.as_ref().map_or(Expect::Absent, |e| Expect::Version(e.version));
-    let mut ops = vec![Op::Put(Put {
+    let expect = existing
+        .as_ref()
+        .map_or(WritePrecondition::Absent, |e| WritePrecondition::Version(e.version));
+    let mut ops = vec![WriteOp::Put(PutOp {
         key: subject.clone(),
         labels,
         spec,
@@ -249,7 +260,7 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     if kind == Kind::Mesh && existing.is_none() {
         let skip = stored.spec::<Mesh>().map(|m| m.skip_creating_initial_policies).unwrap_or_default();
         let more = defaults::of_mesh(&api.site, catalog, name, &skip).await.map_err(|error| {
-            tracing::error!(mesh = name, error = %ursa_runtime::error::Chain(&error), "cannot create the default resources of a mesh");
+            tracing::error!(mesh = name, error = %ursa_runtime::error::ErrorChain(&error), "cannot create the default resources of a mesh");
             Error::internal(title)
         })?;
         ops.extend(more);
@@ -285,10 +296,10 @@ fn keep_derived(stored: &Resource, spec: &mut serde_json::Value, labels: &mut ur
 }
 
 /// Whether the document is an unchanged export of a resource that a zone owns. `kumactl export` omits the label `kuma.io/origin`.
-fn is_zone_export(site: &Site, stored: &Resource, document: &Document) -> bool {
+fn is_zone_export(site: &ControlPlaneMode, stored: &Resource, document: &Document) -> bool {
     let zone = document.labels.get(labels::ZONE).map(String::as_str);
     site.is_global()
-        && stored.origin() == Some(Origin::Zone)
+        && stored.origin() == Some(ResourceOrigin::Zone)
         && zone.is_some()
         && zone == stored.zone()
         && !document.labels.contains_key(labels::ORIGIN)
@@ -297,7 +308,7 @@ fn is_zone_export(site: &Site, stored: &Resource, document: &Document) -> bool {
 
 /// Builds a plan that leaves a zone's resource unchanged and only returns a warning. An error would stop `kumactl apply` in the middle of a
 /// file.
-fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
+fn unchanged(catalog: &ResourceCatalog, stored: &Resource) -> Plan {
     let zone = stored.zone().unwrap_or_default();
     Plan {
         subject: stored.key.clone(),
@@ -308,19 +319,19 @@ fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
 }
 
 /// Validates a document's resource. Keys and certificates are checked on a blocking thread.
-async fn validate(kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Findings, Error> {
+async fn validate(kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<ValidationFindings, Error> {
     if !validation::holds_credentials(kind, mesh, name) {
         return Ok(validation::validate(&document.candidate(kind, mesh, name)));
     }
     let (mesh, name, document) = (mesh.to_owned(), name.to_owned(), document.clone());
     let checked = tokio::task::spawn_blocking(move || validation::validate(&document.candidate(kind, &mesh, &name))).await;
     checked.map_err(|error| {
-        tracing::error!(error = %ursa_runtime::error::Chain(&error), "the thread that checks keys and certificates failed");
+        tracing::error!(error = %ursa_runtime::error::ErrorChain(&error), "the thread that checks keys and certificates failed");
         Error::internal(rules::PROCESS)
     })
 }
 
-fn refuse(title: &'static str, found: Violations) -> Result<(), Error> {
+fn refuse(title: &'static str, found: FieldViolations) -> Result<(), Error> {
     if found.is_empty() {
         Ok(())
     } else {
@@ -337,7 +348,7 @@ fn preview(key: &ResourceKey, spec: &serde_json::Value, labels: &ursa_model::Lab
 }
 
 /// Deletes a resource and what it owns.
-async fn delete(kind: Kind, mut call: Call) -> Answer<WriteResult> {
+async fn delete(kind: Kind, mut call: RequestContext) -> HandlerResult<WriteResult> {
     if call.mesh().is_err() {
         call.refresh().await?;
         call.mesh()?;
@@ -353,26 +364,26 @@ async fn delete(kind: Kind, mut call: Call) -> Answer<WriteResult> {
 }
 
 /// Fails if the resource may not be deleted, because another control plane owns it or because it is in use.
-pub(super) fn may_delete(api: &Api, catalog: &Catalog, existing: &Resource) -> Result<(), Error> {
+pub(super) fn may_delete(api: &ApiContext, catalog: &ResourceCatalog, existing: &Resource) -> Result<(), Error> {
     refuse(DELETE, rules::check_owned(&api.site, existing))?;
     refuse(DELETE, check::unused(catalog, &api.backend.unknown_zones(), &existing.key))
 }
 
-fn decide_delete(call: &Call, request: &Request, repeat: bool) -> Result<Decision, Error> {
+fn decide_delete(call: &RequestContext, request: &Request, repeat: bool) -> Result<Decision, Error> {
     let kind = request.kind;
     let mesh = call.mesh()?.to_owned();
     let subject = key(kind, &mesh, call.param("name")).ok_or(Error::not_found(DELETE))?;
     call.require_change(&subject, None)?;
     let expect = match call.catalog.get(&subject) {
-        Some(existing) => may_delete(call.api(), &call.catalog, existing).map(|()| Expect::Present)?,
+        Some(existing) => may_delete(call.api(), &call.catalog, existing).map(|()| WritePrecondition::Present)?,
         // The resource is not in the store, but an active rollout creates it, so zones already have it. Do not respond with 404.
-        None if is_in_rollout(&call.catalog, &subject) => Expect::Absent,
+        None if is_in_rollout(&call.catalog, &subject) => WritePrecondition::Absent,
         // The request may be a retry whose first attempt already deleted the resource. Propose the delete anyway, so that the store can
         // return the first attempt's result.
-        None if repeat => Expect::Present,
+        None if repeat => WritePrecondition::Present,
         None => return Err(Error::not_found(DELETE)),
     };
-    let ops = vec![Op::Delete {
+    let ops = vec![WriteOp::Delete {
         key: subject.clone(),
         expect: requested_precondition(call, &subject, repeat)?.unwrap_or(expect),
     }];

@@ -4,27 +4,27 @@
 //! ([`super::write`]). So it has request ids, preconditions, audit logging and latency measurements, and it can wait for zones.
 
 use serde::Deserialize;
-use ursa_api::history::{ChangeSummary, ChangeWithValues, RolledBack, SkippedResource};
+use ursa_api::history::{ChangeSummary, ChangeWithValues, RollbackResult, SkippedResource};
 use ursa_model::{Kind, ResourceKey};
-use ursa_rollout::Active;
-use ursa_state::{Applied, Catalog, Change, KeyFilter, LogEntry, Op, OpResult};
+use ursa_rollout::ActiveRollout;
+use ursa_state::{ApplyOutcome, KeyFilter, LogEntry, OpResult, ResourceCatalog, ResourceChange, WriteOp};
 
 use super::ownership;
 use super::rollback_plan::{self, Plan, Skipped};
 use super::rollout_guard::{Aborts, keep};
 use super::write::{Write, commit_with, now_ns, rejected};
-use crate::base::{Answer, Envelope, Error, body, ok};
+use crate::base::{Envelope, Error, HandlerResult, body, ok};
 use crate::reading::{
     history::valued,
     past::{self, Point, PointText, Selection},
     wait,
 };
-use crate::routing::{Call, Input, Route};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
 use crate::{routes, warnings};
 
 const TITLE: &str = "Could not roll back";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes"]
         /// Roll resources back to an earlier revision
         POST "/_rollback" => post, Admin("the roll-back of resources"), query: [WAIT, WAIT_FOR_PROXIES, FORCE],
@@ -50,7 +50,7 @@ struct Request {
     dry_run: bool,
 }
 
-async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithValues<Envelope<'static>>>> {
+async fn post(call: RequestContext, body: TypedBody<Request>) -> HandlerResult<RollbackResult<ChangeWithValues<Envelope<'static>>>> {
     body::format(&call.headers)?;
     let wait = wait::asked(&call)?;
     let (request, id) = body.write_request(&call, None, "").await?;
@@ -92,7 +92,7 @@ async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithV
         let aborts = Aborts::of(&call, &ops)?;
         warnings.extend(warnings::of_changes(&ops, &call.catalog));
         warnings.extend(aborts.warnings(true));
-        let answer = RolledBack {
+        let answer = RollbackResult {
             aborts_rollouts: aborts.names(),
             ..done(&call, to, newest, true, values, &skipped, warnings)
         };
@@ -108,7 +108,7 @@ async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithV
     };
     // Propose the write even if it changes nothing. The request may be a retry, and only the store can detect that and return the first
     // attempt's result.
-    let answer = |applied: &Applied, after: Option<&Catalog>, warnings| {
+    let answer = |applied: &ApplyOutcome, after: Option<&ResourceCatalog>, warnings| {
         let changes = committed(applied, after, TITLE)?;
         ok(&done(&call, to, applied.revision, false, changes, &skipped, warnings))
     };
@@ -118,21 +118,21 @@ async fn post(call: Call, body: Input<Request>) -> Answer<RolledBack<ChangeWithV
 /// Makes the rollback conflict with each active rollout that began after revision `to` and changes a selected resource. If the plan has no
 /// operation on the rollout's resources, this adds one that changes nothing. The stored resource may be unchanged, but the zones already
 /// have the rollout's version, so it needs a rollback too.
-fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: u64) {
-    for rollout in Active::all(&catalog.durable).filter(|rollout| rollout.resource.create_revision > to) {
+fn undo_rollouts(plan: &mut Plan, catalog: &ResourceCatalog, selection: &Selection, to: u64) {
+    for rollout in ActiveRollout::all(&catalog.durable).filter(|rollout| rollout.resource.create_revision > to) {
         let Some(key) = rollout.keys().find(|key| selection.has(key)) else {
             continue;
         };
         // Do not list the Rollout resource as skipped. Either the rollback aborts the rollout, or the rollback is rejected.
         plan.skipped.retain(|skipped| skipped.key != rollout.resource.key);
-        if !plan.ops.iter().map(Op::key).any(|key| rollout.changes(key)) {
+        if !plan.ops.iter().map(WriteOp::key).any(|key| rollout.changes(key)) {
             plan.ops.insert(0, keep(catalog, key));
         }
     }
 }
 
 /// Returns the differences between revision `to` and the newest revision, for the resources in `selection`.
-fn differences(catalog: &Catalog, selection: &Selection, to: u64) -> Result<Vec<Change>, Error> {
+fn differences(catalog: &ResourceCatalog, selection: &Selection, to: u64) -> Result<Vec<ResourceChange>, Error> {
     let (has, one) = (|key: &ResourceKey| selection.has(key), selection.key());
     let wanted = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
     let view = &catalog.durable;
@@ -141,7 +141,11 @@ fn differences(catalog: &Catalog, selection: &Selection, to: u64) -> Result<Vec<
 }
 
 /// Lists the changes of a changeset without their content. Fails if the store has rejected it.
-pub(super) fn committed<R>(applied: &Applied, after: Option<&Catalog>, title: &'static str) -> Result<Vec<ChangeWithValues<R>>, Error> {
+pub(super) fn committed<R>(
+    applied: &ApplyOutcome,
+    after: Option<&ResourceCatalog>,
+    title: &'static str,
+) -> Result<Vec<ChangeWithValues<R>>, Error> {
     if let Some((_, reason)) = &applied.rejected {
         return Err(rejected(reason, &ResourceKey::first(Kind::Mesh, ""), title));
     }
@@ -155,7 +159,7 @@ pub(super) fn committed<R>(applied: &Applied, after: Option<&Catalog>, title: &'
 }
 
 /// What the changeset changed, including resources that were deleted with their owners. A retry gets the result of the first request.
-fn recorded(after: &Catalog, applied: &Applied) -> Option<LogEntry> {
+fn recorded(after: &ResourceCatalog, applied: &ApplyOutcome) -> Option<LogEntry> {
     if applied.results.iter().all(|result| *result == OpResult::Unchanged) {
         return None;
     }
@@ -169,15 +173,15 @@ fn recorded(after: &Catalog, applied: &Applied) -> Option<LogEntry> {
 }
 
 fn done<T>(
-    call: &Call,
+    call: &RequestContext,
     to: u64,
     revision: u64,
     dry_run: bool,
     changes: Vec<T>,
     skipped: &[Skipped],
     warnings: Vec<String>,
-) -> RolledBack<T> {
-    RolledBack {
+) -> RollbackResult<T> {
+    RollbackResult {
         history: call.catalog.durable.history_id().to_string(),
         to,
         revision,

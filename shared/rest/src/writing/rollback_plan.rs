@@ -7,12 +7,12 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use ursa_backend::{keys::ADMIN_TOKEN, validation};
-use ursa_model::{Kind, Resource, ResourceKey, Violations, ZoneName};
-use ursa_state::{Catalog, Change, Expect, Op, Put};
+use ursa_model::{FieldViolations, Kind, Resource, ResourceKey, ZoneName};
+use ursa_state::{PutOp, ResourceCatalog, ResourceChange, WriteOp, WritePrecondition};
 
 use super::check;
 use super::rules::{self, Document};
-use crate::Api;
+use crate::ApiContext;
 
 /// A resource that differs from its earlier state, but that the rollback leaves unchanged. Includes the reason.
 pub(crate) struct Skipped {
@@ -24,18 +24,24 @@ pub(crate) struct Skipped {
 #[derive(Default)]
 pub(crate) struct Plan {
     /// The operations. Puts come first, in key order, so that an owner is written before what it owns. Deletes follow in reverse key order.
-    pub(crate) ops: Vec<Op>,
+    pub(crate) ops: Vec<WriteOp>,
     /// The change that the operations make to each resource, from its current state to its earlier state.
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<ResourceChange>,
     pub(crate) skipped: Vec<Skipped>,
     pub(crate) warnings: Vec<String>,
     /// All validation errors of the rollback. If there are any, none of its operations may be applied.
-    pub(crate) found: Violations,
+    pub(crate) found: FieldViolations,
 }
 
 /// Plans a rollback. In `differences`, `before` is the earlier state and `after` the present one. `named` says that the request names a single resource. Do
 /// not call it on an async thread, because checking token keys blocks.
-pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], differences: Vec<Change>, named: bool) -> Plan {
+pub(crate) fn plan(
+    api: &ApiContext,
+    catalog: &ResourceCatalog,
+    unknown_zones: &[ZoneName],
+    differences: Vec<ResourceChange>,
+    named: bool,
+) -> Plan {
     let mut plan = Plan::default();
     // A mesh that is restored needs its signing keys, which were deleted together with it.
     let returning: BTreeSet<String> = differences
@@ -47,7 +53,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
     // reaches them.
     let mut leaving = BTreeSet::new();
     let mut deletes = Vec::new();
-    for Change {
+    for ResourceChange {
         key,
         before: then,
         after: now,
@@ -57,7 +63,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
         if let Some(reason) = skip_reason(api, &key, then.as_deref(), now.as_deref(), named || its_mesh_returns) {
             // Resources that are deleted together with their mesh need no delete operation of their own.
             match (named, leaving.contains(key.mesh())) {
-                (_, true) => plan.changes.push(Change {
+                (_, true) => plan.changes.push(ResourceChange {
                     key,
                     before: now,
                     after: None,
@@ -69,7 +75,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
         }
         match &then {
             Some(then) => match put(api, then, now.as_deref(), &mut plan.warnings) {
-                Ok(put) => plan.ops.push(Op::Put(put)),
+                Ok(put) => plan.ops.push(WriteOp::Put(put)),
                 Err(found) => plan.add_all(&key, found),
             },
             None => {
@@ -78,11 +84,11 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
                     leaving.insert(key.name().to_owned());
                 }
                 let version = now.as_ref().map_or(0, |now| now.version);
-                let expect = Expect::Version(version);
-                deletes.push(Op::Delete { key: key.clone(), expect });
+                let expect = WritePrecondition::Version(version);
+                deletes.push(WriteOp::Delete { key: key.clone(), expect });
             }
         }
-        plan.changes.push(Change {
+        plan.changes.push(ResourceChange {
             key,
             before: now,
             after: then,
@@ -95,7 +101,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
 }
 
 impl Plan {
-    fn add_all(&mut self, key: &ResourceKey, found: Violations) {
+    fn add_all(&mut self, key: &ResourceKey, found: FieldViolations) {
         for violation in found.0 {
             let field = match violation.field.as_str() {
                 "" => key.to_string(),
@@ -106,8 +112,8 @@ impl Plan {
     }
 
     /// Checks the owner of each restored resource. The owner must exist or be restored too, and the rollback must not delete it.
-    fn check_owners(&mut self, catalog: &Catalog) {
-        let of = |operation: fn(&Change) -> bool| -> BTreeSet<ResourceKey> {
+    fn check_owners(&mut self, catalog: &ResourceCatalog) {
+        let of = |operation: fn(&ResourceChange) -> bool| -> BTreeSet<ResourceKey> {
             self.changes.iter().filter(|c| operation(c)).map(|c| c.key.clone()).collect()
         };
         let (back, gone) = (of(|c| c.after.is_some()), of(|c| c.after.is_none()));
@@ -131,7 +137,13 @@ impl Plan {
 }
 
 /// Why a resource is skipped.
-fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Option<&Resource>, credentials_too: bool) -> Option<String> {
+fn skip_reason(
+    api: &ApiContext,
+    key: &ResourceKey,
+    then: Option<&Resource>,
+    now: Option<&Resource>,
+    credentials_too: bool,
+) -> Option<String> {
     if matches!(key.kind(), Kind::Rollout | Kind::CaRotation) {
         return Some("it is not rolled back: end a running one with `ursactl rollout abort` or `ursactl ca abort`".to_owned());
     }
@@ -161,7 +173,7 @@ fn is_credential(key: &ResourceKey) -> bool {
 }
 
 /// Builds the write that restores a resource to its earlier state `then`. Fails if this release cannot read that state.
-fn put(api: &Api, then: &Resource, now: Option<&Resource>, warnings: &mut Vec<String>) -> Result<Put, Violations> {
+fn put(api: &ApiContext, then: &Resource, now: Option<&Resource>, warnings: &mut Vec<String>) -> Result<PutOp, FieldViolations> {
     let (kind, mesh, name) = (then.kind(), then.mesh(), then.name());
     let mut document: Cow<'_, Document> = Cow::Owned(Document::of(then));
     let mut findings = validation::validate(&document.candidate(kind, mesh, name));
@@ -173,12 +185,12 @@ fn put(api: &Api, then: &Resource, now: Option<&Resource>, warnings: &mut Vec<St
         let kept = ursa_model::labels::table::keep_omitted(kind, &now.labels, &mut labels);
         warnings.extend(kept.iter().map(|key| format!("{}: keeps its label {key}", then.key)));
     }
-    Ok(Put {
+    Ok(PutOp {
         key: then.key.clone(),
         labels,
         spec: document.into_owned().spec,
         status: None,
         owner: then.owner.clone(),
-        expect: now.map_or(Expect::Absent, |now| Expect::Version(now.version)),
+        expect: now.map_or(WritePrecondition::Absent, |now| WritePrecondition::Version(now.version)),
     })
 }

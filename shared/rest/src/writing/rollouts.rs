@@ -6,22 +6,22 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_api::writes::RolloutResult;
-use ursa_backend::Freshness;
+use ursa_backend::ReadFreshness;
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp,
     duration::GoDuration,
-    kind::rollout::{Gate, Phase, RolloutStatus},
+    kind::rollout::{RolloutGate, RolloutPhase, RolloutStatus},
 };
-use ursa_rollout::{Active, Progress, Step, start};
-use ursa_state::{Applied, Catalog, Expect, KeyFilter, Op, RequestId};
+use ursa_rollout::{ActiveRollout, RolloutProgress, RolloutStep, start};
+use ursa_state::{ApplyOutcome, KeyFilter, RequestId, ResourceCatalog, WriteOp, WritePrecondition};
 
 use super::changesets::{self, Reference};
 use super::write::{NO_VERSION, Write, WriteId, commit_with};
 use super::{ownership, plan, rollout_guard::require_all};
-use crate::base::{Answer, Envelope, Error, ok, reply};
+use crate::base::{Envelope, Error, HandlerResult, ok, reply};
 use crate::reading::{past, wait};
-use crate::routing::{Call, Input, Route};
-use crate::{Api, routes};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
+use crate::{ApiContext, routes};
 
 pub(super) const START: &str = "Could not start the rollout";
 const FIND: &str = "Could not find the rollout";
@@ -33,7 +33,7 @@ const ATTEMPTS: u128 = 3;
 /// This placeholder is stored data, so it never changes.
 const SOMEBODY: &str = "a user";
 
-pub(super) fn routes(api: &Api) -> Vec<Route> {
+pub(super) fn routes(api: &ApiContext) -> Vec<ApiRoute> {
     routes! { [tag: "Changes", condition: "The role must allow all changes of the rollout."]
         /// Send changes to the zones in waves, and roll them back if calls get worse
         POST "/meshes/{mesh}/rollouts" => create, AnyRole("rollouts"), query: [WAIT, WAIT_FOR_PROXIES, FORCE], status: [201],
@@ -65,7 +65,7 @@ struct Request {
     bake: Option<GoDuration>,
     min_calls: Option<u64>,
     #[serde(default)]
-    ignore: BTreeSet<Gate>,
+    ignore: BTreeSet<RolloutGate>,
     #[serde(default)]
     #[schemars(with = "Vec<Envelope<'static>>")]
     put: Vec<Value>,
@@ -75,7 +75,7 @@ struct Request {
     plan: Option<String>,
 }
 
-async fn create(call: Call, body: Input<Request>) -> Answer<RolloutResult> {
+async fn create(call: RequestContext, body: TypedBody<Request>) -> HandlerResult<RolloutResult> {
     if !call.api().site.is_global() {
         return Err(Error::bad_request("rollouts run at the global control plane: start it there"));
     }
@@ -84,12 +84,12 @@ async fn create(call: Call, body: Input<Request>) -> Answer<RolloutResult> {
     let resources = changesets::Request::new(request.put, request.delete)?;
     let (writes, mut warnings) = resources.plan(&call, mesh, START).await?;
     warnings.extend(ownership::check(&call, &writes)?);
-    let asked = start::Request {
+    let asked = start::NewRollout {
         mesh: mesh.to_owned(),
         name: request.name,
         waves: request.waves,
-        bake: request.bake.map_or(start::Request::BAKE, |bake| bake.0),
-        min_calls: request.min_calls.unwrap_or(start::Request::MIN_CALLS),
+        bake: request.bake.map_or(start::NewRollout::BAKE, |bake| bake.0),
+        min_calls: request.min_calls.unwrap_or(start::NewRollout::MIN_CALLS),
         ignore: request.ignore,
     };
     let (key, ops) = match start::start(&asked, &writes, &call.catalog, Timestamp::now()) {
@@ -116,15 +116,15 @@ async fn create(call: Call, body: Input<Request>) -> Answer<RolloutResult> {
     commit(&call, id, &key, ops, warnings, StatusCode::CREATED).await
 }
 
-fn stored(call: &Call) -> Result<Arc<Resource>, Error> {
+fn stored(call: &RequestContext) -> Result<Arc<Resource>, Error> {
     let key = ResourceKey::new(Kind::Rollout, call.mesh()?, call.param("name")).ok();
     key.and_then(|key| call.catalog.get(&key).cloned()).ok_or(Error::not_found(FIND))
 }
 
-async fn progress(call: Call) -> Answer<Progress> {
+async fn progress(call: RequestContext) -> HandlerResult<RolloutProgress> {
     let zones = call.api().backend.respondent();
     let stored = stored(&call)?;
-    let mut progress = Progress::of(&stored, &call.catalog, zones.as_deref(), Timestamp::now()).await;
+    let mut progress = RolloutProgress::of(&stored, &call.catalog, zones.as_deref(), Timestamp::now()).await;
     if progress.message.contains(SOMEBODY) && call.is_admin() {
         let read = past::read_blocking(&call, move |view| {
             let (to, key) = (stored.mod_revision, KeyFilter::Key(&stored.key));
@@ -154,7 +154,7 @@ enum Action {
     Abort,
 }
 
-async fn steer(action: Action, mut call: Call) -> Answer<RolloutResult> {
+async fn steer(action: Action, mut call: RequestContext) -> HandlerResult<RolloutResult> {
     let mut id = WriteId::of(&call, call.uri.query().unwrap_or_default().as_bytes())?;
     // Do not retry a promotion, because that would skip the wave that has just begun.
     let mut attempts = if action == Action::Promote { 1 } else { ATTEMPTS };
@@ -169,30 +169,30 @@ async fn steer(action: Action, mut call: Call) -> Answer<RolloutResult> {
             return Ok(response);
         }
         id.store = RequestId(id.store.0.wrapping_add(1));
-        let newest = call.api().backend.catalog(Freshness::Linearizable).await;
+        let newest = call.api().backend.catalog(ReadFreshness::Linearizable).await;
         call.catalog = newest.map_err(|unavailable| Error::unavailable(&unavailable))?;
     }
 }
 
 /// Converts a user's action, such as pause or abort, to the rollout's next step. The inner `Err` says why the action is not possible now.
-fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(Active, Step), String>, Error> {
+fn step(call: &RequestContext, stored: &Arc<Resource>, action: Action) -> Result<Result<(ActiveRollout, RolloutStep), String>, Error> {
     let all = call.query.flag("all")?;
-    let Some(rollout) = Active::of(stored) else {
+    let Some(rollout) = ActiveRollout::of(stored) else {
         let status: RolloutStatus = stored.status().unwrap_or_default();
         return Ok(Err(format!("rollout {} has ended: {}", stored.name(), status.message)));
     };
     let why = |did: &str| format!("{SOMEBODY} {did} it");
     let step = match action {
-        Action::Pause if rollout.status.phase == Phase::Paused => Err(format!("rollout {} is paused already", stored.name())),
-        Action::Resume if rollout.status.phase == Phase::Running => Err(format!("rollout {} is not paused", stored.name())),
-        Action::Pause => Ok(Step::Pause(why("paused"))),
-        Action::Resume => Ok(Step::Resume(why("resumed"))),
-        Action::Abort => Ok(Step::Abort(why("aborted"))),
+        Action::Pause if rollout.status.phase == RolloutPhase::Paused => Err(format!("rollout {} is paused already", stored.name())),
+        Action::Resume if rollout.status.phase == RolloutPhase::Running => Err(format!("rollout {} is not paused", stored.name())),
+        Action::Pause => Ok(RolloutStep::Pause(why("paused"))),
+        Action::Resume => Ok(RolloutStep::Resume(why("resumed"))),
+        Action::Abort => Ok(RolloutStep::Abort(why("aborted"))),
         Action::Promote => match rollout.overtaken(&call.catalog.durable) {
             Some(why) => Err(why),
             None if all && rollout.spec.is_upgrade() => Err("an upgrade of proxies cannot skip waves: promote each one".to_owned()),
-            None if all => Ok(Step::Commit(why("promoted"))),
-            None => Ok(Step::Advance(why("promoted"))),
+            None if all => Ok(RolloutStep::Commit(why("promoted"))),
+            None => Ok(RolloutStep::Advance(why("promoted"))),
         },
     };
     Ok(step.map(|step| (rollout, step)))
@@ -202,24 +202,24 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
 /// attempt may have caused. This function then proposes an operation that cannot succeed. The store returns the earlier attempt's result if
 /// it knows the request id, and otherwise rejects the operation.
 pub(super) async fn commit(
-    call: &Call,
+    call: &RequestContext,
     id: WriteId,
     key: &ResourceKey,
-    ops: Result<Vec<Op>, String>,
+    ops: Result<Vec<WriteOp>, String>,
     warnings: Vec<String>,
     status: StatusCode,
-) -> Answer<RolloutResult> {
+) -> HandlerResult<RolloutResult> {
     let conflict = ops.as_ref().err().cloned();
     let ops = match ops {
         Ok(ops) => ops,
         Err(why) if !id.chosen => return Err(Error::conflict(why)),
-        Err(_) => vec![Op::Delete {
+        Err(_) => vec![WriteOp::Delete {
             key: key.clone(),
-            expect: Expect::Version(NO_VERSION),
+            expect: WritePrecondition::Version(NO_VERSION),
         }],
     };
     let write = Write::new(key.to_string(), ops, warnings, id, wait::asked(call)?);
-    let answer = |applied: &Applied, after: Option<&Catalog>, warnings: Vec<String>| {
+    let answer = |applied: &ApplyOutcome, after: Option<&ResourceCatalog>, warnings: Vec<String>| {
         if applied.rejected.is_some() {
             let why = conflict
                 .as_deref()

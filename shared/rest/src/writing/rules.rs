@@ -6,15 +6,15 @@
 
 use serde_json::{Map, Value};
 use ursa_backend::{
-    Site,
+    ControlPlaneMode,
     validation::{
-        Candidate, label_field,
-        widening::{Widenings, empty_fields},
+        CandidateResource, label_field,
+        widening::{ScopeWidenings, empty_fields},
     },
 };
 use ursa_model::{
-    Kind, Labels, Origin, Resource, Scope, Violations,
-    kind::{Encoding, dataplane::Dataplane},
+    FieldViolations, Kind, KindScope, Labels, Resource, ResourceOrigin,
+    kind::{SpecEncoding, dataplane::Dataplane},
     labels, name,
     ownership::SCOPE,
     read::{ParsedSpec, unknown_field},
@@ -42,11 +42,11 @@ pub(crate) struct Document {
     pub(crate) labels: Labels,
     pub(crate) spec: Value,
     /// The violations in the spec, and unknown top-level fields. Each violation names its field by its path from the root of the document.
-    pub(crate) found: Violations,
+    pub(crate) found: FieldViolations,
     /// Warnings about fields that have no effect.
     pub(crate) warnings: Vec<String>,
     /// The empty fields that widen a right or a scope.
-    pub(crate) empty_fields: Widenings,
+    pub(crate) empty_fields: ScopeWidenings,
     /// Whether the document is a zone's copy of a resource that this control plane had stored before.
     pub(crate) is_restored: bool,
 }
@@ -64,8 +64,8 @@ impl Document {
             return Err(Error::unreadable(kind, instead));
         }
         let descriptor = kind.descriptor();
-        let mut unread = Violations::default();
-        let has_empty_mesh = descriptor.scope == Scope::Mesh && map.get("mesh").is_some_and(|mesh| mesh.is_null() || mesh == "");
+        let mut unread = FieldViolations::default();
+        let has_empty_mesh = descriptor.scope == KindScope::Mesh && map.get("mesh").is_some_and(|mesh| mesh.is_null() || mesh == "");
         let has_null_labels = map.get("labels").is_some_and(Value::is_null);
         let mut document = Self {
             kind: take_text(&mut map, "type", &mut unread),
@@ -73,14 +73,14 @@ impl Document {
             name: take_text(&mut map, "name", &mut unread),
             labels: take_labels(&mut map, &mut unread),
             spec: Value::Null,
-            found: Violations::default(),
+            found: FieldViolations::default(),
             warnings: Vec::new(),
-            empty_fields: Widenings::default(),
+            empty_fields: ScopeWidenings::default(),
             is_restored: false,
         };
         let (spec, at) = match descriptor.encoding {
-            Encoding::Proto(_) => (Value::Object(map), ""),
-            Encoding::Json => {
+            SpecEncoding::Proto(_) => (Value::Object(map), ""),
+            SpecEncoding::Json => {
                 if unread.is_empty() && document.kind != descriptor.name {
                     return Err(Error::invalid_field(
                         PROCESS,
@@ -88,7 +88,7 @@ impl Document {
                         format!("type in body should be one of [{kind}]"),
                     ));
                 }
-                if document.mesh.is_empty() && descriptor.scope == Scope::Mesh {
+                if document.mesh.is_empty() && descriptor.scope == KindScope::Mesh {
                     document.mesh = DEFAULT_MESH.into();
                 }
                 let spec = map
@@ -122,22 +122,22 @@ impl Document {
             name: stored.name().to_owned(),
             labels: stored.labels.clone(),
             spec: Value::Null,
-            found: Violations::default(),
+            found: FieldViolations::default(),
             warnings: Vec::new(),
-            empty_fields: Widenings::default(),
+            empty_fields: ScopeWidenings::default(),
             is_restored: false,
         };
         let at = match stored.kind().descriptor().encoding {
-            Encoding::Proto(_) => "",
-            Encoding::Json => "spec",
+            SpecEncoding::Proto(_) => "",
+            SpecEncoding::Json => "spec",
         };
         document.take_spec(stored.kind(), stored.spec.to_value(), at);
         document
     }
 
     /// Returns the resource that the document would write under this key, for validation.
-    pub(crate) fn candidate<'a>(&'a self, kind: Kind, mesh: &'a str, name: &'a str) -> Candidate<'a> {
-        Candidate {
+    pub(crate) fn candidate<'a>(&'a self, kind: Kind, mesh: &'a str, name: &'a str) -> CandidateResource<'a> {
+        CandidateResource {
             kind,
             mesh,
             name,
@@ -167,7 +167,7 @@ impl Document {
     }
 
     /// Adds violations that were found in the spec. Their field paths get the prefix `at`, which is the path of the spec in the document.
-    fn add(&mut self, at: &str, found: Violations) {
+    fn add(&mut self, at: &str, found: FieldViolations) {
         self.found.0.extend(found.0.into_iter().map(|mut violation| {
             violation.field = below(at, &violation.field);
             violation
@@ -184,7 +184,7 @@ fn below(at: &str, path: &str) -> String {
     }
 }
 
-fn take_text(map: &mut Map<String, Value>, key: &str, unread: &mut Violations) -> String {
+fn take_text(map: &mut Map<String, Value>, key: &str, unread: &mut FieldViolations) -> String {
     match map.remove(key) {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text,
@@ -195,7 +195,7 @@ fn take_text(map: &mut Map<String, Value>, key: &str, unread: &mut Violations) -
     }
 }
 
-fn take_labels(map: &mut Map<String, Value>, unread: &mut Violations) -> Labels {
+fn take_labels(map: &mut Map<String, Value>, unread: &mut FieldViolations) -> Labels {
     let mut labels = Labels::new();
     match map.remove("labels") {
         None | Some(Value::Null) => {}
@@ -213,13 +213,13 @@ fn take_labels(map: &mut Map<String, Value>, unread: &mut Violations) -> Labels 
 }
 
 /// Checks the kind, mesh, name and labels of a document against the URL and the rules of this control plane (step 4 of a PUT in Kuma).
-pub(crate) fn check_request(site: &Site, kind: Kind, mesh: &str, name: &str, document: &Document) -> Violations {
+pub(crate) fn check_request(site: &ControlPlaneMode, kind: Kind, mesh: &str, name: &str, document: &Document) -> FieldViolations {
     let descriptor = kind.descriptor();
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     if document.name != name {
         found.add("name", "name from the URL has to be the same as in body");
     }
-    if let Site::Zone {
+    if let ControlPlaneMode::Zone {
         name: zone,
         federated: true,
     } = site
@@ -230,14 +230,14 @@ pub(crate) fn check_request(site: &Site, kind: Kind, mesh: &str, name: &str, doc
     if document.kind != descriptor.name {
         found.add("type", "type from the URL has to be the same as in body");
     }
-    if descriptor.scope == Scope::Mesh && document.mesh != mesh {
+    if descriptor.scope == KindScope::Mesh && document.mesh != mesh {
         found.add("mesh", "mesh from the URL has to be the same as in body");
     }
     check_labels(site, kind, document, &mut found);
     if let Err(why) = name::check_resource_name(&document.name) {
         found.add("name", why.to_string());
     }
-    if descriptor.scope == Scope::Mesh
+    if descriptor.scope == KindScope::Mesh
         && let Err(why) = name::check_stored_name(&document.mesh)
     {
         found.add("mesh", why.to_string());
@@ -245,7 +245,7 @@ pub(crate) fn check_request(site: &Site, kind: Kind, mesh: &str, name: &str, doc
     found
 }
 
-fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violations) {
+fn check_labels(site: &ControlPlaneMode, kind: Kind, document: &Document, found: &mut FieldViolations) {
     let labels = &document.labels;
     let origin = labels.get(labels::ORIGIN).map(String::as_str);
     if let Some(origin) = origin.filter(|o| !matches!(*o, "global" | "zone")) {
@@ -291,20 +291,22 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
 
 /// Whether the kind's documents have a `spec` key. Kuma calls these kinds plugin-originated.
 fn is_spec_kind(kind: Kind) -> bool {
-    kind.descriptor().encoding == Encoding::Json
+    kind.descriptor().encoding == SpecEncoding::Json
 }
 
 /// Checks that this control plane owns a stored resource. Resources of other control planes cannot be updated or deleted here.
-pub(crate) fn check_owned(site: &Site, stored: &Resource) -> Violations {
-    let mut found = Violations::default();
+pub(crate) fn check_owned(site: &ControlPlaneMode, stored: &Resource) -> FieldViolations {
+    let mut found = FieldViolations::default();
     match (site, stored.origin()) {
-        (Site::Global, Some(Origin::Zone)) => found.add(label_field(labels::ORIGIN), "the origin label must be set to 'global'"),
-        (Site::Zone { federated: true, .. }, origin) => {
+        (ControlPlaneMode::Global, Some(ResourceOrigin::Zone)) => {
+            found.add(label_field(labels::ORIGIN), "the origin label must be set to 'global'")
+        }
+        (ControlPlaneMode::Zone { federated: true, .. }, origin) => {
             // An Enrolment has no origin label, and never leaves its control plane.
             let ours = if is_spec_kind(stored.kind()) && stored.kind() != Kind::Enrolment {
-                origin == Some(Origin::Zone)
+                origin == Some(ResourceOrigin::Zone)
             } else {
-                origin != Some(Origin::Global)
+                origin != Some(ResourceOrigin::Global)
             };
             if !ours {
                 found.add(label_field(labels::ORIGIN), "the origin label must be set to 'zone'");
@@ -316,7 +318,7 @@ pub(crate) fn check_owned(site: &Site, stored: &Resource) -> Violations {
 }
 
 /// Computes the labels to store (step 8 of a PUT in Kuma).
-pub(crate) fn compute_labels(site: &Site, kind: Kind, mesh: &str, name: &str, labels: Labels, spec: &Value) -> Labels {
+pub(crate) fn compute_labels(site: &ControlPlaneMode, kind: Kind, mesh: &str, name: &str, labels: Labels, spec: &Value) -> Labels {
     let listeners = if kind == Kind::Dataplane {
         serde_json::from_value::<Dataplane>(spec.clone()).ok().map(|d| d.zone_listeners())
     } else {
@@ -327,9 +329,9 @@ pub(crate) fn compute_labels(site: &Site, kind: Kind, mesh: &str, name: &str, la
 
 /// A resource never moves to another zone: `kuma.io/zone` can be neither changed nor removed. A resource of the global control plane is in
 /// no zone, and may lose the label. Its MeshIdentities may not, because their trust domains contain that zone.
-pub(crate) fn check_immutable(site: &Site, stored: &Resource, current: &Labels, new: &Labels) -> Violations {
-    let mut found = Violations::default();
-    let is_removable = site.is_global() && stored.origin() != Some(Origin::Zone) && stored.kind() != Kind::MeshIdentity;
+pub(crate) fn check_immutable(site: &ControlPlaneMode, stored: &Resource, current: &Labels, new: &Labels) -> FieldViolations {
+    let mut found = FieldViolations::default();
+    let is_removable = site.is_global() && stored.origin() != Some(ResourceOrigin::Zone) && stored.kind() != Kind::MeshIdentity;
     match (current.get(labels::ZONE), new.get(labels::ZONE)) {
         (Some(_), None) if is_removable => {}
         (Some(was), None) => found.add(label_field(labels::ZONE), format!("is immutable, cannot be removed (was {was:?})")),

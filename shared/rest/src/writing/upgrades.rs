@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::StatusCode;
 use serde::Deserialize;
 use ursa_api::writes::RolloutResult;
-use ursa_model::{ResourceKey, Timestamp, duration::GoDuration, kind::rollout::Gate};
+use ursa_model::{ResourceKey, Timestamp, duration::GoDuration, kind::rollout::RolloutGate};
 use ursa_questions::{
     question,
-    survey::Survey,
-    upgrade::{Order, ZoneUpgrade},
+    survey::ZoneReplies,
+    upgrade::{UpgradeOrder, ZoneUpgrade},
 };
 use ursa_rollout::{start, upgrade};
 
 use super::rollouts::{START, commit};
-use crate::base::{Answer, Error, ok};
-use crate::routing::{Call, Input, Route};
-use crate::{Api, routes};
+use crate::base::{Error, HandlerResult, ok};
+use crate::routing::{ApiRoute, RequestContext, TypedBody};
+use crate::{ApiContext, routes};
 
-pub(super) fn routes(api: &Api) -> Vec<Route> {
+pub(super) fn routes(api: &ApiContext) -> Vec<ApiRoute> {
     routes! { [tag: "Changes"]
         /// The machines and Kubernetes workloads whose proxies are not up to date
         GET "/meshes/{mesh}/_upgrade-proxies" => list, Admin("upgrades of proxies");
@@ -40,23 +40,23 @@ struct Request {
     bake: Option<GoDuration>,
     min_calls: Option<u64>,
     #[serde(default)]
-    ignore: BTreeSet<Gate>,
+    ignore: BTreeSet<RolloutGate>,
 }
 
-async fn survey(call: &Call) -> Result<Survey<ZoneUpgrade>, Error> {
+async fn survey(call: &RequestContext) -> Result<ZoneReplies<ZoneUpgrade>, Error> {
     let mesh = call.mesh()?;
     if ResourceKey::mesh_itself(mesh).ok().and_then(|key| call.catalog.get(&key)).is_none() {
         return Err(Error::not_found("Could not find the mesh"));
     }
-    let (mesh, order, units) = (mesh.to_owned(), Order::Look, BTreeMap::new());
-    Ok(call.survey(question::Upgrade { mesh, order, units }).await)
+    let (mesh, order, units) = (mesh.to_owned(), UpgradeOrder::Look, BTreeMap::new());
+    Ok(call.survey(question::UpgradeQuery { mesh, order, units }).await)
 }
 
-async fn list(call: Call) -> Answer<Survey<ZoneUpgrade>> {
+async fn list(call: RequestContext) -> HandlerResult<ZoneReplies<ZoneUpgrade>> {
     ok(&survey(&call).await?)
 }
 
-async fn create(call: Call, body: Input<Request>) -> Answer<RolloutResult> {
+async fn create(call: RequestContext, body: TypedBody<Request>) -> HandlerResult<RolloutResult> {
     if !call.api().site.is_global() {
         return Err(Error::bad_request("rollouts run at the global control plane: start it there"));
     }
@@ -64,12 +64,12 @@ async fn create(call: Call, body: Input<Request>) -> Answer<RolloutResult> {
         return Err(Error::read_only("this control plane takes no writes by its API"));
     }
     let (request, id) = body.write_request(&call, None, " with the field waves").await?;
-    let asked = start::Request {
+    let asked = start::NewRollout {
         mesh: call.mesh()?.to_owned(),
         name: request.name,
         waves: request.waves,
-        bake: request.bake.map_or(start::Request::BAKE, |bake| bake.0),
-        min_calls: request.min_calls.unwrap_or(start::Request::MIN_CALLS),
+        bake: request.bake.map_or(start::NewRollout::BAKE, |bake| bake.0),
+        min_calls: request.min_calls.unwrap_or(start::NewRollout::MIN_CALLS),
         ignore: request.ignore,
     };
     let (key, ops, warnings) = match upgrade::start(&asked, &survey(&call).await?, &call.catalog, Timestamp::now()) {

@@ -9,22 +9,22 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use tracing::error;
 use ursa_api::writes::WriteResult;
-use ursa_backend::{Freshness, ProposeError, ProvisionalProposeError};
+use ursa_backend::{ProposeError, ProvisionalProposeError, ReadFreshness};
 use ursa_model::{ResourceKey, Timestamp};
-use ursa_runtime::{error::Chain, stages};
-use ursa_state::{Applied, Basis, Catalog, Changeset, Op, OpError, OpResult, RequestId};
+use ursa_runtime::{error::ErrorChain, stages};
+use ursa_state::{ApplyOutcome, Changeset, CommitCondition, OpError, OpResult, RequestId, ResourceCatalog, WriteOp};
 use uuid::Uuid;
 
 use super::{ownership, rollout_guard::Aborts};
-use crate::base::{Answer, Error, body, etag, forward, json};
-use crate::routing::{Call, Input, REQUEST_ID_HEADER, set_revision};
+use crate::base::{Error, HandlerResult, body, etag, forward, json};
+use crate::routing::{REQUEST_ID_HEADER, RequestContext, TypedBody, set_revision};
 use crate::{access::audit, reading::wait::Wait, warnings};
 
 /// A write that is about to be proposed.
 pub(crate) struct Write {
     /// The changed resources, for logs.
     pub(crate) subject: String,
-    pub(crate) ops: Vec<Op>,
+    pub(crate) ops: Vec<WriteOp>,
     pub(crate) warnings: Vec<String>,
     /// When the request had been read completely, in nanoseconds since 1970.
     pub(crate) received_ns: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Write {
 
 impl Write {
     /// Creates a write that was received just now.
-    pub(crate) fn new(subject: String, ops: Vec<Op>, warnings: Vec<String>, id: WriteId, wait: Option<Wait>) -> Self {
+    pub(crate) fn new(subject: String, ops: Vec<WriteOp>, warnings: Vec<String>, id: WriteId, wait: Option<Wait>) -> Self {
         Self {
             subject,
             ops,
@@ -69,7 +69,7 @@ pub(crate) struct WriteId {
 impl WriteId {
     /// Determines a write's ids. The store's id is a hash of the client's id, the method, the path and the body. Otherwise a second, different request with
     /// the same id would be mistaken for a retry.
-    pub(crate) fn of(call: &Call, body: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn of(call: &RequestContext, body: &[u8]) -> Result<Self, Error> {
         let chosen = call.request_id()?;
         let client = chosen.unwrap_or_else(|| RequestId(Uuid::new_v4().as_u128()));
         let mut hash = Sha256::new();
@@ -88,10 +88,10 @@ impl WriteId {
     }
 }
 
-impl<T: DeserializeOwned> Input<T> {
+impl<T: DeserializeOwned> TypedBody<T> {
     /// Reads the request of a write, and determines its ids. An empty body gives `empty`, if that is set. `hint` completes the message
     /// "expected an object…".
-    pub(crate) async fn write_request(self, call: &Call, empty: Option<T>, hint: &str) -> Result<(T, WriteId), Error> {
+    pub(crate) async fn write_request(self, call: &RequestContext, empty: Option<T>, hint: &str) -> Result<(T, WriteId), Error> {
         if empty.is_none() {
             body::format(&call.headers)?;
         }
@@ -119,7 +119,7 @@ pub(crate) struct Decision {
 /// A request to change one resource.
 pub(crate) trait PlanWrite: Sync {
     /// Plans the write from the state in `call`. `repeat` says that this may be a retry of a request that was already applied.
-    fn decide(&self, call: &Call, repeat: bool) -> impl Future<Output = Result<Decision, Error>> + Send;
+    fn decide(&self, call: &RequestContext, repeat: bool) -> impl Future<Output = Result<Decision, Error>> + Send;
 }
 
 /// The error for a write that was planned on a possibly outdated store view. The caller must plan the write again.
@@ -128,14 +128,14 @@ pub(crate) enum Replan {
     /// Nothing was changed.
     OnNewest,
     /// Nothing was changed, and this node's own view is now new enough for a proposal on this basis.
-    OnOwn(Basis),
+    OnOwn(CommitCondition),
     /// The outcome of the proposal is unknown, so it may still be committed.
     InDoubt,
 }
 
 /// Plans a write, proposes it, and builds the response. The first plan may use this node's own view, which no quorum has confirmed. If
 /// that plan is not committed, the write is planned again on a newer view.
-pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl PlanWrite) -> Answer<WriteResult> {
+pub(crate) async fn decide_and_commit(call: &mut RequestContext, id: WriteId, asked: &impl PlanWrite) -> HandlerResult<WriteResult> {
     // If the first proposal ends with an unknown outcome, this holds the name of its resource, for the audit log.
     let mut doubtful: Option<String> = None;
     while call.basis.is_some() {
@@ -178,12 +178,12 @@ pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl
 }
 
 /// Records in the audit log that the outcome of a write is unknown, and returns the matching 504 error.
-fn unknown(call: &Call, subject: &str, id: WriteId) -> Error {
+fn unknown(call: &RequestContext, subject: &str, id: WriteId) -> Error {
     audit::write_failed(&call.caller, &call.method, subject, &ProposeError::Unknown, &id.client);
     Error::outcome_unknown(id.client)
 }
 
-async fn commit(call: &Call, decision: Decision, doubt: bool) -> Result<Response, Replan> {
+async fn commit(call: &RequestContext, decision: Decision, doubt: bool) -> Result<Response, Replan> {
     let Decision { write, subject, title } = decision;
     try_commit(call, write, doubt, |applied, after, warnings| {
         if has_lost_condition(call, applied, &subject) {
@@ -196,14 +196,14 @@ async fn commit(call: &Call, decision: Decision, doubt: bool) -> Result<Response
 }
 
 /// Whether the request's `If-Match` names versions of the resource, and not just any version.
-pub(super) fn names_version(call: &Call) -> bool {
+pub(super) fn names_version(call: &RequestContext) -> bool {
     call.headers
         .get(header::IF_MATCH)
         .is_some_and(|tags| tags.as_bytes().trim_ascii() != b"*")
 }
 
 /// Whether the store rejected a write because another write has made the request's `If-Match` or `If-None-Match` false.
-fn has_lost_condition(call: &Call, applied: &Applied, subject: &ResourceKey) -> bool {
+fn has_lost_condition(call: &RequestContext, applied: &ApplyOutcome, subject: &ResourceKey) -> bool {
     match &applied.rejected {
         Some((_, OpError::Conflict { key, want, .. })) => key == subject && (*want == NO_VERSION || names_version(call)),
         Some((_, OpError::Exists(key))) => key == subject && call.headers.get(header::IF_NONE_MATCH).is_some_and(|tags| tags == "*"),
@@ -214,12 +214,12 @@ fn has_lost_condition(call: &Call, applied: &Applied, subject: &ResourceKey) -> 
 /// Proposes a write. `answer` builds the response from three inputs: the outcome, a view that includes the write, and the warnings.
 /// `answer` is called twice: first without warnings, to get the status for the audit log, and then for the actual response.
 pub(crate) async fn commit_with<T>(
-    call: &Call,
+    call: &RequestContext,
     write: Write,
-    answer: impl Fn(&Applied, Option<&Catalog>, Vec<String>) -> Answer<T>,
-) -> Answer<T> {
+    answer: impl Fn(&ApplyOutcome, Option<&ResourceCatalog>, Vec<String>) -> HandlerResult<T>,
+) -> HandlerResult<T> {
     let id = write.id.client;
-    let respond = |applied: &Applied, after: Option<&Catalog>, warnings| answer(applied, after, warnings).into_response();
+    let respond = |applied: &ApplyOutcome, after: Option<&ResourceCatalog>, warnings| answer(applied, after, warnings).into_response();
     let done = try_commit(call, write, false, respond).await;
     forward(done.map_err(|_| Error::outcome_unknown(id))?)
 }
@@ -227,10 +227,10 @@ pub(crate) async fn commit_with<T>(
 /// Proposes a write once. `doubt` says that an earlier proposal of this write may still be committed. If this proposal then fails, the outcome of the write is
 /// unknown.
 async fn try_commit(
-    call: &Call,
+    call: &RequestContext,
     write: Write,
     doubt: bool,
-    answer: impl Fn(&Applied, Option<&Catalog>, Vec<String>) -> Response,
+    answer: impl Fn(&ApplyOutcome, Option<&ResourceCatalog>, Vec<String>) -> Response,
 ) -> Result<Response, Replan> {
     let Write {
         subject,
@@ -270,7 +270,7 @@ async fn try_commit(
             record_stages(call, &applied, &subject, received_ns, committed_ns);
             // Write the audit log before waiting for the zones, because the request is cancelled if the client disconnects during that
             // wait.
-            let after = call.api().backend.catalog(Freshness::Stale).await.ok();
+            let after = call.api().backend.catalog(ReadFreshness::Stale).await.ok();
             let status = answer(&applied, after.as_ref(), Vec::new()).status();
             audit::written(&call.caller, &call.method, &subject, applied.revision, status, &id.client);
             let headers = match wait {
@@ -307,7 +307,7 @@ pub fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
 
 /// Records when a write was received and committed, for latency measurements. Skips writes that changed nothing, because they have no
 /// revision of their own.
-fn record_stages(call: &Call, applied: &Applied, subject: &str, received_ns: u64, committed_ns: u64) {
+fn record_stages(call: &RequestContext, applied: &ApplyOutcome, subject: &str, received_ns: u64, committed_ns: u64) {
     let changed = applied.rejected.is_none() && applied.results.iter().any(|r| *r != OpResult::Unchanged);
     if !call.api().site.is_global() || !changed {
         return;
@@ -318,7 +318,7 @@ fn record_stages(call: &Call, applied: &Applied, subject: &str, received_ns: u64
     recorder.record_at(stages::COMMITTED, &history, applied.revision, subject, committed_ns);
 }
 
-fn answer(applied: &Applied, subject: &ResourceKey, warnings: Vec<String>, title: &'static str) -> Response {
+fn answer(applied: &ApplyOutcome, subject: &ResourceKey, warnings: Vec<String>, title: &'static str) -> Response {
     if let Some((_, reason)) = &applied.rejected {
         return rejected(reason, subject, title).into_response();
     }
@@ -342,7 +342,7 @@ pub(crate) fn rejected(reason: &OpError, subject: &ResourceKey, title: &'static 
         OpError::Exists(_) | OpError::Missing(_) | OpError::Conflict { .. } => Error::conflict(reason),
         OpError::OwnerMissing(owner) => Error::mesh_missing(title, owner.name()),
         OpError::OwnerCycle(_) => {
-            error!(error = %Chain(reason), "a write of the API was malformed");
+            error!(error = %ErrorChain(reason), "a write of the API was malformed");
             Error::internal(title)
         }
     }

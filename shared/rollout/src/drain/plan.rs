@@ -7,19 +7,19 @@ use ursa_model::{
     Kind, Resource,
     kind::{
         mesh_external_service::EGRESS_ZONE,
-        mesh_load_balancing_strategy::{Conf, LoadBalancerType},
+        mesh_load_balancing_strategy::{LoadBalancerType, LoadBalancingConf},
     },
 };
-use ursa_questions::question::Respondent;
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Query};
+use ursa_questions::question::QueryHandler;
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{CalledServicePort, TrafficQuery};
 
 use super::{
     services::{Services, Spanning, display_name},
     zones,
 };
 use crate::{
-    Sample, float,
+    TrafficSample, float,
     scope::{callee, service_name},
     waves::some_of,
 };
@@ -32,12 +32,11 @@ const MAX_LISTED: usize = 200;
 /// The effect that a zone's drain would have, if it began now.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[schemars(rename = "DrainPlan")]
-pub struct Plan {
+pub struct DrainPlan {
     /// The services whose calls stay in the zone.
-    pub stays: Vec<Staying>,
+    pub stays: Vec<StayingService>,
     /// The services whose calls move.
-    pub moves: Vec<Moving>,
+    pub moves: Vec<MovingService>,
     /// Number of services that were cut from `stays` and `moves` because those lists were too long.
     pub unlisted: usize,
     /// The gateways that will report "not ready", as `mesh/workload`.
@@ -50,7 +49,8 @@ pub struct Plan {
 /// A service or gateway whose calls stay in the drained zone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Staying {
+#[schemars(rename = "Staying")]
+pub struct StayingService {
     pub mesh: String,
     pub name: String,
     pub calls_per_second: f64,
@@ -60,20 +60,22 @@ pub struct Staying {
 /// A service whose calls leave the drained zone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Moving {
+#[schemars(rename = "Moving")]
+pub struct MovingService {
     pub mesh: String,
     pub name: String,
     /// Number of ready instances of the service in the drained zone.
     pub instances: usize,
     /// The current rate of calls to the service in the drained zone.
     pub calls_per_second: f64,
-    pub takers: Vec<Taker>,
+    pub takers: Vec<TakeoverZone>,
 }
 
 /// Another zone that takes over calls to a service during a drain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Taker {
+#[schemars(rename = "Taker")]
+pub struct TakeoverZone {
     pub zone: String,
     pub instances: usize,
     /// The current rate of calls to the service in this zone.
@@ -89,13 +91,13 @@ struct Rates {
     /// receives the calls.
     spanning: BTreeMap<(usize, String), f64>,
     /// The rates of calls that always go to the same zone, so that a drain cannot move them. The key is the mesh and the called service.
-    fixed: BTreeMap<(String, Callee), f64>,
+    fixed: BTreeMap<(String, CalledServicePort), f64>,
     /// The calls that the drained zone's proxies make, by mesh and workload.
     made: BTreeMap<(String, String), f64>,
 }
 
 impl Rates {
-    fn of(zone: &str, services: &Services, sample: &Sample) -> Self {
+    fn of(zone: &str, services: &Services, sample: &TrafficSample) -> Self {
         let mut rates = Self::default();
         for (edge, counts) in &sample.edges {
             let rate = |calls| float(calls) / float(sample.seconds.get(&edge.from.zone).copied().unwrap_or(WINDOW).max(1));
@@ -126,14 +128,14 @@ impl Rates {
     }
 }
 
-impl Plan {
+impl DrainPlan {
     /// Predicts the effect of draining `zone`. `respondent` supplies the traffic statistics; without it, all call rates are zero.
-    pub async fn of(zone: &str, catalog: &Catalog, respondent: Option<&dyn Respondent>) -> Self {
-        let (mut sample, mut services) = (Sample::default(), Services::of(zone, catalog));
+    pub async fn of(zone: &str, catalog: &ResourceCatalog, respondent: Option<&dyn QueryHandler>) -> Self {
+        let (mut sample, mut services) = (TrafficSample::default(), Services::of(zone, catalog));
         if let Some(respondent) = respondent {
-            let query = Query {
+            let query = TrafficQuery {
                 window: WINDOW,
-                ..Query::default()
+                ..TrafficQuery::default()
             };
             sample.add(respondent.traffic(query).await);
             services.exclude_unreachable(zone, respondent).await;
@@ -162,7 +164,7 @@ impl Plan {
     }
 
     fn stay(&mut self, mesh: &str, name: String, calls_per_second: f64, why: &str) {
-        self.stays.push(Staying {
+        self.stays.push(StayingService {
             mesh: mesh.to_owned(),
             name,
             calls_per_second,
@@ -182,13 +184,13 @@ impl Plan {
                 continue;
             }
             let all = float(takers.values().sum::<usize>() as u64);
-            let taker = |(zone, instances): (&String, &usize)| Taker {
+            let taker = |(zone, instances): (&String, &usize)| TakeoverZone {
                 zone: zone.clone(),
                 instances: *instances,
                 calls_per_second: rates.in_zone(index, zone),
                 calls_per_second_after: rates.in_zone(index, zone) + moved * float(*instances as u64) / all,
             };
-            self.moves.push(Moving {
+            self.moves.push(MovingService {
                 mesh: mesh.clone(),
                 name: name.clone(),
                 instances: service.instances,
@@ -203,7 +205,7 @@ impl Plan {
     }
 
     /// Adds the services of the hidden zones whose relay is `zone`, each with the calls that it gets from other zones.
-    fn add_relayed(&mut self, zone: &str, services: &Services, sample: &Sample) {
+    fn add_relayed(&mut self, zone: &str, services: &Services, sample: &TrafficSample) {
         let mut rates: BTreeMap<(&str, &str, &str), f64> = BTreeMap::new();
         for (edge, counts) in &sample.edges {
             let seconds = float(sample.seconds.get(&edge.from.zone).copied().unwrap_or(WINDOW).max(1));
@@ -223,7 +225,7 @@ impl Plan {
             let name = service_name(service);
             self.stay(
                 service.mesh(),
-                Callee { name, ..callee(service) }.to_string(),
+                CalledServicePort { name, ..callee(service) }.to_string(),
                 rate.unwrap_or_default(),
                 why,
             );
@@ -234,7 +236,7 @@ impl Plan {
 
     /// Adds the calls that cannot move: calls to services and gateways that run only in this zone, calls to external services behind this
     /// zone's egress, and calls that name this zone explicitly.
-    fn add_fixed(&mut self, zone: &str, services: &Services, mut rates: Rates, catalog: &Catalog) {
+    fn add_fixed(&mut self, zone: &str, services: &Services, mut rates: Rates, catalog: &ResourceCatalog) {
         let mut rate = |service: &Resource| {
             let key = (service.mesh().to_owned(), callee(service));
             rates.fixed.remove(&key).unwrap_or_default()
@@ -268,12 +270,12 @@ impl Plan {
     }
 
     /// Warns of the MeshLoadBalancingStrategies that change how calls move.
-    fn add_policies(&mut self, catalog: &Catalog) {
+    fn add_policies(&mut self, catalog: &ResourceCatalog) {
         let (mut limiting, mut random) = (BTreeSet::new(), BTreeSet::new());
         for policy in catalog.durable.list(Kind::MeshLoadBalancingStrategy) {
             let spec = policy.spec.value();
             let items = spec["to"].as_array().into_iter().flatten();
-            for conf in items.filter_map(|item| Conf::deserialize(&item["default"]).ok()) {
+            for conf in items.filter_map(|item| LoadBalancingConf::deserialize(&item["default"]).ok()) {
                 let locality = conf.locality_awareness.unwrap_or_default();
                 if locality
                     .cross_zone

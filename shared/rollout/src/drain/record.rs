@@ -8,14 +8,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp,
-    drain::{DRAINED, Shift},
+    drain::{DRAINED, TrafficShift},
     duration::GoDuration,
-    kind::rollout::Gate,
+    kind::rollout::RolloutGate,
     labels,
 };
 use ursa_state::{
-    Catalog, Op, View,
-    records::{self, RecordKind, StoredRecord, Unreadable},
+    ResourceCatalog, StoreView, WriteOp,
+    records::{self, RecordKind, StoredRecord, UnreadableRecord},
 };
 
 use super::zones::{self, Lag};
@@ -27,7 +27,8 @@ const MAX_PERIODS: usize = 16;
 
 /// The direction in which calls move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub enum Goal {
+#[schemars(rename = "Goal")]
+pub enum DrainDirection {
     /// Calls leave the zone.
     Drain,
     /// Calls come back to the zone.
@@ -35,7 +36,7 @@ pub enum Goal {
     Undrain,
 }
 
-impl Goal {
+impl DrainDirection {
     /// The percentage of the zone's calls that go to other zones once this goal is reached.
     pub(super) fn percent(self) -> u8 {
         if self == Self::Drain { DRAINED } else { 0 }
@@ -53,8 +54,7 @@ impl Goal {
 
 /// The progress of a drain or undrain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "DrainPhase")]
-pub enum Phase {
+pub enum DrainPhase {
     Draining,
     /// The calls have left the zone. If the drain is a drill (a timed test), they come back automatically at a set time.
     Drained,
@@ -71,7 +71,8 @@ pub enum Phase {
 /// Statistics of the calls that a drain affects, for one period: either the time before the drain, or one of its steps.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Period {
+#[schemars(rename = "Period")]
+pub struct DrainPeriodStats {
     /// `before`, `draining`, `drained` or `undraining`.
     pub name: String,
     /// The percentage of the zone's calls that the proxies were configured to send to other zones.
@@ -87,14 +88,15 @@ pub struct Period {
     pub zones: BTreeMap<String, u64>,
 }
 
-/// The stored state of a zone's newest drain or undrain. Zones read only its [`Shift`].
+/// The stored state of a zone's newest drain or undrain. Zones read only its [`TrafficShift`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Record {
+#[schemars(rename = "Record")]
+pub struct DrainRecord {
     #[serde(flatten)]
-    pub shift: Shift,
-    pub goal: Goal,
-    pub phase: Phase,
+    pub shift: TrafficShift,
+    pub goal: DrainDirection,
+    pub phase: DrainPhase,
     /// A sentence for users about the drain's last step and its reason.
     pub message: String,
     /// When the drain or undrain began (RFC 3339). The health checks (gates) compare each step with the calls before this time.
@@ -111,7 +113,7 @@ pub struct Record {
     pub extra_latency: GoDuration,
     /// The health checks (gates) whose failure does not stop the drain.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub ignore: BTreeSet<Gate>,
+    pub ignore: BTreeSet<RolloutGate>,
     /// Whether the user forced the drain. A forced drain may finish even if no other zone can take the calls of a multi-zone service, if a
     /// proxy stays behind, or if a step has no calls.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -126,22 +128,22 @@ pub struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// Call statistics for the time before the first step, and for each finished step.
-    pub report: Vec<Period>,
+    pub report: Vec<DrainPeriodStats>,
 }
 
-impl StoredRecord for Record {
+impl StoredRecord for DrainRecord {
     const KIND: RecordKind = RecordKind::Drain;
 }
 
-impl Record {
+impl DrainRecord {
     /// Whether the drain or undrain is running or paused. The leader must then supervise it.
     pub fn is_active(&self) -> bool {
-        self.is_running() || self.phase == Phase::Paused
+        self.is_running() || self.phase == DrainPhase::Paused
     }
 
     /// Whether the next step begins automatically, without a user's action.
     pub fn is_running(&self) -> bool {
-        matches!(self.phase, Phase::Draining | Phase::Undraining) || (self.phase == Phase::Drained && self.drill.is_some())
+        matches!(self.phase, DrainPhase::Draining | DrainPhase::Undraining) || (self.phase == DrainPhase::Drained && self.drill.is_some())
     }
 
     pub(super) fn started(&self) -> Timestamp {
@@ -154,7 +156,7 @@ impl Record {
 
     /// Starts a drain or an undrain at `now`, from the current percentage of moved calls. The health checks will compare its steps with the
     /// calls before `now`.
-    pub(super) fn turn(&mut self, goal: Goal, now: Timestamp) {
+    pub(super) fn turn(&mut self, goal: DrainDirection, now: Timestamp) {
         (self.goal, self.from, self.started) = (goal, self.shift.percent, now.rfc3339());
     }
 
@@ -163,9 +165,9 @@ impl Record {
     pub(super) fn begin_step(&mut self, percent: u8, why: &str, now: Timestamp) {
         (self.shift.percent, self.step_started) = (percent, now.rfc3339());
         (self.phase, self.message) = match self.goal {
-            Goal::Drain => (Phase::Draining, format!("{percent} % of its calls go to other zones")),
-            Goal::Undrain => (
-                Phase::Undraining,
+            DrainDirection::Drain => (DrainPhase::Draining, format!("{percent} % of its calls go to other zones")),
+            DrainDirection::Undrain => (
+                DrainPhase::Undraining,
                 format!("{} % of its calls are back", DRAINED.saturating_sub(percent)),
             ),
         };
@@ -184,17 +186,19 @@ impl Record {
     pub(super) fn finish(&mut self, why: &str, now: Timestamp) {
         (self.shift.percent, self.step_started) = (self.goal.percent(), now.rfc3339());
         (self.phase, self.message) = match (self.goal, self.drill, &self.problem) {
-            (Goal::Drain, None, _) => (Phase::Drained, "drained".to_owned()),
-            (Goal::Drain, Some(time), _) => (Phase::Drained, format!("drained for a drill of {time}")),
-            (Goal::Undrain, None, _) => (Phase::Undrained, "undrained".to_owned()),
-            (Goal::Undrain, Some(_), None) => (Phase::Undrained, "undrained, and the drill has passed".to_owned()),
-            (Goal::Undrain, Some(_), Some(problem)) => (Phase::Undrained, format!("undrained, and the drill has failed ({problem})")),
+            (DrainDirection::Drain, None, _) => (DrainPhase::Drained, "drained".to_owned()),
+            (DrainDirection::Drain, Some(time), _) => (DrainPhase::Drained, format!("drained for a drill of {time}")),
+            (DrainDirection::Undrain, None, _) => (DrainPhase::Undrained, "undrained".to_owned()),
+            (DrainDirection::Undrain, Some(_), None) => (DrainPhase::Undrained, "undrained, and the drill has passed".to_owned()),
+            (DrainDirection::Undrain, Some(_), Some(problem)) => {
+                (DrainPhase::Undrained, format!("undrained, and the drill has failed ({problem})"))
+            }
         };
         self.explain(why);
     }
 
     pub(super) fn pause(&mut self, why: &str) {
-        self.phase = Phase::Paused;
+        self.phase = DrainPhase::Paused;
         self.message = format!("paused while {} % of its calls go to other zones: {why}", self.shift.percent);
     }
 
@@ -203,10 +207,10 @@ impl Record {
             0 => "it gets all its calls again".to_owned(),
             percent => format!("{percent} % of its calls go to other zones again"),
         };
-        (self.phase, self.shift.percent, self.message) = (Phase::RolledBack, self.from, format!("rolled back, and {state}: {why}"));
+        (self.phase, self.shift.percent, self.message) = (DrainPhase::RolledBack, self.from, format!("rolled back, and {state}: {why}"));
     }
 
-    pub(super) fn add_period(&mut self, period: Period) {
+    pub(super) fn add_period(&mut self, period: DrainPeriodStats) {
         if self.report.len() >= MAX_PERIODS {
             self.report.remove(1);
         }
@@ -221,33 +225,33 @@ impl Record {
 
     /// Returns the store operation that writes this record. The operation fails if the stored record has changed since `view` was read. The
     /// record is deleted together with its Zone.
-    pub fn put(&self, zone: &str, view: &View) -> Option<Op> {
-        let mut put = self.save(labels::Site::Global, &Self::KIND.named(zone), view)?;
+    pub fn put(&self, zone: &str, view: &StoreView) -> Option<WriteOp> {
+        let mut put = self.save(labels::WritingControlPlane::Global, &Self::KIND.named(zone), view)?;
         put.owner = ResourceKey::new(Kind::Zone, "", zone).ok();
-        Some(Op::Put(put))
+        Some(WriteOp::Put(put))
     }
 }
 
 /// A zone's newest drain or undrain, as it is stored.
 #[derive(Clone, Debug)]
-pub struct Drain {
+pub struct ZoneDrain {
     pub zone: String,
     pub resource: Arc<Resource>,
-    pub record: Record,
+    pub record: DrainRecord,
     /// Set if the stored record cannot be read. `record` then shows a paused drain, which only a user may replace.
-    pub unreadable: Option<Unreadable>,
+    pub unreadable: Option<UnreadableRecord>,
 }
 
-impl Drain {
+impl ZoneDrain {
     /// Reads a stored drain. Returns `None` for any other resource.
     pub fn of(resource: &Arc<Resource>) -> Option<Self> {
-        let (zone, parsed) = (records::drained_zone(resource)?.to_owned(), Record::parse(resource));
-        let paused = |why: Unreadable| Record {
+        let (zone, parsed) = (records::drained_zone(resource)?.to_owned(), DrainRecord::parse(resource));
+        let paused = |why: UnreadableRecord| DrainRecord {
             // Zones read only this part, so they may still follow it.
-            shift: Shift::parse(resource).unwrap_or_default(),
-            phase: Phase::Paused,
+            shift: TrafficShift::parse(resource).unwrap_or_default(),
+            phase: DrainPhase::Paused,
             message: why.explained(),
-            ..Record::default()
+            ..DrainRecord::default()
         };
         Some(Self {
             zone,
@@ -258,17 +262,17 @@ impl Drain {
     }
 
     /// Returns the drain of a zone, or `None` if it has never had one.
-    pub fn get(view: &View, zone: &str) -> Option<Self> {
-        Self::of(records::get(view, &Record::KIND.named(zone))?)
+    pub fn get(view: &StoreView, zone: &str) -> Option<Self> {
+        Self::of(records::get(view, &DrainRecord::KIND.named(zone))?)
     }
 
     /// Lists the drains of all zones, also those that have ended.
-    pub fn all(view: &View) -> impl Iterator<Item = Self> {
-        Record::KIND.list(view).filter_map(Self::of)
+    pub fn all(view: &StoreView) -> impl Iterator<Item = Self> {
+        DrainRecord::KIND.list(view).filter_map(Self::of)
     }
 
     /// Lists the drains that the leader supervises.
-    pub fn active(view: &View) -> impl Iterator<Item = Self> {
+    pub fn active(view: &StoreView) -> impl Iterator<Item = Self> {
         Self::all(view).filter(|drain| drain.record.is_active() && drain.unreadable.is_none())
     }
 }
@@ -276,20 +280,19 @@ impl Drain {
 /// The response to `GET /zones/{name}/_drain`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[schemars(rename = "DrainStatus")]
-pub struct Status {
+pub struct DrainStatus {
     pub zone: String,
     #[serde(flatten)]
-    pub record: Record,
+    pub record: DrainRecord,
     /// Whether the next step begins automatically, without a user's action.
     pub running: bool,
     /// One message for each zone whose proxies may not be applying the current step.
     pub not_following: Vec<String>,
 }
 
-impl Status {
-    pub fn of(zone: &str, catalog: &Catalog) -> Self {
-        let Some(drain) = Drain::get(&catalog.durable, zone) else {
+impl DrainStatus {
+    pub fn of(zone: &str, catalog: &ResourceCatalog) -> Self {
+        let Some(drain) = ZoneDrain::get(&catalog.durable, zone) else {
             let mut status = Self::default();
             (status.zone, status.record.message) = (zone.to_owned(), "it has never been drained".to_owned());
             return status;

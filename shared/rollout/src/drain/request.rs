@@ -3,18 +3,18 @@
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::{Timestamp, Violations, duration::GoDuration, kind::rollout::Gate};
-use ursa_state::Catalog;
+use ursa_model::{FieldViolations, Timestamp, duration::GoDuration, kind::rollout::RolloutGate};
+use ursa_state::ResourceCatalog;
 
 use super::{
-    Drain, Goal, Phase, Plan, Record, Status,
+    DrainDirection, DrainPhase, DrainPlan, DrainRecord, DrainStatus, ZoneDrain,
     services::Services,
     zones::{self, Lag},
 };
 
 /// Default bake time: how long each step of a drain is monitored before the next step begins.
 const BAKE: Duration = Duration::from_secs(60);
-/// Default of [`Request::extra_latency`]: a round trip between two continents.
+/// Default of [`DrainRequest::extra_latency`]: a round trip between two continents.
 const EXTRA_LATENCY: Duration = Duration::from_millis(200);
 /// Minimum and maximum bake time (how long each step is monitored). Sidecars report their call statistics at most once every 2 s.
 const BAKE_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
@@ -26,8 +26,7 @@ const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration
 /// The body of `POST /zones/{name}/_drain` and `_undrain`. Unknown fields are rejected, so that a misspelt `dryRun` cannot start a drain.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(rename = "DrainRequest")]
-pub struct Request {
+pub struct DrainRequest {
     /// Return the plan, and do not start the drain.
     pub dry_run: bool,
     /// How long each step of the drain is monitored before the next step begins.
@@ -35,7 +34,7 @@ pub struct Request {
     /// How much longer than before a call may take during the drain without counting as slow.
     pub extra_latency: Option<GoDuration>,
     /// The health checks (gates) to ignore. Their failure does not stop the drain.
-    pub ignore: Option<BTreeSet<Gate>>,
+    pub ignore: Option<BTreeSet<RolloutGate>>,
     /// If set, the drain is a drill: traffic returns to the zone automatically after the zone has been drained for this duration.
     #[serde(rename = "for")]
     pub drill: Option<GoDuration>,
@@ -48,31 +47,30 @@ pub struct Request {
 /// The response to `POST /zones/{name}/_drain` and `_undrain`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[schemars(rename = "DrainResult")]
-pub struct Answer {
+pub struct DrainResult {
     /// The plan of a drain. An undrain has none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub plan: Option<Plan>,
-    pub status: Status,
+    pub plan: Option<DrainPlan>,
+    pub status: DrainStatus,
     pub warnings: Vec<String>,
 }
 
 /// Why a drain or undrain does not start.
 #[derive(Clone, Debug)]
-pub enum Refusal {
+pub enum DrainRefusal {
     /// The request must be corrected.
-    Invalid(Violations),
+    Invalid(FieldViolations),
     /// The current state of the zones does not allow the request. The text says how to continue.
     Conflict(String),
 }
 
-impl Request {
+impl DrainRequest {
     /// Checks the request's own fields.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`].
-    pub fn validate(&self, goal: Goal) -> Result<(), Refusal> {
-        let mut found = Violations::default();
+    /// [`DrainRefusal::Invalid`].
+    pub fn validate(&self, goal: DrainDirection) -> Result<(), DrainRefusal> {
+        let mut found = FieldViolations::default();
         for (field, given, limits) in [
             ("bake", self.bake, BAKE_LIMITS),
             ("for", self.drill, DRILL_LIMITS),
@@ -83,20 +81,24 @@ impl Request {
                 found.add(field, format!("must be from {least} to {most}"));
             }
         }
-        if goal == Goal::Undrain && self.drill.is_some() {
+        if goal == DrainDirection::Undrain && self.drill.is_some() {
             found.add("for", "only a drain can be a drill");
         }
         let mut ignored = self.ignore.iter().flatten();
-        if ignored.any(|gate| !matches!(gate, Gate::Failed | Gate::Refused | Gate::Slow)) {
+        if ignored.any(|gate| !matches!(gate, RolloutGate::Failed | RolloutGate::Refused | RolloutGate::Slow)) {
             found.add("ignore", "a drain has the gates failed, refused and slow");
         }
-        if found.is_empty() { Ok(()) } else { Err(Refusal::Invalid(found)) }
+        if found.is_empty() {
+            Ok(())
+        } else {
+            Err(DrainRefusal::Invalid(found))
+        }
     }
 
     /// Returns the zone's stored drain. No step can follow an unreadable one, so only a request with `now` and `force` may replace that.
-    fn stored(&self, zone: &str, catalog: &Catalog) -> Result<Record, Refusal> {
-        match Drain::get(&catalog.durable, zone) {
-            Some(Drain { unreadable: Some(why), .. }) if !(self.now && self.force) => Err(Refusal::Conflict(why.explained())),
+    fn stored(&self, zone: &str, catalog: &ResourceCatalog) -> Result<DrainRecord, DrainRefusal> {
+        match ZoneDrain::get(&catalog.durable, zone) {
+            Some(ZoneDrain { unreadable: Some(why), .. }) if !(self.now && self.force) => Err(DrainRefusal::Conflict(why.explained())),
             drain => Ok(drain.map(|drain| drain.record).unwrap_or_default()),
         }
     }
@@ -104,15 +106,21 @@ impl Request {
     /// Returns the record to store in order to begin or continue a drain. Returns `None` if the zone is already drained.
     ///
     /// # Errors
-    /// [`Refusal::Conflict`].
-    pub fn drain(&self, zone: &str, plan: &Plan, catalog: &Catalog, now: Timestamp) -> Result<Option<Record>, Refusal> {
+    /// [`DrainRefusal::Conflict`].
+    pub fn drain(
+        &self,
+        zone: &str,
+        plan: &DrainPlan,
+        catalog: &ResourceCatalog,
+        now: Timestamp,
+    ) -> Result<Option<DrainRecord>, DrainRefusal> {
         let stored = self.stored(zone, catalog)?;
         if self.drill.is_some() && stored.shift.percent > 0 {
-            return Err(Refusal::Conflict(format!(
+            return Err(DrainRefusal::Conflict(format!(
                 "a drill begins with all calls in the zone: run `ursactl zone undrain {zone}` first"
             )));
         }
-        if !stored.is_active() && stored.shift.percent == Goal::Drain.percent() {
+        if !stored.is_active() && stored.shift.percent == DrainDirection::Drain.percent() {
             return Ok(None);
         }
         if !plan.obstacles.is_empty() && !self.force {
@@ -121,8 +129,8 @@ impl Request {
         let mut record = stored.clone();
         let services = Services::of(zone, catalog);
         record.shift.gateways = services.leaving_gateways();
-        let mut record = self.start(record, Goal::Drain, catalog, now);
-        if let Some(warning) = services.relay_warning().filter(|_| record.phase == Phase::Drained) {
+        let mut record = self.start(record, DrainDirection::Drain, catalog, now);
+        if let Some(warning) = services.relay_warning().filter(|_| record.phase == DrainPhase::Drained) {
             record.message = format!("{}; {warning}", record.message);
         }
         Ok(Some(record))
@@ -131,8 +139,8 @@ impl Request {
     /// Returns the record to store in order to begin or continue an undrain. Returns `None` if no traffic is shifted away from the zone.
     ///
     /// # Errors
-    /// [`Refusal::Conflict`].
-    pub fn undrain(&self, zone: &str, catalog: &Catalog, now: Timestamp) -> Result<Option<Record>, Refusal> {
+    /// [`DrainRefusal::Conflict`].
+    pub fn undrain(&self, zone: &str, catalog: &ResourceCatalog, now: Timestamp) -> Result<Option<DrainRecord>, DrainRefusal> {
         let stored = self.stored(zone, catalog)?;
         if !stored.is_active() && stored.shift.percent == 0 {
             return Ok(None);
@@ -140,23 +148,23 @@ impl Request {
         if !zones::is_online(catalog, zone) && !self.force {
             return Err(needs_force(&format!("zone {zone} is offline, and may be unable to take calls")));
         }
-        Ok(Some(self.start(stored, Goal::Undrain, catalog, now)))
+        Ok(Some(self.start(stored, DrainDirection::Undrain, catalog, now)))
     }
 
     /// Returns the record that starts moving traffic towards `goal`. If `record` is already active with the same goal, monitoring of its
     /// current step restarts, and settings that the request omits keep their values.
-    fn start(&self, mut record: Record, goal: Goal, catalog: &Catalog, now: Timestamp) -> Record {
+    fn start(&self, mut record: DrainRecord, goal: DrainDirection, catalog: &ResourceCatalog, now: Timestamp) -> DrainRecord {
         let continues = record.is_active() && record.goal == goal;
         if !continues {
-            record = Record {
+            record = DrainRecord {
                 shift: record.shift,
                 bake: GoDuration(BAKE),
                 extra_latency: GoDuration(EXTRA_LATENCY),
-                ..Record::default()
+                ..DrainRecord::default()
             };
             record.turn(goal, now);
         }
-        let is_holding = record.phase == Phase::Drained;
+        let is_holding = record.phase == DrainPhase::Drained;
         record.bake = self.bake.unwrap_or(record.bake);
         record.extra_latency = self.extra_latency.unwrap_or(record.extra_latency);
         record.ignore = self.ignore.clone().unwrap_or(record.ignore);
@@ -173,8 +181,8 @@ impl Request {
     }
 }
 
-fn needs_force(why: &str) -> Refusal {
-    Refusal::Conflict(format!(
+fn needs_force(why: &str) -> DrainRefusal {
+    DrainRefusal::Conflict(format!(
         "{why}. To continue in spite of this, add --force (\"force\": true at the API)"
     ))
 }

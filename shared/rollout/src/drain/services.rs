@@ -17,13 +17,13 @@ use ursa_model::{
         zone::Zone,
     },
     labels,
-    service_labels::Group,
+    service_labels::MultiZoneServiceKey,
 };
-use ursa_questions::question::Respondent;
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Caller, Edge, Query};
+use ursa_questions::question::QueryHandler;
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{CalledServicePort, CallingWorkload, TrafficEdge, TrafficQuery};
 
-use super::{Drain, Goal};
+use super::{DrainDirection, ZoneDrain};
 use crate::{
     relays,
     scope::{callee, insight, service_name},
@@ -51,13 +51,13 @@ pub(super) struct Spanning {
 pub(super) struct Services {
     pub(super) spanning: Vec<Spanning>,
     /// Index into `spanning`. The key is a mesh and one of the names under which callers reach the service.
-    called_as: BTreeMap<(String, Callee), usize>,
+    called_as: BTreeMap<(String, CalledServicePort), usize>,
     /// The zone's services that have ready instances and are not part of a multi-zone service.
     pub(super) alone: Vec<Arc<Resource>>,
     /// The zone's gateways, by mesh and workload. The value is `true` if another zone can take the gateway's clients.
     pub(super) gateways: BTreeMap<(String, String), bool>,
     /// The workloads of the gateways in `gateways`, in all zones. They identify the gateways' calls in the traffic statistics.
-    pub(super) gateway_callers: BTreeSet<Caller>,
+    pub(super) gateway_callers: BTreeSet<CallingWorkload>,
     /// The hidden zones whose relay is this zone.
     pub(super) hidden: BTreeSet<String>,
     /// The services of those zones that have ready instances. Calls from other zones reach them through this zone's ingress.
@@ -66,9 +66,9 @@ pub(super) struct Services {
 
 /// The name of a service for messages, such as `web.shop`.
 pub(super) fn display_name(service: &Resource) -> String {
-    match Group::of_generated(service) {
+    match MultiZoneServiceKey::of_generated(service) {
         Some(group) => format!("{}.{}", group.name, group.namespace),
-        None => Callee {
+        None => CalledServicePort {
             zone: String::new(),
             name: service_name(service),
             ..callee(service)
@@ -86,10 +86,12 @@ fn ready_instances(service: &Resource) -> usize {
 }
 
 impl Services {
-    pub(super) fn of(zone: &str, catalog: &Catalog) -> Self {
+    pub(super) fn of(zone: &str, catalog: &ResourceCatalog) -> Self {
         let view = &catalog.durable;
-        let is_leaving = |drain: &Drain| drain.record.shift.percent > 0 && (drain.record.goal == Goal::Drain || !drain.record.is_running());
-        let drained: BTreeSet<String> = Drain::all(view)
+        let is_leaving = |drain: &ZoneDrain| {
+            drain.record.shift.percent > 0 && (drain.record.goal == DrainDirection::Drain || !drain.record.is_running())
+        };
+        let drained: BTreeSet<String> = ZoneDrain::all(view)
             .filter(|drain| drain.unreadable.is_some() || is_leaving(drain))
             .map(|drain| drain.zone)
             .collect();
@@ -101,7 +103,7 @@ impl Services {
         found
     }
 
-    fn add_services(&mut self, zone: &str, mesh: &str, drained: &BTreeSet<String>, catalog: &Catalog) {
+    fn add_services(&mut self, zone: &str, mesh: &str, drained: &BTreeSet<String>, catalog: &ResourceCatalog) {
         let view = &catalog.durable;
         let all: Vec<&Arc<Resource>> = view.list_in(Kind::MeshService, mesh).collect();
         let mut by_name: BTreeMap<&str, Vec<&Arc<Resource>>> = BTreeMap::new();
@@ -163,7 +165,10 @@ impl Services {
                 service.unable.insert(format!("{other} {why}"));
             }
             // A multi-zone service that was generated from a label is also reachable under the name of each of its member services.
-            let joined = own.iter().chain(&others).filter(|_| Group::of_generated(multi).is_some());
+            let joined = own
+                .iter()
+                .chain(&others)
+                .filter(|_| MultiZoneServiceKey::of_generated(multi).is_some());
             for name in joined.map(|member| callee(member)).chain([callee(multi)]) {
                 self.called_as.insert((mesh.to_owned(), name), self.spanning.len());
             }
@@ -175,7 +180,7 @@ impl Services {
         self.alone.extend(alone.cloned());
     }
 
-    fn add_gateways(&mut self, zone: &str, mesh: &str, drained: &BTreeSet<String>, catalog: &Catalog) {
+    fn add_gateways(&mut self, zone: &str, mesh: &str, drained: &BTreeSet<String>, catalog: &ResourceCatalog) {
         let gateways = catalog.durable.list_in(Kind::MeshGateway, mesh);
         let workloads = gateways.filter_map(|gateway| Some(gateway.spec::<MeshGateway>().ok()?.workload()?.to_owned()));
         let mut proxies: BTreeMap<String, Vec<Arc<Resource>>> = workloads.map(|workload| (workload, Vec::new())).collect();
@@ -195,7 +200,7 @@ impl Services {
         };
         for (workload, proxies) in proxies {
             if proxies.iter().any(|proxy| proxy.zone() == Some(zone)) {
-                self.gateway_callers.extend(proxies.iter().map(|proxy| Caller {
+                self.gateway_callers.extend(proxies.iter().map(|proxy| CallingWorkload {
                     zone: proxy.zone().unwrap_or_default().to_owned(),
                     namespace: proxy.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
                     workload: proxy.reported_workload().to_owned(),
@@ -208,10 +213,10 @@ impl Services {
     }
 
     /// Removes the takers that calls cannot reach: hidden zones without a tunnel, and zones whose ingresses do not answer `zone`.
-    pub(super) async fn exclude_unreachable(&mut self, zone: &str, respondent: &dyn Respondent) {
-        let query = Query {
+    pub(super) async fn exclude_unreachable(&mut self, zone: &str, respondent: &dyn QueryHandler) {
+        let query = TrafficQuery {
             alarms: true,
-            ..Query::default()
+            ..TrafficQuery::default()
         };
         for window in respondent.traffic(query).await.into_iter().flatten() {
             for (mesh, other) in window.findings.into_iter().flat_map(|findings| findings.unreachable_zones) {
@@ -240,13 +245,13 @@ impl Services {
     }
 
     /// The names that callers use for the multi-zone services.
-    pub(super) fn callees(&self) -> impl Iterator<Item = &Callee> {
+    pub(super) fn callees(&self) -> impl Iterator<Item = &CalledServicePort> {
         self.called_as.keys().map(|(_, callee)| callee)
     }
 
     /// Returns the index in `spanning` of the service that `edge` (a caller and a callee) leads to. Returns `None` if the caller explicitly
     /// addresses another zone, because a drain cannot redirect such calls.
-    pub(super) fn index_of(&self, edge: &Edge) -> Option<usize> {
+    pub(super) fn index_of(&self, edge: &TrafficEdge) -> Option<usize> {
         let index = self.called_as.get(&(edge.mesh.clone(), edge.to.without_port())).copied();
         // A drain cannot move the calls of a caller without a sidecar.
         index.filter(|_| !edge.from.is_outside() && (edge.to.zone.is_empty() || edge.to.zone == edge.from.zone))

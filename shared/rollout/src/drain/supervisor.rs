@@ -1,6 +1,6 @@
 //! Decides the next step of one drain. Only the leader has a supervisor.
 //!
-//! It reads the stored drain, the catalog, the zones' traffic and the time, and returns the next [`Record`] if a step is due. Invariants: a
+//! It reads the stored drain, the catalog, the zones' traffic and the time, and returns the next [`DrainRecord`] if a step is due. Invariants: a
 //! step passes only after the proxies of all zones have run it for the whole bake time, one supervisor has watched that time, and the
 //! callers have reported it, with calls. A drain ends only after the
 //! statistics show that the calls have left the zone. If a drain cannot continue, it pauses; a drill moves its calls back instead.
@@ -10,22 +10,22 @@ use std::collections::BTreeSet;
 use ursa_model::{
     Timestamp,
     drain::DRAINED,
-    kind::{dataplane_insight::BEHIND_AFTER, rollout::Gate},
+    kind::{dataplane_insight::BEHIND_AFTER, rollout::RolloutGate},
 };
-use ursa_questions::question::Respondent;
-use ursa_state::Catalog;
-use ursa_traffic::{Counts, Edge, Query, ledger::RECENT};
+use ursa_questions::question::QueryHandler;
+use ursa_state::ResourceCatalog;
+use ursa_traffic::{CallCounts, TrafficEdge, TrafficQuery, ledger::RECENT};
 
 use super::{
-    Drain, Goal, Period, Phase, Record,
+    DrainDirection, DrainPeriodStats, DrainPhase, DrainRecord, ZoneDrain,
     services::{Services, display_name},
     zones::{self, Lag},
 };
 use crate::{
-    Baseline, Sample, Scope,
+    RolloutScope, TrafficSample, WaveBaseline,
     effect::{self, Effect},
     float,
-    gates::{Comparison, Finding},
+    gates::{GateComparison, GateFailure},
     sample::{REPORTS_WITHIN, Statistics, seconds},
     watch::{Confirmation, LONGEST_PAUSE, Watch},
     waves::some_of,
@@ -51,10 +51,10 @@ const REPORTED_ZONES: usize = 8;
 
 /// Watches one drain on the leader and decides its next step. It holds only state that a new leader can rebuild.
 #[derive(Debug, Default)]
-pub struct Supervisor {
+pub struct DrainSupervisor {
     /// The start time of the drain or undrain for which `baseline` was collected.
     started: String,
-    baseline: Baseline,
+    baseline: WaveBaseline,
     /// The revision that stored the watched step.
     revision: u64,
     watch: Watch,
@@ -64,8 +64,8 @@ pub struct Supervisor {
 
 /// The inputs of one check.
 struct Check<'a> {
-    drain: &'a Drain,
-    catalog: &'a Catalog,
+    drain: &'a ZoneDrain,
+    catalog: &'a ResourceCatalog,
     statistics: Statistics<'a>,
     now: Timestamp,
     services: Services,
@@ -73,9 +73,15 @@ struct Check<'a> {
     since: Timestamp,
 }
 
-impl Supervisor {
+impl DrainSupervisor {
     /// Checks an active drain, and returns its next state if a step is due. Call it about once a second.
-    pub async fn next_step(&mut self, drain: &Drain, catalog: &Catalog, respondent: &dyn Respondent, now: Timestamp) -> Option<Record> {
+    pub async fn next_step(
+        &mut self,
+        drain: &ZoneDrain,
+        catalog: &ResourceCatalog,
+        respondent: &dyn QueryHandler,
+        now: Timestamp,
+    ) -> Option<DrainRecord> {
         let record = &drain.record;
         if self.started != record.started {
             *self = Self::default();
@@ -92,8 +98,8 @@ impl Supervisor {
         }
         // Seconds since the step should have ended, or `None` if its end is not due yet.
         let overdue = match (record.phase, record.drill, self.watch.in_effect_since) {
-            (Phase::Paused, ..) => None,
-            (Phase::Drained, Some(time), _) => seconds(record.step_started(), now).checked_sub(time.0.as_secs()),
+            (DrainPhase::Paused, ..) => None,
+            (DrainPhase::Drained, Some(time), _) => seconds(record.step_started(), now).checked_sub(time.0.as_secs()),
             (_, _, Some(since)) => seconds(since, now).checked_sub(bake),
             (_, _, None) => Some(seconds(self.watch.first_check, now)).filter(|waited| *waited >= patience),
         };
@@ -119,7 +125,7 @@ impl Supervisor {
             return check.roll_back(self.with_period(&check, &sample).await, &why);
         }
         let overdue = overdue?;
-        if record.phase == Phase::Drained {
+        if record.phase == DrainPhase::Drained {
             let mut record = self.with_period(&check, &sample).await;
             let is_untested = record.report.last().is_some_and(|drained| drained.calls == 0);
             record.problem = is_untested.then(|| "no calls were seen while the zone was drained".to_owned());
@@ -152,7 +158,13 @@ impl Supervisor {
     }
 
     /// Returns a message if connected proxies do not run the step that their zones have stored. A forced drain waits for them only briefly.
-    async fn lagging_proxies(&mut self, drain: &Drain, catalog: &Catalog, respondent: &dyn Respondent, now: Timestamp) -> Option<String> {
+    async fn lagging_proxies(
+        &mut self,
+        drain: &ZoneDrain,
+        catalog: &ResourceCatalog,
+        respondent: &dyn QueryHandler,
+        now: Timestamp,
+    ) -> Option<String> {
         let waited = self.watch.note_stored(now);
         // Ask about all changes, because the revision of a step that is watched again changes no proxy.
         let effect = Effect::ask(None, catalog, respondent).await;
@@ -165,11 +177,11 @@ impl Supervisor {
 
     /// Returns a message if the step had no call that could show its effect. Such a call could go to the zone, or comes from a gateway. A
     /// forced drain needs no calls, and neither does the way back of a drill that has failed.
-    fn lacks_calls(&self, check: &Check<'_>, sample: &Sample) -> Option<String> {
-        let Drain { zone, record, .. } = check.drain;
+    fn lacks_calls(&self, check: &Check<'_>, sample: &TrafficSample) -> Option<String> {
+        let ZoneDrain { zone, record, .. } = check.drain;
         // In the last step no call goes to the zone any more, and the calls before the drain may be too recent for its baseline.
         let had_calls = record.report.iter().any(|period| period.zones.get(zone) > Some(&0));
-        let is_concerned = |edge: &Edge, counts: &Counts| {
+        let is_concerned = |edge: &TrafficEdge, counts: &CallCounts| {
             let mut periods = self.baseline.wave.edges.get(edge).into_iter().chain([counts]);
             let has_left = had_calls && record.shift.percent == DRAINED;
             let could_go_there = has_left || edge.from.zone == *zone || periods.any(|counts| counts.zones.contains_key(zone));
@@ -182,15 +194,15 @@ impl Supervisor {
         let why = match calls {
             _ if record.forced || record.problem.is_some() => return None,
             0 => "no call that this step could move was reported",
-            _ if failed == calls && !record.ignore.contains(&Gate::Failed) => "all calls that this step could move have failed",
+            _ if failed == calls && !record.ignore.contains(&RolloutGate::Failed) => "all calls that this step could move have failed",
             _ => return None,
         };
         Some(format!("{why}, so its effect is not known; --force continues without calls"))
     }
 
     /// Checks whether newer calls fail the same gate as one of `findings`. If so, returns that finding's text.
-    async fn confirm(&mut self, check: &Check<'_>, findings: &[Finding]) -> Option<String> {
-        let judge = |later: &Sample| check.findings(&self.baseline, later.clone());
+    async fn confirm(&mut self, check: &Check<'_>, findings: &[GateFailure]) -> Option<String> {
+        let judge = |later: &TrafficSample| check.findings(&self.baseline, later.clone());
         let confirmed = self.watch.confirm(findings, CONFIRMATION, check.statistics, check.now, judge);
         let (finding, later) = confirmed.await?;
         let tries = later.sum(|edge| check.services.index_of(edge).is_some()).zones;
@@ -198,24 +210,27 @@ impl Supervisor {
             .iter()
             .filter(|(_, tries)| tries.failed > 0)
             .max_by_key(|(_, tries)| tries.failed);
-        Some(match worst.filter(|_| finding.gate == Gate::Failed) {
+        Some(match worst.filter(|_| finding.gate == RolloutGate::Failed) {
             Some((zone, _)) => format!("{}; most attempts failed in zone {zone}", finding.text),
             None => finding.text.clone(),
         })
     }
 
     /// Returns the stored record, with the calls of the current step added to its report.
-    async fn with_period(&self, check: &Check<'_>, sample: &Sample) -> Record {
+    async fn with_period(&self, check: &Check<'_>, sample: &TrafficSample) -> DrainRecord {
         let mut record = check.drain.record.clone();
         if record.report.is_empty() {
             record.add_period(check.period("before", record.from, &self.baseline.wave));
         }
         let name = match (record.phase, record.goal) {
-            (Phase::Drained, _) => "drained",
-            (_, Goal::Drain) => "draining",
-            (_, Goal::Undrain) => "undraining",
+            (DrainPhase::Drained, _) => "drained",
+            (_, DrainDirection::Drain) => "draining",
+            (_, DrainDirection::Undrain) => "undraining",
         };
-        let whole = check.statistics.whole(seconds(check.since, check.now), Query::MAX_WINDOW).await;
+        let whole = check
+            .statistics
+            .whole(seconds(check.since, check.now), TrafficQuery::MAX_WINDOW)
+            .await;
         record.add_period(check.period(name, record.shift.percent, whole.as_ref().unwrap_or(sample)));
         record
     }
@@ -223,12 +238,12 @@ impl Supervisor {
 
 /// Returns a message about the zones that have not applied the current step yet. An undrain does not wait for other zones that are offline
 /// or do not support drains, because such zones do no harm.
-fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
+fn lag(drain: &ZoneDrain, catalog: &ResourceCatalog) -> Option<String> {
     let matters = |(zone, lag): &(&str, Lag)| match (lag, drain.record.goal) {
         (Lag::Behind, _) => true,
         _ if drain.record.without.contains(*zone) => false,
-        (_, Goal::Drain) => true,
-        (_, Goal::Undrain) => *lag == Lag::Offline && *zone == drain.zone,
+        (_, DrainDirection::Drain) => true,
+        (_, DrainDirection::Undrain) => *lag == Lag::Offline && *zone == drain.zone,
     };
     let lagging = zones::lagging(catalog, drain.resource.mod_revision).filter(matters);
     let texts: Vec<String> = lagging.map(|(zone, lag)| lag.describe(zone)).collect();
@@ -238,21 +253,21 @@ fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
 impl Check<'_> {
     /// Runs the health checks (gates) on the calls in `sample`, and returns the problems found. Failures inside the draining zone are
     /// ignored, because such failures are often the reason for the drain. So are the calls that a denial refuses.
-    fn findings(&self, before: &Baseline, mut sample: Sample) -> Vec<Finding> {
-        let Drain { zone, record, .. } = self.drain;
-        let is_fault_of_zone = |edge: &Edge, counts: &Counts| {
+    fn findings(&self, before: &WaveBaseline, mut sample: TrafficSample) -> Vec<GateFailure> {
+        let ZoneDrain { zone, record, .. } = self.drain;
+        let is_fault_of_zone = |edge: &TrafficEdge, counts: &CallCounts| {
             let failed_in_zone = counts.zones.get(zone).map_or(0, |tries| tries.failed);
             let all_failed: u64 = counts.zones.values().map(|tries| tries.failed).fold(0, u64::saturating_add);
             failed_in_zone > all_failed / 2 || (edge.to.zone == *zone && self.services.index_of(edge).is_none())
         };
-        if record.goal == Goal::Drain {
+        if record.goal == DrainDirection::Drain {
             sample.edges.retain(|edge, counts| !is_fault_of_zone(edge, counts));
         }
         let refusals = crate::refusals::RefusalJudge::new(self.catalog);
         sample.edges.retain(|edge, counts| !refusals.is_denied(edge, counts));
-        let gates = [Gate::Failed, Gate::Refused, Gate::Slow].into_iter();
-        let gates: BTreeSet<Gate> = gates.filter(|gate| !record.ignore.contains(gate)).collect();
-        let comparison = Comparison {
+        let gates = [RolloutGate::Failed, RolloutGate::Refused, RolloutGate::Slow].into_iter();
+        let gates: BTreeSet<RolloutGate> = gates.filter(|gate| !record.ignore.contains(gate)).collect();
+        let comparison = GateComparison {
             scope: &self.scope(),
             before,
             now: &sample,
@@ -260,18 +275,18 @@ impl Check<'_> {
         comparison.findings_with_allowance(&gates, record.extra_latency.0)
     }
 
-    fn scope(&self) -> Scope {
-        Scope::of_calls(self.services.gateway_callers.iter(), self.services.callees())
+    fn scope(&self) -> RolloutScope {
+        RolloutScope::of_calls(self.services.gateway_callers.iter(), self.services.callees())
     }
 
-    fn period(&self, name: &str, percent: u8, sample: &Sample) -> Period {
+    fn period(&self, name: &str, percent: u8, sample: &TrafficSample) -> DrainPeriodStats {
         let scope = self.scope();
         let sum = sample.sum(|edge| scope.has_changes(edge));
         let mut zones: Vec<(String, u64)> = sum.zones.iter().map(|(zone, tries)| (zone.clone(), tries.calls)).collect();
         zones.sort_by_key(|(zone, calls)| (*zone != self.drain.zone, std::cmp::Reverse(*calls)));
         let reported = sample.reported.iter().filter(|(edge, _)| scope.has_changes(edge));
         let reported = reported.map(|(_, reported)| reported.seconds);
-        Period {
+        DrainPeriodStats {
             name: name.to_owned(),
             percent,
             seconds: reported.max().or(sample.seconds.values().copied().max()).unwrap_or(0),
@@ -282,16 +297,16 @@ impl Check<'_> {
         }
     }
 
-    fn missing_numbers(&self, sample: &Sample) -> Option<String> {
+    fn missing_numbers(&self, sample: &TrafficSample) -> Option<String> {
         let record = &self.drain.record;
-        sample.missing_zone(|zone| !record.without.contains(zone) && (record.goal == Goal::Drain || zone == self.drain.zone))
+        sample.missing_zone(|zone| !record.without.contains(zone) && (record.goal == DrainDirection::Drain || zone == self.drain.zone))
     }
 
     /// In the last step of a drain, returns a message if calls still go to the drained zone. Callers use a drained zone as their last
     /// resort. Without this check, a drain could end although no other zone serves those calls.
-    async fn remaining_calls(&self, of_step: &Sample) -> Option<String> {
-        let Drain { zone, record, .. } = self.drain;
-        if record.goal != Goal::Drain || record.shift.percent < DRAINED {
+    async fn remaining_calls(&self, of_step: &TrafficSample) -> Option<String> {
+        let ZoneDrain { zone, record, .. } = self.drain;
+        if record.goal != DrainDirection::Drain || record.shift.percent < DRAINED {
             return None;
         }
         // The window must hold a report of every caller, or their silence would look as if their calls had left.
@@ -317,9 +332,9 @@ impl Check<'_> {
         zones::is_online(self.catalog, &self.drain.zone)
     }
 
-    fn advance(&self, mut record: Record, caveat: &str) -> Record {
+    fn advance(&self, mut record: DrainRecord, caveat: &str) -> DrainRecord {
         let passed = record.report.last().cloned().unwrap_or_default();
-        if record.goal == Goal::Drain {
+        if record.goal == DrainDirection::Drain {
             record.shift.gateways = self.services.leaving_gateways();
         }
         let mut why = format!(
@@ -344,10 +359,10 @@ impl Check<'_> {
     }
 
     /// Rolls back after a failed gate. Calls never go back to a zone that is offline, so the drain then pauses instead.
-    fn roll_back(&self, mut record: Record, why: &str) -> Option<Record> {
+    fn roll_back(&self, mut record: DrainRecord, why: &str) -> Option<DrainRecord> {
         match record.phase {
-            _ if record.goal == Goal::Undrain || self.is_zone_online() => record.roll_back(why),
-            Phase::Paused => return None,
+            _ if record.goal == DrainDirection::Undrain || self.is_zone_online() => record.roll_back(why),
+            DrainPhase::Paused => return None,
             _ => record.pause(&format!("{why}; the calls do not go back, because the zone is offline")),
         }
         Some(record)
@@ -355,8 +370,8 @@ impl Check<'_> {
 
     /// Pauses the drain because it cannot continue. A drill (a temporary drain) is not paused: it fails, and traffic moves back to the
     /// zone.
-    fn stop(&self, mut record: Record, why: &str) -> Record {
-        if record.drill.is_some() && record.goal == Goal::Drain {
+    fn stop(&self, mut record: DrainRecord, why: &str) -> DrainRecord {
+        if record.drill.is_some() && record.goal == DrainDirection::Drain {
             record.problem = Some(why.to_owned());
             return self.bring_back(record, &format!("the drill ends early, because {why}"));
         }
@@ -365,9 +380,9 @@ impl Check<'_> {
     }
 
     /// Ends a drill (a temporary drain): starts moving traffic back to the zone in steps.
-    fn bring_back(&self, mut record: Record, why: &str) -> Record {
+    fn bring_back(&self, mut record: DrainRecord, why: &str) -> DrainRecord {
         if self.is_zone_online() {
-            record.turn(Goal::Undrain, self.now);
+            record.turn(DrainDirection::Undrain, self.now);
             record.advance(why, self.now);
         } else {
             record.pause(&format!("{why}; the calls do not go back, because the zone is offline"));

@@ -1,7 +1,7 @@
 //! Finds the zones that do not apply a drain's step. Each zone redirects the calls of its own proxies, so a drain needs all zones.
 
 use ursa_model::{Kind, ResourceKey, kind::zone_insight::ZoneInsight};
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 /// Why a zone's proxies may not be applying a step of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,17 +25,17 @@ impl Lag {
     }
 }
 
-fn insight(catalog: &Catalog, zone: &str) -> ZoneInsight {
+fn insight(catalog: &ResourceCatalog, zone: &str) -> ZoneInsight {
     let key = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
     key.and_then(|key| catalog.get(&key)?.spec().ok()).unwrap_or_default()
 }
 
-pub(super) fn is_online(catalog: &Catalog, zone: &str) -> bool {
+pub(super) fn is_online(catalog: &ResourceCatalog, zone: &str) -> bool {
     insight(catalog, zone).is_online()
 }
 
 /// Lists the zones that do not apply the step that was stored at `revision`. With revision 0, no zone is [`Lag::Behind`].
-pub(super) fn lagging(catalog: &Catalog, revision: u64) -> impl Iterator<Item = (&str, Lag)> {
+pub(super) fn lagging(catalog: &ResourceCatalog, revision: u64) -> impl Iterator<Item = (&str, Lag)> {
     let history = catalog.durable.history_id().to_string();
     catalog.durable.list(Kind::Zone).filter_map(move |zone| {
         let insight = insight(catalog, zone.name());

@@ -1,15 +1,15 @@
 //! Tests the conditions that a CA rotation waits for.
 
-use ursa_model::kind::ca_rotation::{CaRotation, Step};
-use ursa_questions::survey::{Authority, IdentityAuthority, Proxies, Survey, ZoneAuthorities};
-use ursa_traffic::picture::Missing;
+use ursa_model::kind::ca_rotation::{CaRotation, CaRotationStep};
+use ursa_questions::survey::{CaSummary, IdentityAuthority, ProxySample, ZoneAuthorities, ZoneReplies};
+use ursa_traffic::picture::MissingZone;
 
-use crate::{ca, relays::Relays};
+use crate::{ca, relays::RelayByZone};
 
 const ZONES: [&str; 4] = ["a", "b", "c", "d"];
 
-fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Result<CaRotation, String> {
-    ca::next(identity, rotation, survey, &Relays::new())
+fn next(identity: &str, rotation: &CaRotation, survey: &ZoneReplies<ZoneAuthorities>) -> Result<CaRotation, String> {
+    ca::next(identity, rotation, survey, &RelayByZone::new())
 }
 
 fn rotation() -> CaRotation {
@@ -21,23 +21,23 @@ fn rotation() -> CaRotation {
 }
 
 /// Returns reports in which each zone has created its new CA and has all new root certificates.
-fn prepared() -> Survey<ZoneAuthorities> {
+fn prepared() -> ZoneReplies<ZoneAuthorities> {
     let zone = |name: &str| ZoneAuthorities {
         zone: name.to_owned(),
         identities: vec![IdentityAuthority {
             identity: "identity".to_owned(),
-            ca: Some(Authority::default()),
-            next: Some(Authority {
+            ca: Some(CaSummary::default()),
+            next: Some(CaSummary {
                 fingerprint: name.to_owned(),
                 rotation: Some("1".to_owned()),
-                ..Authority::default()
+                ..CaSummary::default()
             }),
             ..IdentityAuthority::default()
         }],
         trusted: ZONES.map(str::to_owned).into(),
         ..ZoneAuthorities::default()
     };
-    Survey {
+    ZoneReplies {
         zones: ZONES.map(zone).into(),
         missing: Vec::new(),
     }
@@ -46,10 +46,10 @@ fn prepared() -> Survey<ZoneAuthorities> {
 #[test]
 fn each_ca_rotation_step_waits_for_its_preconditions() {
     let (mut rotation, mut survey) = (rotation(), prepared());
-    let waits = |rotation: &CaRotation, survey: &Survey<_>| next("identity", rotation, survey).unwrap_err();
+    let waits = |rotation: &CaRotation, survey: &ZoneReplies<_>| next("identity", rotation, survey).unwrap_err();
     for issuing in [1, 2, 4] {
         rotation = next("identity", &rotation, &survey).unwrap();
-        assert_eq!((rotation.step, rotation.issuing.len()), (Step::Issue, issuing));
+        assert_eq!((rotation.step, rotation.issuing.len()), (CaRotationStep::Issue, issuing));
         assert!(waits(&rotation, &survey).ends_with("does not use its new CA yet"));
         for facts in survey.zones.iter_mut().take(issuing).map(|zone| &mut zone.identities[0]) {
             (facts.ca, facts.has_old_roots) = (facts.next.take().or(facts.ca.take()), true);
@@ -59,16 +59,20 @@ fn each_ca_rotation_step_waits_for_its_preconditions() {
         survey.zones[issuing - 1].identities[0].old_certificates = 0;
     }
     rotation = next("identity", &rotation, &survey).unwrap();
-    assert_eq!(rotation.step, Step::Retire);
+    assert_eq!(rotation.step, CaRotationStep::Retire);
     assert_eq!(waits(&rotation, &survey), "zone a has not removed its old root yet");
     survey.zones.iter_mut().for_each(|zone| zone.identities[0].has_old_roots = false);
-    assert_eq!(next("identity", &rotation, &survey).unwrap().step, Step::Done);
+    assert_eq!(next("identity", &rotation, &survey).unwrap().step, CaRotationStep::Done);
 }
 
 #[test]
 fn no_zone_issues_before_every_proxy_has_the_new_root() {
-    type Fault = fn(&mut Survey<ZoneAuthorities>);
-    let offline: Fault = |survey| survey.missing.extend(survey.zones.pop().map(|d| Missing::new(d.zone, "offline")));
+    type Fault = fn(&mut ZoneReplies<ZoneAuthorities>);
+    let offline: Fault = |survey| {
+        survey
+            .missing
+            .extend(survey.zones.pop().map(|d| MissingZone::new(d.zone, "offline")))
+    };
     let faults: [(Fault, &str); 5] = [
         (offline, "zone d gives no answer (offline); `--without d`"),
         (
@@ -76,11 +80,11 @@ fn no_zone_issues_before_every_proxy_has_the_new_root() {
             "zone d does not have the new root of zone a yet",
         ),
         (
-            |survey| survey.zones[3].behind = Proxies::of(["web-1"]),
+            |survey| survey.zones[3].behind = ProxySample::of(["web-1"]),
             "in zone d, web-1 has not accepted",
         ),
         (
-            |survey| survey.zones[3].offline = Proxies::of(["web-1"]),
+            |survey| survey.zones[3].offline = ProxySample::of(["web-1"]),
             "`--ignore-offline-proxies`",
         ),
         (
@@ -94,13 +98,17 @@ fn no_zone_issues_before_every_proxy_has_the_new_root() {
         let why = next("identity", &rotation, &survey).unwrap_err();
         assert!(why.contains(wanted), "{why}");
         rotation.without.insert("d".to_owned());
-        assert_eq!(next("identity", &rotation, &survey).unwrap().step, Step::Issue, "{wanted}");
+        assert_eq!(
+            next("identity", &rotation, &survey).unwrap().step,
+            CaRotationStep::Issue,
+            "{wanted}"
+        );
     }
 }
 
 #[test]
 fn hidden_zone_gets_no_new_ca_while_its_relay_is_left_out() {
-    let (mut rotation, relays) = (rotation(), Relays::from([("a".to_owned(), "b".to_owned())]));
+    let (mut rotation, relays) = (rotation(), RelayByZone::from([("a".to_owned(), "b".to_owned())]));
     let next = |rotation: &CaRotation| ca::next("identity", rotation, &prepared(), &relays);
     assert!(next(&rotation).unwrap().issuing.contains_key("a"));
     rotation.without.insert("b".to_owned());

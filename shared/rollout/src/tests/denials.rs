@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 use ursa_model::{
     Kind,
-    kind::rollout::{Gate, Phase},
+    kind::rollout::{RolloutGate, RolloutPhase},
 };
-use ursa_state::Op;
+use ursa_state::WriteOp;
 
 use super::mesh::{Calls, Mesh, USUAL, ZONES, put, request};
 use crate::start;
@@ -25,21 +25,21 @@ const CLOSED: Calls = Calls {
 };
 
 /// A policy for the inbounds of a workload.
-fn policy(kind: Kind, workload: &str) -> Op {
+fn policy(kind: Kind, workload: &str) -> WriteOp {
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}});
     put(kind, workload, json!({"targetRef": target, "rules": [{"default": {}}]}))
 }
 
-fn permission() -> Op {
+fn permission() -> WriteOp {
     policy(Kind::MeshTrafficPermission, "payments")
 }
 
 /// Starts a rollout as `ursactl lock` does, just after the zones have restarted. The calls to `payments` then become `changed`.
-fn lock(changes: &[Op], changed: Calls, ignore: &[Gate]) -> Mesh {
+fn lock(changes: &[WriteOp], changed: Calls, ignore: &[RolloutGate]) -> Mesh {
     let mut mesh = Mesh::new(1, GOOD);
     (mesh.changed, mesh.refusal) = (changed, 403);
     mesh.restart_zones();
-    let request = start::Request {
+    let request = start::NewRollout {
         bake: Duration::from_secs(60),
         min_calls: 0,
         ignore: ignore.iter().copied().collect(),
@@ -56,7 +56,10 @@ fn denials_roll_back_an_access_policy_even_without_a_baseline() {
             let status = lock(&[policy(kind, "payments")], changed, &[]).finish();
             let calls =
                 format!("calls from web in east to payments:main in east {result} (100.0 %) after the rollout changed who may call");
-            assert!(status.phase == Phase::TakenBack && status.message.ends_with(&calls), "{status:?}");
+            assert!(
+                status.phase == RolloutPhase::TakenBack && status.message.ends_with(&calls),
+                "{status:?}"
+            );
         }
     }
 }
@@ -68,7 +71,7 @@ fn denials_only_pause_a_rollout_that_cannot_cause_them() {
         for changed in [DENIED, CLOSED] {
             let status = lock(&changes, changed, &[]).finish();
             assert!(
-                status.phase == Phase::Paused && status.message.contains("no earlier calls"),
+                status.phase == RolloutPhase::Paused && status.message.contains("no earlier calls"),
                 "{status:?}"
             );
         }
@@ -80,14 +83,14 @@ fn errors_of_the_application_only_pause_a_change_of_access_without_a_baseline() 
     for changed in [DENIED, Calls { failed: 1.0, ..GOOD }] {
         let mut mesh = lock(&[permission()], changed, &[]);
         mesh.refusal = 404;
-        assert_eq!(mesh.finish().phase, Phase::Paused);
+        assert_eq!(mesh.finish().phase, RolloutPhase::Paused);
     }
 }
 
 #[test]
 fn denials_roll_nothing_back_if_their_gate_is_ignored() {
-    for (changed, phase) in [(DENIED, Phase::Succeeded), (CLOSED, Phase::Paused)] {
-        assert_eq!(lock(&[permission()], changed, &[Gate::Refused]).finish().phase, phase);
+    for (changed, phase) in [(DENIED, RolloutPhase::Succeeded), (CLOSED, RolloutPhase::Paused)] {
+        assert_eq!(lock(&[permission()], changed, &[RolloutGate::Refused]).finish().phase, phase);
     }
 }
 
@@ -99,7 +102,7 @@ fn denials_roll_back_at_once_but_closed_connections_need_confirmation() {
         mesh.changed = changed;
         mesh.pass(1);
         mesh.changed.rate = 0.0;
-        assert_eq!(mesh.finish().phase == Phase::TakenBack, is_rolled_back, "{changed:?}");
+        assert_eq!(mesh.finish().phase == RolloutPhase::TakenBack, is_rolled_back, "{changed:?}");
     }
 }
 
@@ -107,10 +110,10 @@ fn denials_roll_back_at_once_but_closed_connections_need_confirmation() {
 fn failed_handshakes_roll_back_only_a_mesh_tls_change_of_that_port() {
     let tls = |workload| policy(Kind::MeshTLS, workload);
     for (changes, ignore, phase) in [
-        (vec![tls("payments")], None, Phase::TakenBack),
-        (vec![tls("search"), permission()], None, Phase::Succeeded),
-        (vec![tls("payments")], Some(Gate::Refused), Phase::Succeeded),
-        (vec![tls("payments")], Some(Gate::Volume), Phase::Succeeded),
+        (vec![tls("payments")], None, RolloutPhase::TakenBack),
+        (vec![tls("search"), permission()], None, RolloutPhase::Succeeded),
+        (vec![tls("payments")], Some(RolloutGate::Refused), RolloutPhase::Succeeded),
+        (vec![tls("payments")], Some(RolloutGate::Volume), RolloutPhase::Succeeded),
     ] {
         let mut mesh = lock(&changes, GOOD, ignore.as_slice());
         mesh.handshakes_fail_from = 0;
@@ -118,7 +121,7 @@ fn failed_handshakes_roll_back_only_a_mesh_tls_change_of_that_port() {
         let names_port = status
             .message
             .contains("connections to payments:main in east failed the TLS handshake");
-        assert_eq!((status.phase, names_port), (phase, phase == Phase::TakenBack), "{status:?}");
+        assert_eq!((status.phase, names_port), (phase, phase == RolloutPhase::TakenBack), "{status:?}");
     }
 }
 
@@ -127,12 +130,12 @@ fn failed_handshakes_that_began_before_the_wave_roll_nothing_back() {
     let mut mesh = Mesh::new(1, GOOD);
     mesh.handshakes_fail_from = 0;
     mesh.start(&request("east"), &[policy(Kind::MeshTLS, "payments")]).unwrap();
-    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(mesh.finish().phase, RolloutPhase::Succeeded);
 }
 
 #[test]
 fn wave_waits_for_a_zone_that_restarts_at_the_end_of_the_bake_time() {
-    for (later, phase) in [(GOOD, Phase::Succeeded), (DENIED, Phase::TakenBack)] {
+    for (later, phase) in [(GOOD, RolloutPhase::Succeeded), (DENIED, RolloutPhase::TakenBack)] {
         let mut mesh = lock(&[permission()], GOOD, &[]);
         mesh.pass(50);
         mesh.offline.insert("east");
@@ -140,7 +143,7 @@ fn wave_waits_for_a_zone_that_restarts_at_the_end_of_the_bake_time() {
         mesh.offline.clear();
         mesh.restart_zones();
         mesh.pass(20);
-        assert_eq!(mesh.status().phase, Phase::Running);
+        assert_eq!(mesh.status().phase, RolloutPhase::Running);
         mesh.changed = later;
         assert_eq!(mesh.finish().phase, phase);
     }
@@ -153,7 +156,7 @@ fn wave_pauses_if_its_zone_stays_offline() {
     mesh.offline.insert("east");
     let status = mesh.finish();
     assert!(
-        status.phase == Phase::Paused && status.message.contains("zone east reported no traffic"),
+        status.phase == RolloutPhase::Paused && status.message.contains("zone east reported no traffic"),
         "{status:?}"
     );
 }
@@ -162,13 +165,13 @@ fn wave_pauses_if_its_zone_stays_offline() {
 fn stored_denial_of_one_caller_stops_no_rollout_but_a_denial_of_everybody_does() {
     let web = ZONES.map(|zone| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.{zone}.mesh.local/workload/web")}}));
     let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
-    for (deny, phase) in [(json!(web), Phase::Succeeded), (everybody, Phase::TakenBack)] {
+    for (deny, phase) in [(json!(web), RolloutPhase::Succeeded), (everybody, RolloutPhase::TakenBack)] {
         for changed in [DENIED, CLOSED] {
             let mut mesh = Mesh::new(1, GOOD);
             let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
                 "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}});
             assert!(mesh.apply(vec![put(Kind::MeshIdentity, "identity", identity)]));
-            let request = start::Request {
+            let request = start::NewRollout {
                 min_calls: 0,
                 ..request("east")
             };

@@ -4,11 +4,11 @@ use futures::FutureExt;
 use serde_json::json;
 use ursa_model::{
     Kind,
-    kind::rollout::{Gate, Phase},
+    kind::rollout::{RolloutGate, RolloutPhase},
 };
 
 use super::mesh::{Calls, Mesh, USUAL, ZONES, put, request, timeout};
-use crate::Progress;
+use crate::RolloutProgress;
 
 fn started(seed: u64, usual: Calls, changed: Calls) -> Mesh {
     let mut mesh = Mesh::new(seed, usual);
@@ -44,11 +44,11 @@ fn at_least_57_of_60_bad_changes_are_rolled_back_early() {
         let mut mesh = started(seed.into(), usual, changed);
         let began = mesh.now();
         let status = mesh.finish();
-        stopped += usize::from(status.phase == Phase::TakenBack && status.wave == 1);
+        stopped += usize::from(status.phase == RolloutPhase::TakenBack && status.wave == 1);
         // Run for as long as a good rollout takes.
         mesh.pass(900_u64.saturating_sub((mesh.now().0 - began.0) / 1000));
         (hurt, all) = (hurt + mesh.hurt, all + mesh.all);
-        assert!(status.phase == Phase::Succeeded || mesh.get(Kind::MeshTimeout, "t").is_none());
+        assert!(status.phase == RolloutPhase::Succeeded || mesh.get(Kind::MeshTimeout, "t").is_none());
     }
     println!(
         "{stopped} of 60 were rolled back in wave 1; {:.2} % of the calls were hurt",
@@ -68,7 +68,7 @@ fn at_least_59_of_60_good_changes_succeed() {
         mesh.changed.failed = if seed % 2 == 0 { 0.3 } else { usual.failed };
         mesh.pass(3);
         mesh.changed.failed = usual.failed;
-        others.extend(Some(mesh.finish()).filter(|status| status.phase != Phase::Succeeded));
+        others.extend(Some(mesh.finish()).filter(|status| status.phase != RolloutPhase::Succeeded));
     }
     println!("{} of 60 did not succeed: {others:?}", others.len());
     assert!(others.len() <= 1, "{others:?}");
@@ -80,7 +80,7 @@ fn progress_names_a_zone_without_statistics_from_the_first_second() {
     mesh.offline.insert("north");
     for second in 0..5 {
         let (rollout, catalog) = (mesh.rollout().unwrap(), mesh.catalog());
-        let progress = Progress::of(&rollout.resource, &catalog, Some(&mesh), mesh.now());
+        let progress = RolloutProgress::of(&rollout.resource, &catalog, Some(&mesh), mesh.now());
         let missing = progress.now_or_never().unwrap().calls.unwrap().missing;
         assert_eq!(Vec::from_iter(missing.iter().map(|one| &one.zone)), ["north"], "second {second}");
         mesh.pass(1);
@@ -91,7 +91,7 @@ fn progress_names_a_zone_without_statistics_from_the_first_second() {
 fn rollback_reason_names_the_calls_and_their_figures() {
     let mut mesh = started(1, Calls { failed: 0.0, ..USUAL }, Calls { failed: 0.5, ..USUAL });
     mesh.pass(8);
-    let progress = Progress::of(&mesh.rollout().unwrap().resource, &mesh.catalog(), Some(&mesh), mesh.now())
+    let progress = RolloutProgress::of(&mesh.rollout().unwrap().resource, &mesh.catalog(), Some(&mesh), mesh.now())
         .now_or_never()
         .unwrap();
     assert!(
@@ -138,7 +138,7 @@ fn wave_in_which_no_call_ever_worked_pauses() {
     let broken = Calls { failed: 1.0, ..USUAL };
     let status = started(2, broken, broken).finish();
     assert!(
-        status.phase == Phase::Paused && status.message.contains("as before the wave"),
+        status.phase == RolloutPhase::Paused && status.message.contains("as before the wave"),
         "{status:?}"
     );
 }
@@ -150,7 +150,7 @@ fn failures_in_all_zones_pause_without_rolling_back() {
     (mesh.usual.failed, mesh.changed.failed) = (0.4, 0.4);
     let status = mesh.finish();
     assert!(
-        status.phase == Phase::Paused && status.message.contains("without the changes"),
+        status.phase == RolloutPhase::Paused && status.message.contains("without the changes"),
         "{status:?}"
     );
 }
@@ -166,7 +166,11 @@ fn only_calls_that_the_changes_apply_to_count() {
         )
     };
     // In every case, calls to `payments` fail. No service calls `web`, so a change to `web` cannot be tested.
-    for (workload, phase) in [("payments", Phase::TakenBack), ("search", Phase::Succeeded), ("web", Phase::Paused)] {
+    for (workload, phase) in [
+        ("payments", RolloutPhase::TakenBack),
+        ("search", RolloutPhase::Succeeded),
+        ("web", RolloutPhase::Paused),
+    ] {
         let mut mesh = Mesh::new(3, USUAL);
         mesh.changed.failed = 0.5;
         mesh.start(&request("east"), &[inbound(workload)]).unwrap();
@@ -179,9 +183,9 @@ fn gate_can_be_ignored() {
     let mut mesh = Mesh::new(4, USUAL);
     mesh.changed.refused = 0.9;
     let mut asked = request("east");
-    asked.ignore.insert(Gate::Refused);
+    asked.ignore.insert(RolloutGate::Refused);
     mesh.start(&asked, &[timeout("t", 1)]).unwrap();
-    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(mesh.finish().phase, RolloutPhase::Succeeded);
 }
 
 #[test]
@@ -192,11 +196,11 @@ fn older_zone_rolls_back_only_on_a_new_envoy_rejection() {
     mesh.connect("east", "web", rejected("3"));
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     mesh.pass(20);
-    assert_eq!(mesh.status().phase, Phase::Running);
+    assert_eq!(mesh.status().phase, RolloutPhase::Running);
     mesh.connect("east", "web", rejected("4"));
     let status = mesh.finish();
     assert!(
-        status.phase == Phase::TakenBack && status.message.contains("configuration of web in east"),
+        status.phase == RolloutPhase::TakenBack && status.message.contains("configuration of web in east"),
         "{status:?}"
     );
 }
@@ -209,7 +213,7 @@ fn disconnected_proxies_pause_the_rollout() {
     }
     let status = mesh.finish();
     assert!(
-        status.phase == Phase::Paused && status.message.contains("only 1 of 3 proxies"),
+        status.phase == RolloutPhase::Paused && status.message.contains("only 1 of 3 proxies"),
         "{status:?}"
     );
 }
@@ -217,7 +221,7 @@ fn disconnected_proxies_pause_the_rollout() {
 #[test]
 fn rejection_is_seen_across_reconnects_and_compared_with_unchanged_proxies() {
     let stream = |time: &str, rejected: &str| json!({"connectTime": time, "status": {"total": {"responsesRejected": rejected}}});
-    for (also_in_west, phase) in [("0", Phase::TakenBack), ("1", Phase::Paused)] {
+    for (also_in_west, phase) in [("0", RolloutPhase::TakenBack), ("1", RolloutPhase::Paused)] {
         let mut mesh = Mesh::new(5, USUAL);
         mesh.older = ZONES.into();
         mesh.connect("east", "web", stream("2027-01-01T00:00:00Z", "3"));
@@ -238,7 +242,7 @@ fn change_that_makes_all_calls_slow_is_rolled_back_after_a_small_first_wave_too(
         let mut asked = request(waves);
         asked.min_calls = 0;
         mesh.start(&asked, &[timeout("t", 1)]).unwrap();
-        assert_eq!(mesh.finish().phase, Phase::TakenBack, "{waves}");
+        assert_eq!(mesh.finish().phase, RolloutPhase::TakenBack, "{waves}");
     }
 }
 
@@ -251,7 +255,7 @@ fn wave_that_changes_no_proxy_is_skipped() {
     mesh.start(&request("east; west; rest"), &[change]).unwrap();
     mesh.pass(10);
     assert_eq!(mesh.status().wave, 2);
-    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(mesh.finish().phase, RolloutPhase::Succeeded);
 }
 
 #[test]
@@ -262,7 +266,7 @@ fn rollout_that_changes_no_proxy_at_all_pauses() {
     let change = put(Kind::MeshTimeout, "t", json!({"targetRef": target, "to": to}));
     mesh.start(&request("east; rest"), &[change]).unwrap();
     let status = mesh.finish();
-    assert_eq!((status.phase, status.wave), (Phase::Paused, 1));
+    assert_eq!((status.phase, status.wave), (RolloutPhase::Paused, 1));
 }
 
 #[test]
@@ -276,7 +280,7 @@ fn caller_that_has_ended_its_work_stops_no_rollout() {
     mesh.start(&asked, &[timeout("t", 1)]).unwrap();
     mesh.usual.rate = USUAL.rate;
     let status = mesh.finish();
-    assert_eq!(status.phase, Phase::Succeeded, "{status:?}");
+    assert_eq!(status.phase, RolloutPhase::Succeeded, "{status:?}");
 }
 
 #[test]
@@ -288,7 +292,7 @@ fn rollout_pauses_if_its_effect_cannot_be_measured() {
         mesh.start(&request("east"), &[put(kind, "t", spec)]).unwrap();
         let status = mesh.finish();
         assert!(
-            status.phase == Phase::Paused && status.message.contains("Ursa cannot see"),
+            status.phase == RolloutPhase::Paused && status.message.contains("Ursa cannot see"),
             "{status:?}"
         );
         status.message
@@ -306,19 +310,19 @@ fn busy_machine_that_slows_all_calls_a_little_stops_no_rollout() {
     let mut mesh = Mesh::new(11, USUAL);
     mesh.start(&request("rest"), &[timeout("t", 1)]).unwrap();
     (mesh.usual.latency, mesh.changed.latency) = (50.0, 50.0);
-    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(mesh.finish().phase, RolloutPhase::Succeeded);
 }
 
 #[test]
 fn brief_stall_stops_no_short_wave_and_a_lasting_delay_does() {
     for (start, length, end) in [
-        (1, 1, Phase::Succeeded),
-        (4, 2, Phase::Succeeded),
-        (9, 2, Phase::Succeeded),
-        (4, 100, Phase::TakenBack),
+        (1, 1, RolloutPhase::Succeeded),
+        (4, 2, RolloutPhase::Succeeded),
+        (9, 2, RolloutPhase::Succeeded),
+        (4, 100, RolloutPhase::TakenBack),
     ] {
         let mut mesh = Mesh::new(14, USUAL);
-        let request = crate::start::Request {
+        let request = crate::start::NewRollout {
             bake: std::time::Duration::from_secs(10),
             ..request("east; rest")
         };
@@ -336,7 +340,7 @@ fn brief_stall_stops_no_short_wave_and_a_lasting_delay_does() {
 fn long_downloads_do_not_hide_that_all_quick_calls_became_slow() {
     let usual = Calls { downloads: 0.1, ..USUAL };
     let status = started(12, usual, Calls { latency: 400.0, ..usual }).finish();
-    assert_eq!((status.phase, status.wave), (Phase::TakenBack, 1), "{status:?}");
+    assert_eq!((status.phase, status.wave), (RolloutPhase::TakenBack, 1), "{status:?}");
 }
 
 #[test]
@@ -347,7 +351,7 @@ fn fix_is_not_judged_slow_against_fast_errors() {
         latency: 2.0,
         ..USUAL
     };
-    assert_eq!(started(13, broken, USUAL).finish().phase, Phase::Succeeded);
+    assert_eq!(started(13, broken, USUAL).finish().phase, RolloutPhase::Succeeded);
 }
 
 #[test]
@@ -363,13 +367,13 @@ fn bad_change_right_after_an_outage_is_rolled_back() {
         mesh.pass(9);
         (mesh.usual.failed, mesh.changed) = (0.0, Calls { failed: 0.25, ..usual });
         mesh.pass(5);
-        let request = crate::start::Request {
+        let request = crate::start::NewRollout {
             bake: std::time::Duration::from_secs(30),
             ..request("east; west; rest")
         };
         mesh.start(&request, &[timeout("t", 1)]).unwrap();
         let status = mesh.finish();
-        assert_eq!(status.phase, Phase::TakenBack, "{status:?}");
+        assert_eq!(status.phase, RolloutPhase::TakenBack, "{status:?}");
     }
 }
 

@@ -7,24 +7,27 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
-    kind::rollout::{Phase, RolloutStatus, percent_in},
-    labels::{self, Site},
+    kind::rollout::{RolloutPhase, RolloutStatus, percent_in},
+    labels::{self, WritingControlPlane},
     service_labels,
 };
 use ursa_questions::{
-    in_effect::{Lagging, ZoneProxies},
-    question::{self, Answer, NoAnswer, Question, Respondent},
+    in_effect::{LaggingProxy, ZonePropagation},
+    question::{self, DiagnosticQuery, QueryError, QueryHandler, ReplyFuture},
 };
-use ursa_state::{Catalog, Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State, observed::Observation};
+use ursa_state::{
+    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
+    observed::ObservedChange,
+};
 use ursa_traffic::{
-    Callee, Caller, Counts, Edge, Query, Reason, Window,
-    counts::Tries,
-    ledger::{Flow, Reported},
-    picture::Missing,
+    CallCounts, CalledServicePort, CallingWorkload, Reason, TrafficEdge, TrafficQuery, TrafficWindow,
+    counts::AttemptCounts,
+    ledger::{EdgeTraffic, ReportCoverage},
+    picture::MissingZone,
 };
 
 use super::upgrade::Machines;
-use crate::{Active, Step, Supervisor, start};
+use crate::{ActiveRollout, RolloutStep, RolloutSupervisor, start};
 
 pub(super) const ZONES: [&str; 3] = ["east", "west", "north"];
 const SERVICES: [&str; 2] = ["payments", "search"];
@@ -55,12 +58,12 @@ pub(super) const USUAL: Calls = Calls {
 };
 
 pub(super) struct Mesh {
-    state: State,
-    observed: Observed,
+    state: StoreState,
+    observed: ObservedTier,
     random: StdRng,
     /// The counts of each second so far.
-    seconds: Vec<Vec<(Edge, Counts)>>,
-    pub(super) supervisor: Supervisor,
+    seconds: Vec<Vec<(TrafficEdge, CallCounts)>>,
+    pub(super) supervisor: RolloutSupervisor,
     /// The behaviour of calls through unchanged proxies. The field `changed` describes the calls to `payments` through changed proxies.
     pub(super) usual: Calls,
     pub(super) changed: Calls,
@@ -78,7 +81,7 @@ pub(super) struct Mesh {
     /// The second from which one TLS handshake fails each second at `payments` in east.
     pub(super) handshakes_fail_from: usize,
     /// The proxies in east that lag.
-    pub(super) lagging: Vec<Lagging>,
+    pub(super) lagging: Vec<LaggingProxy>,
     /// The number of newest seconds that the sidecars have not reported yet. Unless it is zero, it grows with the time.
     pub(super) late: u64,
     /// If set, `payments` is joined across zones. Each entry names the zone that serves the callers of the zone at that index in [`ZONES`].
@@ -103,11 +106,11 @@ pub(super) fn key(kind: Kind, name: &str) -> ResourceKey {
     .unwrap()
 }
 
-pub(super) fn put(kind: Kind, name: &str, spec: Value) -> Op {
-    Op::Put(Put {
+pub(super) fn put(kind: Kind, name: &str, spec: Value) -> WriteOp {
+    WriteOp::Put(PutOp {
         key: key(kind, name),
         labels: labels::computed(
-            Site::Global,
+            WritingControlPlane::Global,
             kind,
             "default",
             name,
@@ -117,12 +120,12 @@ pub(super) fn put(kind: Kind, name: &str, spec: Value) -> Op {
         spec,
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
 /// A policy for calls to `payments`.
-pub(super) fn timeout(name: &str, seconds: u32) -> Op {
+pub(super) fn timeout(name: &str, seconds: u32) -> WriteOp {
     let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "payments"}});
     put(
         Kind::MeshTimeout,
@@ -131,8 +134,8 @@ pub(super) fn timeout(name: &str, seconds: u32) -> Op {
     )
 }
 
-pub(super) fn request(waves: &str) -> start::Request {
-    start::Request {
+pub(super) fn request(waves: &str) -> start::NewRollout {
+    start::NewRollout {
         mesh: "default".to_owned(),
         name: "r".to_owned(),
         waves: waves.to_owned(),
@@ -143,23 +146,23 @@ pub(super) fn request(waves: &str) -> start::Request {
 }
 
 /// A zone's answer to the question which proxies lag.
-pub(super) fn answer<T: From<Vec<u8>>>(zone: &str, lagging: Vec<Lagging>) -> Option<T> {
-    let proxies = ZoneProxies {
+pub(super) fn answer<T: From<Vec<u8>>>(zone: &str, lagging: Vec<LaggingProxy>) -> Option<T> {
+    let proxies = ZonePropagation {
         zone: zone.to_owned(),
         lagging_count: lagging.len(),
         lagging,
-        ..ZoneProxies::default()
+        ..ZonePropagation::default()
     };
     serde_json::to_vec(&proxies).ok().map(T::from)
 }
 
 /// A proxy that has just begun to lag.
-pub(super) fn lag(name: &str) -> Lagging {
-    Lagging {
+pub(super) fn lag(name: &str) -> LaggingProxy {
+    LaggingProxy {
         mesh: "default".to_owned(),
         name: name.to_owned(),
         message: "its Envoy has not answered".to_owned(),
-        ..Lagging::default()
+        ..LaggingProxy::default()
     }
 }
 
@@ -167,7 +170,7 @@ fn of_zone(zone: &str, kind: Kind, name: &str, workload: &str) -> (ResourceKey, 
     let given = Labels::from([(labels::WORKLOAD.to_owned(), workload.to_owned())]);
     (
         key(kind, &format!("{name}-{zone}")),
-        labels::computed(Site::Zone(zone), kind, "default", name, given, None),
+        labels::computed(WritingControlPlane::Zone(zone), kind, "default", name, given, None),
     )
 }
 
@@ -175,11 +178,11 @@ impl Mesh {
     /// Creates a mesh with six minutes of usual calls.
     pub(super) fn new(seed: u64, usual: Calls) -> Self {
         let mut mesh = Self {
-            state: State::default(),
-            observed: Observed::default(),
+            state: StoreState::default(),
+            observed: ObservedTier::default(),
             random: StdRng::seed_from_u64(seed),
             seconds: Vec::new(),
-            supervisor: Supervisor::default(),
+            supervisor: RolloutSupervisor::default(),
             usual,
             changed: usual,
             has_outcomes: true,
@@ -205,10 +208,10 @@ impl Mesh {
                 let (key, labels) = of_zone(zone, Kind::MeshService, workload, workload);
                 let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": workload}}},
                     "ports": [{"port": 80, "name": PORT, "appProtocol": "tcp"}]});
-                let Op::Put(service) = put(Kind::MeshService, workload, spec) else {
+                let WriteOp::Put(service) = put(Kind::MeshService, workload, spec) else {
                     unreachable!()
                 };
-                mesh.apply(vec![Op::Put(Put { key, labels, ..service })]);
+                mesh.apply(vec![WriteOp::Put(PutOp { key, labels, ..service })]);
             }
         }
         (0..360).for_each(|_| mesh.call());
@@ -217,12 +220,12 @@ impl Mesh {
 
     /// Joins `payments` across zones, and lets these zones serve the callers in [`ZONES`].
     pub(super) fn serve_payments_in(&mut self, serving: [&'static str; 3]) {
-        let group = service_labels::Group {
+        let group = service_labels::MultiZoneServiceKey {
             name: "payments",
             namespace: "default",
         };
         let spec = json!({"selector": {"meshService": {"matchLabels": group.selector()}}, "ports": [{"port": 80}]});
-        let Op::Put(mut multi) = put(Kind::MeshMultiZoneService, &group.resource_name(), spec) else {
+        let WriteOp::Put(mut multi) = put(Kind::MeshMultiZoneService, &group.resource_name(), spec) else {
             unreachable!()
         };
         let generated = [
@@ -235,16 +238,16 @@ impl Mesh {
             .extend(generated.map(|(label, value)| (label.to_owned(), value.to_owned())));
         for zone in ZONES {
             let stored = self.get(Kind::MeshService, &format!("payments-{zone}")).unwrap();
-            let mut member = Put {
+            let mut member = PutOp {
                 key: stored.key.clone(),
                 labels: stored.labels.clone(),
                 spec: stored.spec.to_value(),
                 ..multi.clone()
             };
             member.labels.extend(group.selector());
-            assert!(self.apply(vec![Op::Put(member)]));
+            assert!(self.apply(vec![WriteOp::Put(member)]));
         }
-        assert!(self.apply(vec![Op::Put(multi)]));
+        assert!(self.apply(vec![WriteOp::Put(multi)]));
         self.serving = Some(serving);
     }
 
@@ -253,17 +256,17 @@ impl Mesh {
         let (key, labels) = of_zone("east", Kind::MeshService, name, name);
         let mut spec = self.state.view().get(&key).unwrap().spec.to_value();
         spec["ports"][0]["name"] = json!("other");
-        let Op::Put(service) = put(Kind::MeshService, name, spec) else {
+        let WriteOp::Put(service) = put(Kind::MeshService, name, spec) else {
             unreachable!()
         };
-        assert!(self.apply(vec![Op::Put(Put { key, labels, ..service })]));
+        assert!(self.apply(vec![WriteOp::Put(PutOp { key, labels, ..service })]));
     }
 
     pub(super) fn observe(&self, (key, labels): (ResourceKey, Labels), spec: Value) {
         let (status, owner) = (None, None);
         self.observed.apply(
             self.now(),
-            [Observation::Put {
+            [ObservedChange::Put {
                 key,
                 labels,
                 spec: spec.into(),
@@ -290,22 +293,22 @@ impl Mesh {
         Timestamp((BEGIN + self.seconds.len() as u64) * 1000)
     }
 
-    pub(super) fn catalog(&self) -> Catalog {
-        Catalog {
-            role: Role::Global,
+    pub(super) fn catalog(&self) -> ResourceCatalog {
+        ResourceCatalog {
+            role: ControlPlaneRole::Global,
             durable: self.state.view().clone(),
             observed: self.observed.view(),
         }
     }
 
     /// Applies a changeset. Returns whether it was committed.
-    pub(super) fn apply(&mut self, ops: Vec<Op>) -> bool {
+    pub(super) fn apply(&mut self, ops: Vec<WriteOp>) -> bool {
         let index = self.state.applied_index() + 1;
         let set = Changeset::atomic(RequestId(index.into()), self.now(), ops);
-        self.state.apply(index, &Command::Change(set)).rejected.is_none()
+        self.state.apply(index, &StoreCommand::Change(set)).rejected.is_none()
     }
 
-    pub(super) fn start(&mut self, request: &start::Request, writes: &[Op]) -> Result<(), start::Error> {
+    pub(super) fn start(&mut self, request: &start::NewRollout, writes: &[WriteOp]) -> Result<(), start::Error> {
         let (_, ops) = start::start(request, writes, &self.catalog(), self.now())?;
         assert!(self.apply(ops));
         Ok(())
@@ -315,15 +318,15 @@ impl Mesh {
         self.state.view().get(&key(kind, name)).map(AsRef::as_ref)
     }
 
-    pub(super) fn rollout(&self) -> Option<Active> {
-        Active::all(self.state.view()).next()
+    pub(super) fn rollout(&self) -> Option<ActiveRollout> {
+        ActiveRollout::all(self.state.view()).next()
     }
 
     pub(super) fn status(&self) -> RolloutStatus {
         self.get(Kind::Rollout, "r").unwrap().status().unwrap()
     }
 
-    pub(super) fn take(&mut self, step: &Step) {
+    pub(super) fn take(&mut self, step: &RolloutStep) {
         let ops = self.rollout().unwrap().ops(step, &self.catalog(), self.now());
         assert!(self.apply(ops));
     }
@@ -348,7 +351,7 @@ impl Mesh {
             // changed.
             let is_changed = service == "payments" && self.seconds.len() * 37 % 100 < percent.into();
             let calls = if is_changed { self.changed } else { self.usual };
-            let mut counts = Counts::default();
+            let mut counts = CallCounts::default();
             for _ in 0..(calls.rate * self.random.random_range(0.5..1.5) + self.random.random::<f64>()) as u64 {
                 let (luck, time): (f64, f64) = (self.random.random(), self.random.random());
                 counts.requests += 1;
@@ -362,38 +365,38 @@ impl Mesh {
             }
             counts.add_reason(Reason::Status(self.refusal), counts.status_4xx);
             if calls.is_pooled {
-                counts = Counts {
+                counts = CallCounts {
                     connections: counts.status_5xx,
                     connect_failures: counts.status_5xx,
                     classified: counts.status_5xx,
                     received_bytes: counts.requests - counts.status_5xx,
-                    ..Counts::default()
+                    ..CallCounts::default()
                 };
                 counts.add_reason(Reason::Closed, counts.connect_failures);
             }
             if let Some(zone) = served_in {
                 let (calls, failed) = (counts.calls(), counts.failed());
-                counts.add_tries(zone, Tries { calls, failed });
+                counts.add_tries(zone, AttemptCounts { calls, failed });
             }
             let usual = self.usual;
             let worse = (calls.failed - usual.failed) + (calls.refused - usual.refused) + f64::from(calls.latency > 2.0 * usual.latency);
             self.hurt += worse.max(0.0) * calls.rate + (usual.rate - calls.rate).max(0.0);
             self.all += usual.rate * f64::from(self.get(Kind::Rollout, "r").is_some());
             let (zone, workload, name) = (zone.to_owned(), "web".to_owned(), service.to_owned());
-            let from = Caller {
+            let from = CallingWorkload {
                 zone: zone.clone(),
                 workload,
-                ..Caller::default()
+                ..CallingWorkload::default()
             };
-            let to = Callee {
+            let to = CalledServicePort {
                 kind: "MeshService".to_owned(),
                 zone,
                 name,
                 port: PORT.to_owned(),
-                ..Callee::default()
+                ..CalledServicePort::default()
             };
             second.push((
-                Edge {
+                TrafficEdge {
                     mesh: "default".to_owned(),
                     from,
                     to,
@@ -429,7 +432,7 @@ impl Mesh {
     /// Lets time pass until the rollout has ended or paused.
     pub(super) fn finish(&mut self) -> RolloutStatus {
         for _ in 0..3600 {
-            if self.status().phase != Phase::Running {
+            if self.status().phase != RolloutPhase::Running {
                 return self.status();
             }
             self.pass(1);
@@ -438,25 +441,25 @@ impl Mesh {
     }
 }
 
-impl Respondent for Mesh {
-    fn ask(&self, _: &Resource, _: Question) -> Answer {
+impl QueryHandler for Mesh {
+    fn ask(&self, _: &Resource, _: DiagnosticQuery) -> ReplyFuture {
         unreachable!("rollouts ask no proxy")
     }
 
-    fn survey(&self, question: Question) -> question::Answers {
+    fn survey(&self, question: DiagnosticQuery) -> question::ZoneRepliesFuture {
         let of_zone = |zone: &str| {
-            if let Question::Upgrade(question::Upgrade { order, units, .. }) = &question {
+            if let DiagnosticQuery::Upgrade(question::UpgradeQuery { order, units, .. }) = &question {
                 let states = self.machines.lock().unwrap().answer(zone, *order, units.get(zone));
                 return (zone.to_owned(), Ok(serde_json::to_vec(&states).unwrap().into()));
             }
             let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
             let is_mute = [&self.offline, &self.older, &self.silent].iter().any(|zones| zones.contains(zone));
-            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(NoAnswer::Busy))
+            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(QueryError::Busy))
         };
         Box::pin(std::future::ready(ZONES.map(of_zone).into()))
     }
 
-    fn traffic(&self, query: Query) -> question::Traffic {
+    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
         let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
         let seconds = &self.seconds[end
             .saturating_sub(usize::try_from(query.window).unwrap())
@@ -466,35 +469,35 @@ impl Respondent for Mesh {
         let of_zone = |name: &str| {
             let (zone, is_exact) = (name.to_owned(), query.exact && !self.older.contains(name));
             if self.offline.contains(name) {
-                return Err(Missing::new(zone, "it is offline"));
+                return Err(MissingZone::new(zone, "it is offline"));
             }
             let edges = self.seconds[0].iter().enumerate().filter(|(_, (edge, _))| edge.from.zone == name);
             let flows = edges.map(|(at, (edge, _))| {
-                let mut flow = Flow {
+                let mut flow = EdgeTraffic {
                     edge: edge.clone(),
                     open: u64::from(end > self.forgotten),
-                    reported: is_exact.then_some(Reported {
+                    reported: is_exact.then_some(ReportCoverage {
                         seconds: reported.len() as u64,
                         late,
                     }),
-                    ..Flow::default()
+                    ..EdgeTraffic::default()
                 };
                 reported.iter().for_each(|second| flow.counts.add(&second[at].1));
                 flow
             });
             let flows = flows.collect();
-            let outside = Edge {
-                from: Caller::outside("east"),
+            let outside = TrafficEdge {
+                from: CallingWorkload::outside("east"),
                 ..self.seconds[0][0].0.clone()
             };
             let failed = end.saturating_sub(self.handshakes_fail_from).min(seconds.len()) as u64;
-            Ok(Window {
+            Ok(TrafficWindow {
                 zone,
                 seconds: seconds.len() as u64,
                 flows,
                 is_exact,
                 failed_handshakes: Vec::from_iter((is_exact && name == "east").then_some((outside, failed))),
-                ..Window::default()
+                ..TrafficWindow::default()
             })
         };
         Box::pin(std::future::ready(ZONES.map(of_zone).into()))

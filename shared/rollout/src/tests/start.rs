@@ -2,12 +2,12 @@
 
 use serde_json::json;
 use ursa_model::Kind;
-use ursa_state::Op;
+use ursa_state::WriteOp;
 
 use super::mesh::{Mesh, USUAL, put, request, timeout};
 use crate::{
-    Step,
-    start::{Error, KEPT, MAX_ACTIVE, Request},
+    RolloutStep,
+    start::{Error, KEPT, MAX_ACTIVE, NewRollout},
     waves::{describe, parse},
 };
 
@@ -45,16 +45,16 @@ fn wave_specs_parse_and_invalid_ones_are_explained() {
     assert_eq!(read(&many), "there are more than 32 waves");
 }
 
-fn refusal(mesh: &mut Mesh, request: &Request, writes: &[Op]) -> String {
+fn refusal(mesh: &mut Mesh, request: &NewRollout, writes: &[WriteOp]) -> String {
     match mesh.start(request, writes).unwrap_err() {
         Error::Invalid(found) => format!("{:?}", found.0),
         Error::Conflict(why) => why,
     }
 }
 
-fn named(name: &str) -> Request {
+fn named(name: &str) -> NewRollout {
     let name = name.to_owned();
-    Request { name, ..request("east") }
+    NewRollout { name, ..request("east") }
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn rejected_rollout_start_suggests_a_remedy() {
     let mut mesh = Mesh::new(1, USUAL);
     mesh.apply(vec![timeout("same", 1)]);
     let external = put(Kind::MeshExternalService, "db", json!({}));
-    let many: Vec<Op> = (0..201).map(|n| timeout(&format!("t{n}"), 1)).collect();
-    let hasty = Request {
+    let many: Vec<WriteOp> = (0..201).map(|n| timeout(&format!("t{n}"), 1)).collect();
+    let hasty = NewRollout {
         bake: Default::default(),
         ..request("east")
     };
@@ -91,7 +91,7 @@ fn oldest_finished_rollouts_are_pruned() {
     let mut mesh = Mesh::new(1, USUAL);
     for n in (0..2 * KEPT).chain([2 * KEPT - 1]) {
         mesh.start(&named(&format!("r{n}")), &[timeout("t", 1)]).unwrap();
-        mesh.take(&Step::Abort(String::new()));
+        mesh.take(&RolloutStep::Abort(String::new()));
     }
     assert_eq!(mesh.catalog().list(Kind::Rollout).len(), KEPT);
     assert!(mesh.get(Kind::Rollout, "r0").is_none());

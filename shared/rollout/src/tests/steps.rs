@@ -1,10 +1,10 @@
 //! Tests the life cycle of a rollout: waves, pauses, leader changes and concurrent writes.
 
-use ursa_model::{Kind, kind::rollout::Phase};
-use ursa_state::Op;
+use ursa_model::{Kind, kind::rollout::RolloutPhase};
+use ursa_state::WriteOp;
 
 use super::mesh::{Calls, Mesh, USUAL, key, request, timeout};
-use crate::{Step, Supervisor};
+use crate::{RolloutStep, RolloutSupervisor};
 
 #[test]
 fn resources_change_only_at_the_end_and_all_in_one_revision() {
@@ -13,14 +13,14 @@ fn resources_change_only_at_the_end_and_all_in_one_revision() {
     let writes = [
         timeout("changed", 2),
         timeout("created", 2),
-        Op::delete(key(Kind::MeshTimeout, "deleted")),
+        WriteOp::delete(key(Kind::MeshTimeout, "deleted")),
     ];
     mesh.start(&request("east; west,north"), &writes).unwrap();
     mesh.pass(590);
     assert_eq!(mesh.status().wave, 2);
     assert!(mesh.get(Kind::MeshTimeout, "created").is_none() && mesh.get(Kind::MeshTimeout, "changed").unwrap().version == 1);
     mesh.pass(20);
-    assert_eq!(mesh.status().phase, Phase::Succeeded, "no zone is left for `rest`");
+    assert_eq!(mesh.status().phase, RolloutPhase::Succeeded, "no zone is left for `rest`");
     let revision = |kind, name| mesh.get(kind, name).map(|stored| stored.mod_revision);
     let end = revision(Kind::Rollout, "r");
     assert_eq!(
@@ -39,10 +39,10 @@ fn rollout_without_traffic_statistics_pauses_with_a_reason() {
             .ends_with("only 0 calls went through the proxies that got the changes in this wave; 100 are needed")
     );
     mesh.offline.insert("west");
-    mesh.take(&Step::Advance(String::new()));
+    mesh.take(&RolloutStep::Advance(String::new()));
     assert!(mesh.finish().message.contains("have not reached west within 60 s"));
     mesh.offline.clear();
-    mesh.take(&Step::Resume(String::new()));
+    mesh.take(&RolloutStep::Resume(String::new()));
     mesh.pass(100);
     mesh.offline.insert("west");
     assert!(
@@ -50,7 +50,7 @@ fn rollout_without_traffic_statistics_pauses_with_a_reason() {
             .message
             .ends_with("zone west reported no traffic statistics: it is offline")
     );
-    assert_eq!((mesh.status().phase, mesh.status().wave), (Phase::Paused, 2));
+    assert_eq!((mesh.status().phase, mesh.status().wave), (RolloutPhase::Paused, 2));
 }
 
 #[test]
@@ -58,19 +58,19 @@ fn final_wave_does_not_wait_for_an_offline_zone() {
     let mut mesh = Mesh::new(3, USUAL);
     mesh.offline.insert("north");
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
-    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(mesh.finish().phase, RolloutPhase::Succeeded);
 }
 
 #[test]
 fn paused_rollout_stays_in_its_wave_and_can_still_roll_back() {
     let mut mesh = Mesh::new(4, USUAL);
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
-    mesh.take(&Step::Pause(String::new()));
+    mesh.take(&RolloutStep::Pause(String::new()));
     mesh.pass(400);
-    assert_eq!((mesh.status().phase, mesh.status().wave), (Phase::Paused, 1));
+    assert_eq!((mesh.status().phase, mesh.status().wave), (RolloutPhase::Paused, 1));
     mesh.changed.failed = 0.5;
     mesh.pass(40);
-    assert_eq!(mesh.status().phase, Phase::TakenBack);
+    assert_eq!(mesh.status().phase, RolloutPhase::TakenBack);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn new_leader_restarts_the_bake_time_with_the_original_baseline() {
     let mut mesh = Mesh::new(5, USUAL);
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     mesh.pass(290);
-    mesh.supervisor = Supervisor::default();
+    mesh.supervisor = RolloutSupervisor::default();
     mesh.pass(290);
     assert_eq!(mesh.status().wave, 1);
 
@@ -86,11 +86,11 @@ fn new_leader_restarts_the_bake_time_with_the_original_baseline() {
     // the wave are older than the length of a baseline.
     mesh.changed.failed = 0.5;
     for _ in 0..320 {
-        mesh.supervisor = Supervisor::default();
+        mesh.supervisor = RolloutSupervisor::default();
         mesh.pass(1);
     }
-    assert_eq!(mesh.status().phase, Phase::Running);
-    assert_eq!((mesh.finish().phase, mesh.status().wave), (Phase::TakenBack, 1));
+    assert_eq!(mesh.status().phase, RolloutPhase::Running);
+    assert_eq!((mesh.finish().phase, mesh.status().wave), (RolloutPhase::TakenBack, 1));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn concurrent_write_aborts_the_rollout_instead_of_being_overwritten() {
     mesh.apply(vec![timeout("t", 9)]);
     let status = mesh.finish();
     assert!(
-        status.phase == Phase::TakenBack && status.message.ends_with("was changed by somebody else"),
+        status.phase == RolloutPhase::TakenBack && status.message.ends_with("was changed by somebody else"),
         "{status:?}"
     );
 }
@@ -112,7 +112,7 @@ fn only_one_of_two_concurrent_steps_commits() {
     let late = mesh
         .rollout()
         .unwrap()
-        .ops(&Step::Commit(String::new()), &mesh.catalog(), mesh.now());
-    mesh.take(&Step::Abort(String::new()));
+        .ops(&RolloutStep::Commit(String::new()), &mesh.catalog(), mesh.now());
+    mesh.take(&RolloutStep::Abort(String::new()));
     assert!(!mesh.apply(late) && mesh.get(Kind::MeshTimeout, "t").is_none());
 }

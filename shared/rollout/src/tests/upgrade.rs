@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt;
-use ursa_model::kind::rollout::Phase;
+use ursa_model::kind::rollout::RolloutPhase;
 use ursa_questions::{
-    survey::Survey,
-    upgrade::{Order, State, ZoneUpgrade},
+    survey::ZoneReplies,
+    upgrade::{UpgradeOrder, UpgradeState, ZoneUpgrade},
 };
-use ursa_traffic::picture::Missing;
+use ursa_traffic::picture::MissingZone;
 
 use super::mesh::{Calls, Mesh, USUAL, ZONES, request, timeout};
 use crate::{
-    Step, Supervisor, start,
-    upgrade::{self, GoingBack, RollbackOrders},
+    RolloutStep, RolloutSupervisor, start,
+    upgrade::{self, RollbackOrders, UpgradeRollback},
 };
 
 const MACHINE: &str = "192.0.2.1";
@@ -23,20 +23,20 @@ pub(super) struct Machines {
     /// The zones whose machine runs the new version.
     upgraded: BTreeSet<String>,
     /// The answer to an order to upgrade, if the machines do not follow it.
-    refusal: Option<State>,
+    refusal: Option<UpgradeState>,
     /// The units that have got an order.
     asked: BTreeSet<String>,
 }
 
 impl Machines {
-    pub(super) fn answer(&mut self, zone: &str, order: Order, units: Option<&Vec<String>>) -> ZoneUpgrade {
+    pub(super) fn answer(&mut self, zone: &str, order: UpgradeOrder, units: Option<&Vec<String>>) -> ZoneUpgrade {
         self.asked.extend(units.into_iter().flatten().cloned());
         let mut state = || match (order, &self.refusal) {
-            (Order::Upgrade(_), Some(refusal)) => refusal.clone(),
-            (Order::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => State::Busy("switching".to_owned()),
-            (Order::GoBack(_), _) if self.upgraded.remove(zone) => State::Busy("going back".to_owned()),
-            (Order::Look, _) if !self.upgraded.contains(zone) => State::Outdated("2".to_owned()),
-            _ => State::Done,
+            (UpgradeOrder::Upgrade(_), Some(refusal)) => refusal.clone(),
+            (UpgradeOrder::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => UpgradeState::Busy("switching".to_owned()),
+            (UpgradeOrder::GoBack(_), _) if self.upgraded.remove(zone) => UpgradeState::Busy("going back".to_owned()),
+            (UpgradeOrder::Look, _) if !self.upgraded.contains(zone) => UpgradeState::Outdated("2".to_owned()),
+            _ => UpgradeState::Done,
         };
         ZoneUpgrade {
             zone: zone.to_owned(),
@@ -48,13 +48,16 @@ impl Machines {
 fn outdated(zone: &str, units: impl IntoIterator<Item = String>) -> ZoneUpgrade {
     ZoneUpgrade {
         zone: zone.to_owned(),
-        units: units.into_iter().map(|unit| (unit, State::Outdated("2".to_owned()))).collect(),
+        units: units
+            .into_iter()
+            .map(|unit| (unit, UpgradeState::Outdated("2".to_owned())))
+            .collect(),
     }
 }
 
-fn all_outdated() -> Survey<ZoneUpgrade> {
+fn all_outdated() -> ZoneReplies<ZoneUpgrade> {
     let zones = ZONES.map(|zone| outdated(zone, [MACHINE.to_owned()])).into();
-    Survey {
+    ZoneReplies {
         zones,
         missing: Vec::new(),
     }
@@ -73,7 +76,10 @@ fn upgraded(mesh: &Mesh) -> Vec<String> {
 
 /// Lets the machines of the stopped wave go back, and returns the rollout's last message.
 fn go_back(mesh: &mut Mesh) -> String {
-    let (rollout, mut seen) = (GoingBack::all(&mesh.catalog().durable).next().unwrap(), RollbackOrders::default());
+    let (rollout, mut seen) = (
+        UpgradeRollback::all(&mesh.catalog().durable).next().unwrap(),
+        RollbackOrders::default(),
+    );
     let (_, op) = (0..5)
         .find_map(|_| seen.next(&rollout, mesh, mesh.now()).now_or_never().unwrap())
         .unwrap();
@@ -88,8 +94,8 @@ fn percentage_wave_has_at_least_one_unit_and_exclusions_are_reported() {
     survey.zones[0] = outdated("east", (0..25).map(|n| format!("shop/web-{n}")));
     survey.zones[1]
         .units
-        .insert("192.0.2.9".to_owned(), State::Blocked("nothing is staged".to_owned()));
-    let plan = |waves, survey: &Survey<ZoneUpgrade>| upgrade::start(&request(waves), survey, &mesh.catalog(), mesh.now());
+        .insert("192.0.2.9".to_owned(), UpgradeState::Blocked("nothing is staged".to_owned()));
+    let plan = |waves, survey: &ZoneReplies<ZoneUpgrade>| upgrade::start(&request(waves), survey, &mesh.catalog(), mesh.now());
     let (rollout, _, warnings) = plan("east,west 10%; east", &survey).unwrap();
     let mut counts = BTreeMap::new();
     for (zone, units) in &rollout.spec.upgrades {
@@ -109,25 +115,25 @@ fn percentage_wave_has_at_least_one_unit_and_exclusions_are_reported() {
         2,
         "the first wave has nothing to upgrade"
     );
-    survey.missing.push(Missing::new("east", "it is offline"));
+    survey.missing.push(MissingZone::new("east", "it is offline"));
     assert!(matches!(plan("east; west", &survey), Err(start::Error::Invalid(_))));
-    assert!(matches!(plan("west", &Survey::default()), Err(start::Error::Conflict(_))));
+    assert!(matches!(plan("west", &ZoneReplies::default()), Err(start::Error::Conflict(_))));
 }
 
 #[test]
 fn waves_follow_each_other_through_a_pause_and_a_change_of_leader() {
     let mut mesh = started("east; west");
-    mesh.take(&Step::Pause("by hand".to_owned()));
+    mesh.take(&RolloutStep::Pause("by hand".to_owned()));
     mesh.pass(30);
     assert_eq!(upgraded(&mesh), [""; 0]);
-    mesh.take(&Step::Resume("by hand".to_owned()));
+    mesh.take(&RolloutStep::Resume("by hand".to_owned()));
     mesh.pass(200);
-    mesh.supervisor = Supervisor::default();
+    mesh.supervisor = RolloutSupervisor::default();
     mesh.pass(200);
     assert_eq!(upgraded(&mesh), ["east"], "the new leader watches the wave again");
     let second = upgrade::start(&request("west"), &all_outdated(), &mesh.catalog(), mesh.now());
     assert!(matches!(second, Err(start::Error::Conflict(_))));
-    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+    assert_eq!(mesh.finish().phase, RolloutPhase::Succeeded);
     assert_eq!(upgraded(&mesh), ["east", "north", "west"]);
 }
 
@@ -135,10 +141,10 @@ fn waves_follow_each_other_through_a_pause_and_a_change_of_leader() {
 fn failing_wave_is_rolled_back_and_earlier_waves_stay() {
     let mut mesh = started("east; west");
     mesh.pass(10);
-    mesh.take(&Step::Advance("by hand".to_owned()));
+    mesh.take(&RolloutStep::Advance("by hand".to_owned()));
     mesh.changed = Calls { failed: 0.3, ..USUAL };
     let status = mesh.finish();
-    assert_eq!((status.phase, status.wave), (Phase::TakenBack, 2), "{}", status.message);
+    assert_eq!((status.phase, status.wave), (RolloutPhase::TakenBack, 2), "{}", status.message);
     assert_eq!(upgraded(&mesh), ["east", "west"]);
     assert!(go_back(&mut mesh).ends_with("run their previous version"));
     assert_eq!(upgraded(&mesh), ["east"]);
@@ -150,15 +156,15 @@ fn machine_that_is_rolled_back_by_hand_does_not_pass_its_wave() {
     mesh.pass(10);
     assert!(mesh.machines.lock().unwrap().upgraded.remove("east"));
     let status = mesh.finish();
-    assert_eq!((status.phase, status.wave), (Phase::TakenBack, 1), "{}", status.message);
+    assert_eq!((status.phase, status.wave), (RolloutPhase::TakenBack, 1), "{}", status.message);
     assert!(status.message.ends_with("no longer runs the new version"), "{}", status.message);
 }
 
 #[test]
 fn machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it() {
     for (refusal, phase) in [
-        (State::Failed("no".to_owned()), Phase::TakenBack),
-        (State::Blocked("no".to_owned()), Phase::Paused),
+        (UpgradeState::Failed("no".to_owned()), RolloutPhase::TakenBack),
+        (UpgradeState::Blocked("no".to_owned()), RolloutPhase::Paused),
     ] {
         let mut mesh = started("east; west");
         mesh.machines.lock().unwrap().refusal = Some(refusal);
@@ -170,13 +176,13 @@ fn machine_that_fails_stops_the_rollout_and_one_that_cannot_switch_pauses_it() {
 
 #[test]
 fn only_a_blocked_workload_frees_its_concurrency_slot() {
-    let (blocked, busy) = (State::Blocked("no".to_owned()), State::Busy("soon".to_owned()));
+    let (blocked, busy) = (UpgradeState::Blocked("no".to_owned()), UpgradeState::Busy("soon".to_owned()));
     for (prefix, state, expected) in [("shop/web-", &blocked, 25), ("shop/web-", &busy, 10), ("192.0.2.", &blocked, 10)] {
         let (mut mesh, mut survey) = (Mesh::new(1, USUAL), all_outdated());
         survey.zones[0] = outdated("east", (0..25).map(|n| format!("{prefix}{n}")));
         let (_, ops, _) = upgrade::start(&request("east; west"), &survey, &mesh.catalog(), mesh.now()).unwrap();
         assert!(mesh.apply(ops));
-        let asked = |mesh: &mut Mesh, state: &State| {
+        let asked = |mesh: &mut Mesh, state: &UpgradeState| {
             *mesh.machines.lock().unwrap() = Machines {
                 refusal: Some(state.clone()),
                 ..Machines::default()
@@ -198,15 +204,15 @@ const REFUSED: Calls = Calls { refused: 0.5, ..USUAL };
 #[test]
 fn scrapes_of_replaced_pods_do_not_stop_an_upgrade_but_a_broken_sidecar_does() {
     for (unlisted, calls, seconds, expected) in [
-        ("payments", FAILING, 40, (Phase::Running, 2)),
-        ("payments", FAILING, 250, (Phase::TakenBack, 1)),
-        ("payments", REFUSED, 40, (Phase::TakenBack, 1)),
-        ("search", FAILING, 40, (Phase::TakenBack, 1)),
+        ("payments", FAILING, 40, (RolloutPhase::Running, 2)),
+        ("payments", FAILING, 250, (RolloutPhase::TakenBack, 1)),
+        ("payments", REFUSED, 40, (RolloutPhase::TakenBack, 1)),
+        ("search", FAILING, 40, (RolloutPhase::TakenBack, 1)),
     ] {
         let mut mesh = started("east; west");
         mesh.unlist_port(unlisted);
         mesh.changed = calls;
-        mesh.machines.lock().unwrap().refusal = Some(State::Busy("restarting".to_owned()));
+        mesh.machines.lock().unwrap().refusal = Some(UpgradeState::Busy("restarting".to_owned()));
         mesh.pass(40);
         mesh.machines.lock().unwrap().refusal = None;
         mesh.pass(seconds);
@@ -230,6 +236,6 @@ fn policy_rollout_counts_failed_scrapes_at_once() {
         mesh.start(&request("east; west"), &[timeout("t", 1)]).unwrap();
         mesh.changed = calls;
         mesh.pass(40);
-        assert_eq!(mesh.status().phase, Phase::TakenBack, "{calls:?}");
+        assert_eq!(mesh.status().phase, RolloutPhase::TakenBack, "{calls:?}");
     }
 }

@@ -10,14 +10,14 @@ use ursa_model::{
     kind::rollout::{Rollout, RolloutStatus},
 };
 use ursa_questions::{
-    question::{self, Respondent},
-    survey::Survey,
-    upgrade::{Order, State, ZoneUpgrade, is_machine},
+    question::{self, QueryHandler},
+    survey::ZoneReplies,
+    upgrade::{UpgradeOrder, UpgradeState, ZoneUpgrade, is_machine},
 };
-use ursa_state::{Expect, Op, View};
+use ursa_state::{StoreView, WriteOp, WritePrecondition};
 
 use super::units_in;
-use crate::{Active, Step, sample::seconds, waves::some_of};
+use crate::{ActiveRollout, RolloutStep, sample::seconds, waves::some_of};
 
 /// Maximum number of units of one zone that are upgraded at the same time.
 const AT_ONCE: usize = 10;
@@ -37,7 +37,7 @@ type Unit = (String, String);
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     /// The last state of each unit that has an order and is not settled.
-    open: BTreeMap<Unit, State>,
+    open: BTreeMap<Unit, UpgradeState>,
     /// The workloads that their zone cannot upgrade now, each with the time of that answer. They take turns after all others. A machine
     /// keeps its place, because the new version may be what blocks it.
     deferred: BTreeMap<Unit, Timestamp>,
@@ -54,12 +54,16 @@ impl Orders {
     async fn advance<'a>(
         &mut self,
         mesh: &str,
-        order: Order,
+        order: UpgradeOrder,
         units: impl Iterator<Item = (&'a str, &'a str)>,
-        zones: &dyn Respondent,
+        zones: &dyn QueryHandler,
         now: Timestamp,
     ) -> bool {
-        let most = if matches!(order, Order::GoBack(_)) { BACK_AT_ONCE } else { AT_ONCE };
+        let most = if matches!(order, UpgradeOrder::GoBack(_)) {
+            BACK_AT_ONCE
+        } else {
+            AT_ONCE
+        };
         let mut asked: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut units = Vec::from_iter(units.map(|(zone, unit)| (zone.to_owned(), unit.to_owned())));
         units.retain(|unit| !self.settled.contains(unit));
@@ -71,22 +75,22 @@ impl Orders {
         if asked.is_empty() {
             return true;
         }
-        let question = question::Upgrade {
+        let question = question::UpgradeQuery {
             mesh: mesh.to_owned(),
             order,
             units: asked.clone(),
         };
-        let survey: Survey<ZoneUpgrade> = Survey::ask(zones, question).await;
+        let survey: ZoneReplies<ZoneUpgrade> = ZoneReplies::ask(zones, question).await;
         self.moved.get_or_insert(now);
         for (zone, units) in asked {
             let answer = survey.zones.iter().find(|answer| answer.zone == zone);
             let missing = survey.missing.iter().find(|missing| missing.zone == zone);
             let silence =
-                || State::Blocked(missing.map_or_else(|| "its zone does not answer".to_owned(), |missing| missing.reason.clone()));
+                || UpgradeState::Blocked(missing.map_or_else(|| "its zone does not answer".to_owned(), |missing| missing.reason.clone()));
             for unit in units {
                 let (state, unit) = (answer.and_then(|answer| answer.units.get(&unit)), (zone.clone(), unit));
                 match state {
-                    Some(State::Blocked(_)) if !is_machine(&unit.1) => self.deferred.insert(unit.clone(), now),
+                    Some(UpgradeState::Blocked(_)) if !is_machine(&unit.1) => self.deferred.insert(unit.clone(), now),
                     _ => self.deferred.remove(&unit),
                 };
                 self.note(unit, state.cloned().unwrap_or_else(silence), now);
@@ -95,15 +99,15 @@ impl Orders {
         false
     }
 
-    fn note(&mut self, unit: Unit, state: State, now: Timestamp) {
+    fn note(&mut self, unit: Unit, state: UpgradeState, now: Timestamp) {
         let before = self.open.remove(&unit);
         // A workload that replaces its only Pod has none for a moment, and then looks done. So it must say that twice.
-        let is_done = state == State::Done && (is_machine(&unit.1) || before == Some(State::Done));
-        if is_done || (matches!(state, State::Busy(_)) && before.as_ref() != Some(&state)) {
+        let is_done = state == UpgradeState::Done && (is_machine(&unit.1) || before == Some(UpgradeState::Done));
+        if is_done || (matches!(state, UpgradeState::Busy(_)) && before.as_ref() != Some(&state)) {
             self.moved = Some(now);
         }
         match state {
-            State::Failed(why) => self.failures.push(format!("{} in {}: {why}", unit.1, unit.0)),
+            UpgradeState::Failed(why) => self.failures.push(format!("{} in {}: {why}", unit.1, unit.0)),
             _ if is_done => {}
             state => return drop(self.open.insert(unit, state)),
         }
@@ -113,9 +117,11 @@ impl Orders {
     /// Names the units that the wave waits for, and the state of the one that is furthest behind.
     fn waiting(&self) -> Option<String> {
         let open = Vec::from_iter(self.open.iter().filter_map(|((zone, unit), state)| match state {
-            State::Busy(how) => Some((1, format!("{unit} in {zone}"), how)),
-            State::Outdated(why) | State::Blocked(why) | State::Unstaged(why) => Some((0, format!("{unit} in {zone}"), why)),
-            State::Failed(_) | State::Done => None,
+            UpgradeState::Busy(how) => Some((1, format!("{unit} in {zone}"), how)),
+            UpgradeState::Outdated(why) | UpgradeState::Blocked(why) | UpgradeState::Unstaged(why) => {
+                Some((0, format!("{unit} in {zone}"), why))
+            }
+            UpgradeState::Failed(_) | UpgradeState::Done => None,
         }));
         let (_, name, why) = open.iter().min_by_key(|(rank, ..)| *rank)?;
         Some(match open.len() {
@@ -126,35 +132,35 @@ impl Orders {
 
     /// Says what the wave waits for, if it has made no progress for too long.
     fn stuck(&self, now: Timestamp) -> Option<String> {
-        let is_busy = self.open.values().any(|state| matches!(state, State::Busy(_)));
+        let is_busy = self.open.values().any(|state| matches!(state, UpgradeState::Busy(_)));
         let limit = if is_busy { BUSY_FOR } else { BLOCKED_FOR };
         let waiting = self.waiting().filter(|_| seconds(self.moved.unwrap_or(now), now) >= limit)?;
         Some(format!("nothing has happened for {} minutes at {waiting}", limit / 60))
     }
 
-    /// Upgrades the next units of the current wave, and returns the step that is due. That is [`Step::Watch`] once all are done.
-    pub(crate) async fn upgrade(&mut self, rollout: &Active, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
-        let Active { resource, spec, status } = rollout;
-        let order = Order::Upgrade(resource.created.0);
+    /// Upgrades the next units of the current wave, and returns the step that is due. That is [`RolloutStep::Watch`] once all are done.
+    pub(crate) async fn upgrade(&mut self, rollout: &ActiveRollout, zones: &dyn QueryHandler, now: Timestamp) -> Option<RolloutStep> {
+        let ActiveRollout { resource, spec, status } = rollout;
+        let order = UpgradeOrder::Upgrade(resource.created.0);
         let is_settled = self.advance(resource.mesh(), order, units_in(spec, status.wave), zones, now).await;
         if let Some(first) = self.failures.first() {
-            return Some(Step::RollBack(format!("the new version does not work at {first}")));
+            return Some(RolloutStep::RollBack(format!("the new version does not work at {first}")));
         }
         if is_settled {
-            return Some(Step::Watch);
+            return Some(RolloutStep::Watch);
         }
         if let Some(why) = self.stuck(now) {
             self.moved = None;
-            return Some(Step::Pause(why));
+            return Some(RolloutStep::Pause(why));
         }
         let (done, all) = (self.settled.len(), units_in(spec, status.wave).count());
         let report = format!("{done} of {all} are upgraded; waiting for {}", self.waiting()?);
-        (seconds(resource.modified, now) >= REPORT_EVERY && !status.message.ends_with(&report)).then_some(Step::Report(report))
+        (seconds(resource.modified, now) >= REPORT_EVERY && !status.message.ends_with(&report)).then_some(RolloutStep::Report(report))
     }
 }
 
 /// Returns the step that stops the rollout, if a unit of the current wave has lost the new version. The gates have then judged the old one.
-pub(crate) async fn stop_if_undone(rollout: &Active, zones: &dyn Respondent) -> Option<Step> {
+pub(crate) async fn stop_if_undone(rollout: &ActiveRollout, zones: &dyn QueryHandler) -> Option<RolloutStep> {
     let mut units: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (zone, unit) in units_in(&rollout.spec, rollout.status.wave) {
         units.entry(zone.to_owned()).or_default().push(unit.to_owned());
@@ -163,24 +169,27 @@ pub(crate) async fn stop_if_undone(rollout: &Active, zones: &dyn Respondent) -> 
     if units.is_empty() {
         return None;
     }
-    let (mesh, order) = (rollout.resource.mesh().to_owned(), Order::Look);
-    let survey: Survey<ZoneUpgrade> = Survey::ask(zones, question::Upgrade { mesh, order, units }).await;
+    let (mesh, order) = (rollout.resource.mesh().to_owned(), UpgradeOrder::Look);
+    let survey: ZoneReplies<ZoneUpgrade> = ZoneReplies::ask(zones, question::UpgradeQuery { mesh, order, units }).await;
     survey.zones.iter().find_map(|zone| {
-        let (unit, _) = zone.units.iter().find(|(_, state)| matches!(state, State::Outdated(_)))?;
-        Some(Step::RollBack(format!("{unit} in {} no longer runs the new version", zone.zone)))
+        let (unit, _) = zone.units.iter().find(|(_, state)| matches!(state, UpgradeState::Outdated(_)))?;
+        Some(RolloutStep::RollBack(format!(
+            "{unit} in {} no longer runs the new version",
+            zone.zone
+        )))
     })
 }
 
 /// An upgrade that was stopped, and whose last wave has machines that must go back.
 #[derive(Clone, Debug)]
-pub struct GoingBack(Active);
+pub struct UpgradeRollback(ActiveRollout);
 
-impl GoingBack {
-    pub fn all(view: &View) -> impl Iterator<Item = Self> {
+impl UpgradeRollback {
+    pub fn all(view: &StoreView) -> impl Iterator<Item = Self> {
         view.list(Kind::Rollout).filter_map(|resource| {
             let status = resource.status::<RolloutStatus>().ok().filter(|status| status.going_back)?;
             let (spec, resource) = (resource.spec::<Rollout>().ok()?, resource.clone());
-            Some(Self(Active { resource, spec, status }))
+            Some(Self(ActiveRollout { resource, spec, status }))
         })
     }
 
@@ -195,12 +204,17 @@ pub struct RollbackOrders(Orders);
 
 impl RollbackOrders {
     /// Orders the next machines to go back. Once that is over, returns how it has ended, and the op that stores this.
-    pub async fn next(&mut self, GoingBack(rollout): &GoingBack, zones: &dyn Respondent, now: Timestamp) -> Option<(String, Op)> {
-        let Active { resource, spec, status } = rollout;
+    pub async fn next(
+        &mut self,
+        UpgradeRollback(rollout): &UpgradeRollback,
+        zones: &dyn QueryHandler,
+        now: Timestamp,
+    ) -> Option<(String, WriteOp)> {
+        let ActiveRollout { resource, spec, status } = rollout;
         let machines = units_in(spec, status.wave).filter(|(_, unit)| is_machine(unit));
         let is_settled = self
             .0
-            .advance(resource.mesh(), Order::GoBack(resource.created.0), machines, zones, now)
+            .advance(resource.mesh(), UpgradeOrder::GoBack(resource.created.0), machines, zones, now)
             .await;
         let stuck = if is_settled { None } else { Some(self.0.stuck(now)?) };
         let end = match self.0.failures.first().or(stuck.as_ref()) {
@@ -212,6 +226,6 @@ impl RollbackOrders {
             going_back: false,
             ..status.clone()
         };
-        Some((end, rollout.put(&status, Expect::Version(resource.version))))
+        Some((end, rollout.put(&status, WritePrecondition::Version(resource.version))))
     }
 }

@@ -11,7 +11,7 @@ struct Sample {
     port: u16,
     addresses: Vec<String>,
     labels: BTreeMap<String, String>,
-    token: Option<Secret<String>>,
+    token: Option<RedactedValue<String>>,
     raft: Raft,
 }
 
@@ -339,7 +339,7 @@ fn redacted_or_mistyped_secret_is_rejected_without_being_shown() {
 
 #[test]
 fn problems_are_reported_all_at_once() {
-    let mut problems = Problems::new();
+    let mut problems = ConfigProblems::new();
     problems.check(true, || unreachable!());
     problems.check(false, || "a is wrong".into());
     problems.check(false, || "b is wrong".into());

@@ -30,10 +30,10 @@ use tower::Service as _;
 use tracing::debug;
 
 use super::leftover::{self, RequestInfo};
-use super::{ConnectionInfo, Limits, PeerTls, ShutdownSignal, TURN};
-use crate::error::Chain;
+use super::{ConnectionInfo, ListenerLimits, PeerTls, ShutdownSignal, TURN};
+use crate::error::ErrorChain;
 use crate::lease::{Deadline, within};
-use crate::tasks::{OnExit, Tasks, panic_message};
+use crate::tasks::{OnExit, TaskGroup, panic_message};
 
 /// The smallest HTTP/1 read buffer that hyper accepts.
 const MIN_BUFFER: usize = 8 * 1024;
@@ -47,8 +47,8 @@ pub(super) struct Server {
     pub(super) turns: Semaphore,
     pub(super) tls: Option<TlsAcceptor>,
     pub(super) app: Router,
-    pub(super) limits: Limits,
-    pub(super) tasks: Tasks,
+    pub(super) limits: ListenerLimits,
+    pub(super) tasks: TaskGroup,
     /// Cancelled when the server begins to shut down. Running requests may finish, and new requests are rejected.
     pub(super) draining: CancellationToken,
     /// Cancelled when the drain timeout expires. Requests that are still running are aborted.
@@ -127,7 +127,7 @@ impl Connection {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 server.limits.metrics.handshakes_failed.inc();
-                return debug!(%addr, error = %Chain(&error), "TLS handshake failed");
+                return debug!(%addr, error = %ErrorChain(&error), "TLS handshake failed");
             }
             Err(late) => {
                 server.limits.metrics.handshakes_failed.inc();
@@ -185,7 +185,7 @@ where
             ended = connection.as_mut() => ended,
         };
         if let Err(error) = ended {
-            debug!(%addr, error = %Chain(&*error), "connection ended");
+            debug!(%addr, error = %ErrorChain(&*error), "connection ended");
         }
         return;
     }
@@ -223,10 +223,10 @@ fn builder(alpn: Option<&str>, server: &Server) -> (auto::Builder<StreamTasks>, 
     (builder, negotiated)
 }
 
-/// Runs hyper's HTTP/2 streams as tasks of [`Tasks`].
+/// Runs hyper's HTTP/2 streams as tasks of [`TaskGroup`].
 #[derive(Clone)]
 struct StreamTasks {
-    tasks: Tasks,
+    tasks: TaskGroup,
     kill: CancellationToken,
 }
 
@@ -253,7 +253,7 @@ struct App {
     app: Router,
     peer: ConnectionInfo,
     ending: ShutdownSignal,
-    tasks: Tasks,
+    tasks: TaskGroup,
     seen: Arc<AtomicBool>,
     max_discarded: usize,
 }

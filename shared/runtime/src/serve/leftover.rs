@@ -18,7 +18,7 @@ use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 
 use crate::lease::within;
-use crate::tasks::{OnExit, Tasks};
+use crate::tasks::{OnExit, TaskGroup};
 
 /// Maximum number of bytes that are discarded before the response is sent. This is enough for a rejected request of ordinary size.
 const BEFORE_ANSWER: usize = 1024 * 1024;
@@ -100,7 +100,7 @@ impl RequestInfo {
 
 impl Leftover {
     /// Reads and discards up to `max` bytes of the unread body. Call it when the response is ready.
-    pub(super) async fn discard(self, about: RequestInfo, max: usize, tasks: &Tasks) {
+    pub(super) async fn discard(self, about: RequestInfo, max: usize, tasks: &TaskGroup) {
         let left = self.0.lock().take();
         let Some(mut body) = left.filter(|_| !about.grpc && !about.waits) else {
             return;

@@ -16,20 +16,20 @@ use ursa_test_kit::{patience, wait};
 
 struct Server {
     addr: SocketAddr,
-    tasks: Tasks,
+    tasks: TaskGroup,
     cancel: CancellationToken,
-    metrics: Metrics,
+    metrics: ListenerMetrics,
     tls: ServerTls,
     _dir: tempfile::TempDir,
 }
 
 impl Server {
-    async fn start(app: Router, limits: Limits, encrypted: bool) -> Self {
+    async fn start(app: Router, limits: ListenerLimits, encrypted: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let tls = ServerTls::load_or_create(dir.path(), &["localhost".to_owned()]).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (tasks, metrics) = (Tasks::new(), limits.metrics.clone());
+        let (tasks, metrics) = (TaskGroup::new(), limits.metrics.clone());
         // Use the root cancellation token, as the programs do. Cancelling it must begin a graceful shutdown, and must not abort
         // connections.
         let cancel = tasks.cancel_token();
@@ -109,7 +109,7 @@ fn app() -> Router {
 
 #[tokio::test]
 async fn http1_and_http2_are_served_with_peer_information() {
-    let server = Server::start(app(), Limits::default(), true).await;
+    let server = Server::start(app(), ListenerLimits::default(), true).await;
     let mut h1 = server.h1().await;
     let answer = h1.send_request(request("/who")).await.unwrap();
     assert_eq!(answer.version(), http::Version::HTTP_11);
@@ -123,12 +123,12 @@ async fn http1_and_http2_are_served_with_peer_information() {
 
 #[tokio::test]
 async fn protocol_is_sniffed_without_alpn_and_in_plaintext() {
-    let server = Server::start(app(), Limits::default(), true).await;
+    let server = Server::start(app(), ListenerLimits::default(), true).await;
     let stream = TokioIo::new(server.connect(&[]).await);
     let (mut send, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     tokio::spawn(connection);
     assert_eq!(text(send.send_request(request("/")).await.unwrap()).await, "hello");
-    let plain = Server::start(app(), Limits::default(), false).await;
+    let plain = Server::start(app(), ListenerLimits::default(), false).await;
     let stream = TokioIo::new(TcpStream::connect(plain.addr).await.unwrap());
     let (mut send, connection) = http1::handshake(stream).await.unwrap();
     tokio::spawn(connection);
@@ -156,9 +156,9 @@ fn tokio_stream_of(receiver: mpsc::Receiver<&'static str>) -> impl futures::Stre
 #[tokio::test]
 async fn stream_is_not_buffered_and_ends_after_the_drain_limit() {
     let (app, sender) = streaming();
-    let limits = Limits {
+    let limits = ListenerLimits {
         drain_timeout: Duration::from_millis(50),
-        ..Limits::default()
+        ..ListenerLimits::default()
     };
     let server = Server::start(app, limits, true).await;
     let (mut h2, _) = server.h2().await;
@@ -177,7 +177,7 @@ async fn stream_is_not_buffered_and_ends_after_the_drain_limit() {
 #[tokio::test]
 async fn draining_finishes_running_requests_and_accepts_no_new_ones() {
     let (app, sender) = streaming();
-    let server = Server::start(app, Limits::default(), true).await;
+    let server = Server::start(app, ListenerLimits::default(), true).await;
     let (mut h2, connection) = server.h2().await;
     let (_, idle_connection) = server.h2().await;
     let body = h2.send_request(request("/stream")).await.unwrap();
@@ -200,7 +200,7 @@ async fn long_running_handler_is_notified_of_shutdown() {
         let waited = ending.run_until_cancelled(std::future::pending::<()>()).await;
         format!("{waited:?}")
     };
-    let server = Server::start(Router::new().route("/wait", get(handler)), Limits::default(), true).await;
+    let server = Server::start(Router::new().route("/wait", get(handler)), ListenerLimits::default(), true).await;
     let mut h1 = server.h1().await;
     let answer = tokio::spawn(h1.send_request(request("/wait")));
     begins.recv().await.unwrap();
@@ -211,7 +211,7 @@ async fn long_running_handler_is_notified_of_shutdown() {
 
 #[tokio::test]
 async fn handler_panic_fails_only_its_request() {
-    let server = Server::start(app(), Limits::default(), true).await;
+    let server = Server::start(app(), ListenerLimits::default(), true).await;
     let (mut h2, _) = server.h2().await;
     let answer = h2.send_request(request("/panic")).await.unwrap();
     assert_eq!(answer.status(), StatusCode::INTERNAL_SERVER_ERROR);
@@ -229,10 +229,10 @@ async fn handler_panic_fails_only_its_request() {
 
 #[tokio::test]
 async fn silent_and_garbled_peers_hold_nobody_up() {
-    let limits = Limits {
+    let limits = ListenerLimits {
         handshake_timeout: Duration::from_millis(100),
         header_read_timeout: Duration::from_millis(100),
-        ..Limits::default()
+        ..ListenerLimits::default()
     };
     let server = Server::start(app(), limits.clone(), true).await;
     let mut silent = TcpStream::connect(server.addr).await.unwrap();
@@ -261,7 +261,7 @@ const HALF_A_HELLO: [u8; 11] = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];
 
 #[tokio::test]
 async fn peers_that_stop_half_way_through_a_handshake_hold_nobody_up() {
-    let server = Server::start(app(), Limits::default(), true).await;
+    let server = Server::start(app(), ListenerLimits::default(), true).await;
     let mut stuck = Vec::new();
     for _ in 0..HANDSHAKES_AT_ONCE * 2 {
         let mut stream = TcpStream::connect(server.addr).await.unwrap();
@@ -277,9 +277,9 @@ async fn peers_that_stop_half_way_through_a_handshake_hold_nobody_up() {
 
 #[tokio::test]
 async fn connection_limit_rejects_extra_connections_until_one_closes() {
-    let limits = Limits {
+    let limits = ListenerLimits {
         max_connections: 1,
-        ..Limits::default()
+        ..ListenerLimits::default()
     };
     let server = Server::start(app(), limits, false).await;
     let first = TcpStream::connect(server.addr).await.unwrap();
@@ -297,9 +297,9 @@ async fn connection_limit_rejects_extra_connections_until_one_closes() {
 
 #[tokio::test]
 async fn oversized_headers_are_refused() {
-    let limits = Limits {
+    let limits = ListenerLimits {
         max_header_bytes: 16 * 1024,
-        ..Limits::default()
+        ..ListenerLimits::default()
     };
     let server = Server::start(app(), limits, true).await;
     let large = "x".repeat(32 * 1024);
@@ -317,15 +317,15 @@ async fn oversized_headers_are_refused() {
 
 #[test]
 fn limits_come_from_a_config() {
-    let limits: Limits = serde_json::from_str(r#"{"handshake_timeout": "3s", "max_connections": 7}"#).unwrap();
+    let limits: ListenerLimits = serde_json::from_str(r#"{"handshake_timeout": "3s", "max_connections": 7}"#).unwrap();
     assert_eq!((limits.handshake_timeout, limits.max_connections), (Duration::from_secs(3), 7));
-    assert!(serde_json::from_str::<Limits>(r#"{"max_conns": 7}"#).is_err());
+    assert!(serde_json::from_str::<ListenerLimits>(r#"{"max_conns": 7}"#).is_err());
 }
 
 #[test]
 fn every_listener_counts_in_the_same_metrics() {
     let mut registry = Registry::default();
-    let listeners = Listeners::new(&mut registry);
+    let listeners = ListenerMetricFamilies::new(&mut registry);
     listeners.metrics("kds").accepted.inc();
     listeners.metrics("api").accepted.inc_by(2);
     listeners.metrics("kds").accepted.inc();
@@ -453,7 +453,7 @@ impl Frames {
 
 #[tokio::test]
 async fn response_waits_until_the_unread_body_is_discarded() {
-    let server = Server::start(app(), Limits::default(), false).await;
+    let server = Server::start(app(), ListenerLimits::default(), false).await;
     let mut client = Frames::connect(server.addr).await;
     client.post(1, "/none").await;
     for i in 0..3 {
@@ -468,9 +468,9 @@ async fn response_waits_until_the_unread_body_is_discarded() {
 
 #[tokio::test]
 async fn body_that_is_too_long_is_answered_and_then_reset() {
-    let limits = Limits {
+    let limits = ListenerLimits {
         max_discarded_body: 20_000,
-        ..Limits::default()
+        ..ListenerLimits::default()
     };
     let server = Server::start(app(), limits, false).await;
     let mut client = Frames::connect(server.addr).await;
@@ -483,7 +483,7 @@ async fn body_that_is_too_long_is_answered_and_then_reset() {
 
 #[tokio::test]
 async fn expect_100_continue_client_gets_the_response_at_once() {
-    let server = Server::start(app(), Limits::default(), false).await;
+    let server = Server::start(app(), ListenerLimits::default(), false).await;
     let mut stream = TcpStream::connect(server.addr).await.unwrap();
     let head = "POST /none HTTP/1.1\r\nhost: x\r\ncontent-length: 1000000\r\nexpect: 100-continue\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -496,7 +496,7 @@ async fn expect_100_continue_client_gets_the_response_at_once() {
 async fn body_that_the_handler_still_reads_is_not_discarded() {
     // The handler responds at once and echoes the body as it arrives, like a gRPC stream.
     let app = Router::new().route("/echo", axum::routing::post(|body: Body| async move { body }));
-    let server = Server::start(app, Limits::default(), false).await;
+    let server = Server::start(app, ListenerLimits::default(), false).await;
     let mut client = Frames::connect(server.addr).await;
     client.post(1, "/echo").await;
     let wanted = async |client: &mut Frames, kind: u8| {
@@ -513,7 +513,7 @@ async fn body_that_the_handler_still_reads_is_not_discarded() {
 /// this test checks real curl. It is skipped if curl is not installed.
 #[tokio::test]
 async fn curl_sees_the_answer_to_an_upload_that_nobody_reads() {
-    let server = Server::start(app(), Limits::default(), true).await;
+    let server = Server::start(app(), ListenerLimits::default(), true).await;
     let dir = tempfile::tempdir().unwrap();
     let (ca, body) = (dir.path().join("ca.crt"), dir.path().join("body"));
     std::fs::write(&ca, server.tls.ca_pem()).unwrap();

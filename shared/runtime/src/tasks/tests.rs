@@ -27,7 +27,7 @@ async fn until_cancelled(cancel: CancellationToken) {
 
 #[tokio::test(start_paused = true)]
 async fn exit_of_a_critical_task_stops_the_process() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("other", OnExit::Shutdown, until_cancelled);
     tasks.spawn("needed", OnExit::Shutdown, |_| async {});
     let status = tasks.run_with(GRACE, NoSignal).await;
@@ -37,7 +37,7 @@ async fn exit_of_a_critical_task_stops_the_process() {
 
 #[tokio::test(start_paused = true)]
 async fn exit_of_an_optional_task_does_not_stop_the_process() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("may-end", OnExit::Ignore, |_| async {});
     tasks.spawn_fallible("may-fail", OnExit::Ignore, |_| async { Err(std::io::Error::other("no")) });
     tasks.idle().await;
@@ -47,7 +47,7 @@ async fn exit_of_an_optional_task_does_not_stop_the_process() {
 
 #[tokio::test(start_paused = true)]
 async fn panic_stops_the_process_and_is_counted() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("careless", OnExit::Ignore, |_| async { panic!("index {}", 7) });
     let handle = tasks.clone();
     let status = tasks.run_with(GRACE, NoSignal).await;
@@ -63,7 +63,7 @@ async fn panic_stops_the_process_and_is_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn contained_panic_is_counted_and_stops_nothing() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("one-peer", OnExit::Contain, |_| async { panic!("bad peer") });
     tasks.idle().await;
     assert_eq!((tasks.panics(), tasks.stop_reason()), (1, None));
@@ -74,7 +74,7 @@ async fn task_failure_reports_its_error_chain() {
     #[derive(Debug, thiserror::Error)]
     #[error("cannot listen")]
     struct Failure(#[source] std::io::Error);
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn_fallible("server", OnExit::Shutdown, |_| async {
         Err(Failure(std::io::Error::other("in use")))
     });
@@ -90,7 +90,7 @@ async fn task_failure_reports_its_error_chain() {
 
 #[tokio::test(start_paused = true)]
 async fn tasks_that_do_not_end_are_named_after_the_grace() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("obedient", OnExit::Shutdown, until_cancelled);
     tasks.spawn("stuck", OnExit::Ignore, |_| std::future::pending());
     tasks.cancel_token().cancel();
@@ -102,7 +102,7 @@ async fn tasks_that_do_not_end_are_named_after_the_grace() {
 
 #[tokio::test(start_paused = true)]
 async fn child_group_shuts_down_alone_or_with_its_parent() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let (first, second) = (tasks.child(), tasks.child());
     first.spawn("first", OnExit::Shutdown, until_cancelled);
     second.spawn("second", OnExit::Shutdown, until_cancelled);
@@ -115,7 +115,7 @@ async fn child_group_shuts_down_alone_or_with_its_parent() {
 
 #[tokio::test(start_paused = true)]
 async fn task_that_cancels_its_own_token_harms_no_other() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("selfish", OnExit::Ignore, |cancel| async move { cancel.cancel() });
     tasks.idle().await;
     assert!(!tasks.cancel_token().is_cancelled());
@@ -123,7 +123,7 @@ async fn task_that_cancels_its_own_token_harms_no_other() {
 
 #[tokio::test]
 async fn thread_is_waited_for_and_its_panic_counted() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn_thread("disk-loop", OnExit::Contain, |_| panic!("disk")).unwrap();
     tasks.idle().await;
     assert_eq!((tasks.panics(), tasks.running().len()), (1, 0));
@@ -131,7 +131,7 @@ async fn thread_is_waited_for_and_its_panic_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn first_signal_starts_shutdown_and_second_forces_it() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     tasks.spawn("stuck", OnExit::Ignore, |_| std::future::pending());
     let start = Instant::now();
     let status = tasks.run_with(GRACE, Always("SIGTERM")).await;

@@ -23,7 +23,7 @@ const RSA_BYTES: (usize, usize) = (128, 32);
 
 /// Why a text is not a usable token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotToken {
+pub enum TokenTextError {
     #[error("there is nothing in it")]
     Empty,
     #[error("there is more than one token in it: leave only one")]
@@ -43,7 +43,7 @@ pub enum NotToken {
 ///
 /// # Errors
 /// The text contains no token, or more than one.
-pub fn token(text: &str) -> Result<String, NotToken> {
+pub fn token(text: &str) -> Result<String, TokenTextError> {
     let lines: Vec<&str> = text
         .lines()
         .map(str::trim)
@@ -52,17 +52,17 @@ pub fn token(text: &str) -> Result<String, NotToken> {
     let dots = |text: &str| text.matches('.').count();
     // A line with two dots holds a whole JWT, so two such lines are two tokens.
     if lines.iter().filter(|line| dots(line) >= DOTS).count() > 1 {
-        return Err(NotToken::Several);
+        return Err(TokenTextError::Several);
     }
     let whole = lines.concat();
     let bare = whole.trim_matches(QUOTES);
     let scheme = bare.get(..SCHEME.len()).filter(|begin| begin.eq_ignore_ascii_case(SCHEME));
     let bare = scheme.and_then(|scheme| bare.get(scheme.len()..)).unwrap_or(bare).trim();
     match bare {
-        "" => Err(NotToken::Empty),
-        _ if dots(bare) >= 2 * DOTS => Err(NotToken::Several),
+        "" => Err(TokenTextError::Empty),
+        _ if dots(bare) >= 2 * DOTS => Err(TokenTextError::Several),
         token if token.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(token.to_owned()),
-        _ => Err(NotToken::Other),
+        _ => Err(TokenTextError::Other),
     }
 }
 
@@ -70,37 +70,37 @@ pub fn token(text: &str) -> Result<String, NotToken> {
 ///
 /// # Errors
 /// The text is not exactly one complete JWT.
-pub fn jwt(text: &str) -> Result<String, NotToken> {
+pub fn jwt(text: &str) -> Result<String, TokenTextError> {
     let token = token(text)?;
     if token
         .split_once('=')
         .is_some_and(|(_, behind)| behind.trim_matches(QUOTES).starts_with(JWT))
     {
-        return Err(NotToken::Named);
+        return Err(TokenTextError::Named);
     }
     check(&token).map(|()| token)
 }
 
 /// Checks that the text is exactly one complete JWT.
-fn check(text: &str) -> Result<(), NotToken> {
+fn check(text: &str) -> Result<(), TokenTextError> {
     let object = |part: &str| {
         let bytes = URL_SAFE_NO_PAD.decode(part).ok()?;
         serde_json::from_slice::<Map<String, Value>>(&bytes).ok()
     };
     let mut parts = text.split('.');
-    let header = parts.next().and_then(object).ok_or(NotToken::NoJwt)?;
-    parts.next().and_then(object).ok_or(NotToken::Cut)?;
+    let header = parts.next().and_then(object).ok_or(TokenTextError::NoJwt)?;
+    parts.next().and_then(object).ok_or(TokenTextError::Cut)?;
     let signature = parts.next().and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    let signature = signature.ok_or(NotToken::Cut)?;
+    let signature = signature.ok_or(TokenTextError::Cut)?;
     let is_rsa = header
         .get("alg")
         .and_then(Value::as_str)
         .is_some_and(|algorithm| algorithm.starts_with("RS"));
     let (least, step) = if is_rsa { RSA_BYTES } else { (1, 1) };
     if signature.len() < least || !signature.len().is_multiple_of(step) {
-        return Err(NotToken::Cut);
+        return Err(TokenTextError::Cut);
     }
-    parts.next().map_or(Ok(()), |_| Err(NotToken::NoJwt))
+    parts.next().map_or(Ok(()), |_| Err(TokenTextError::NoJwt))
 }
 
 #[cfg(test)]
@@ -125,13 +125,13 @@ mod tests {
         }
         assert_eq!(token("c2VjcmV0==\n").as_deref(), Ok("c2VjcmV0=="));
         for (text, error) in [
-            ("", NotToken::Empty),
-            ("\n# later\n", NotToken::Empty),
-            ("\"\"", NotToken::Empty),
-            ("a.b.c\nd.e.f\n", NotToken::Several),
-            ("a.b.c d.e.f", NotToken::Several),
-            ("the token is a.b.c", NotToken::Other),
-            ("tökén", NotToken::Other),
+            ("", TokenTextError::Empty),
+            ("\n# later\n", TokenTextError::Empty),
+            ("\"\"", TokenTextError::Empty),
+            ("a.b.c\nd.e.f\n", TokenTextError::Several),
+            ("a.b.c d.e.f", TokenTextError::Several),
+            ("the token is a.b.c", TokenTextError::Other),
+            ("tökén", TokenTextError::Other),
         ] {
             assert_eq!(token(text), Err(error), "{text:?}");
         }
@@ -159,21 +159,21 @@ mod tests {
             assert_eq!(jwt(&text).as_ref(), Ok(&token), "{text:?}");
         }
         for (text, wanted) in [
-            ("\n".to_owned(), NotToken::Empty),
-            (half.to_owned(), NotToken::Cut),
-            (front.to_owned(), NotToken::Cut),
-            (format!("{front}."), NotToken::Cut),
-            (format!("{front}.{}", &signature[..200]), NotToken::Cut),
-            (token[..token.len() - 1].to_owned(), NotToken::Cut),
-            (format!("{half}\n{}", &rest[..20]), NotToken::Cut),
-            (rest.to_owned(), NotToken::NoJwt),
-            (format!("{token}\n{token}\n"), NotToken::Several),
-            (format!("{token}.{token}"), NotToken::Several),
-            (format!("token={token}"), NotToken::Named),
-            (format!("KUMA_TOKEN='{token}'"), NotToken::Named),
-            (format!("export TOKEN={token}"), NotToken::Other),
-            ("Error: Unauthorized".to_owned(), NotToken::Other),
-            ("<html>".to_owned(), NotToken::NoJwt),
+            ("\n".to_owned(), TokenTextError::Empty),
+            (half.to_owned(), TokenTextError::Cut),
+            (front.to_owned(), TokenTextError::Cut),
+            (format!("{front}."), TokenTextError::Cut),
+            (format!("{front}.{}", &signature[..200]), TokenTextError::Cut),
+            (token[..token.len() - 1].to_owned(), TokenTextError::Cut),
+            (format!("{half}\n{}", &rest[..20]), TokenTextError::Cut),
+            (rest.to_owned(), TokenTextError::NoJwt),
+            (format!("{token}\n{token}\n"), TokenTextError::Several),
+            (format!("{token}.{token}"), TokenTextError::Several),
+            (format!("token={token}"), TokenTextError::Named),
+            (format!("KUMA_TOKEN='{token}'"), TokenTextError::Named),
+            (format!("export TOKEN={token}"), TokenTextError::Other),
+            ("Error: Unauthorized".to_owned(), TokenTextError::Other),
+            ("<html>".to_owned(), TokenTextError::NoJwt),
         ] {
             let told = jwt(&text).unwrap_err();
             assert_eq!(told, wanted, "{text:?}");

@@ -4,14 +4,14 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError as Certificate, Error};
 
-use crate::error::Chain;
+use crate::error::ErrorChain;
 
 /// Limits the chain of causes: a cyclic `source()` would never end.
 const MAX_DEPTH: usize = 32;
 
 /// What the user must correct so that a TLS connection succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum TlsFailureCause {
     /// The trusted CA is wrong, or the server name that the client used is wrong.
     Certificate,
     /// The port is wrong: the server there speaks another protocol than the client.
@@ -24,21 +24,21 @@ pub enum Cause {
 pub fn reason(error: &(dyn StdError + 'static)) -> String {
     handshake(error)
         .and_then(told)
-        .map_or_else(|| Chain(error).to_string(), str::to_owned)
+        .map_or_else(|| ErrorChain(error).to_string(), str::to_owned)
 }
 
 /// Classifies a connection error by what the user must correct.
-pub fn cause(error: &(dyn StdError + 'static)) -> Cause {
+pub fn cause(error: &(dyn StdError + 'static)) -> TlsFailureCause {
     match handshake(error) {
-        Some(Error::InvalidCertificate(_)) => Cause::Certificate,
+        Some(Error::InvalidCertificate(_)) => TlsFailureCause::Certificate,
         // `CertificateRequired` also means that the client used the wrong port. Only the port for connections between control plane nodes
         // requires a client certificate.
         Some(
             Error::InvalidMessage(_)
             | Error::NoApplicationProtocol
             | Error::AlertReceived(AlertDescription::NoApplicationProtocol | AlertDescription::CertificateRequired),
-        ) => Cause::Protocol,
-        _ => Cause::Other,
+        ) => TlsFailureCause::Protocol,
+        _ => TlsFailureCause::Other,
     }
 }
 
@@ -106,19 +106,34 @@ mod tests {
         ];
         for error in errors {
             assert!(reason(error.as_ref()).contains("not signed by the CA"), "{error}");
-            assert_eq!(cause(error.as_ref()), Cause::Certificate);
+            assert_eq!(cause(error.as_ref()), TlsFailureCause::Certificate);
         }
         let other = Outer(io::Error::other("refused"));
-        assert_eq!((reason(&other).as_str(), cause(&other)), ("transport error: refused", Cause::Other));
+        assert_eq!(
+            (reason(&other).as_str(), cause(&other)),
+            ("transport error: refused", TlsFailureCause::Other)
+        );
     }
 
     #[test]
     fn tls_errors_from_a_wrong_port_are_recognised() {
         let alert = |alert| Outer(io::Error::new(io::ErrorKind::InvalidData, Error::AlertReceived(alert)));
         for (description, wanted, says) in [
-            (AlertDescription::NoApplicationProtocol, Cause::Protocol, "is it the right port?"),
-            (AlertDescription::CertificateRequired, Cause::Protocol, "a client certificate"),
-            (AlertDescription::HandshakeFailure, Cause::Other, "refused the TLS connection"),
+            (
+                AlertDescription::NoApplicationProtocol,
+                TlsFailureCause::Protocol,
+                "is it the right port?",
+            ),
+            (
+                AlertDescription::CertificateRequired,
+                TlsFailureCause::Protocol,
+                "a client certificate",
+            ),
+            (
+                AlertDescription::HandshakeFailure,
+                TlsFailureCause::Other,
+                "refused the TLS connection",
+            ),
         ] {
             let error = alert(description);
             assert_eq!(cause(&error), wanted, "{description:?}");

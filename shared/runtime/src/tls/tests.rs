@@ -161,7 +161,7 @@ fn third_party_server_may_present_the_trusted_ca_itself() {
         let client = public_client_config(Some(certificate.pem().as_bytes())).unwrap();
         handshake(Arc::new(client), Arc::new(server), name).map(drop)
     };
-    for version in Versions::Tls12AndTls13.list() {
+    for version in TlsVersions::Tls12AndTls13.list() {
         assert_eq!(shakes_hands("sso.example", version), Ok(()));
         shakes_hands("other.example", version).unwrap_err();
     }

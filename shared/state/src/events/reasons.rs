@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// Whether an event needs attention. The values are those of Kubernetes events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
-pub enum Severity {
+#[schemars(rename = "Severity")]
+pub enum EventSeverity {
     #[default]
     Normal,
     Warning,
@@ -14,17 +15,17 @@ macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident: $severity:ident,)*) => {
         /// What happened, as a short name that is stable across versions.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum Reason { $($(#[$doc])* $name,)* }
+        pub enum EventReason { $($(#[$doc])* $name,)* }
 
-        impl Reason {
+        impl EventReason {
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            pub fn severity(self) -> Severity {
-                match self { $(Self::$name => Severity::$severity,)* }
+            pub fn severity(self) -> EventSeverity {
+                match self { $(Self::$name => EventSeverity::$severity,)* }
             }
         }
     };

@@ -7,8 +7,8 @@ use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp};
 
 use super::*;
 use crate::{
-    Changeset, Command, Expect, HistoryId, KeyFilter, Mode, Op, Operation, PastError, Put, RequestId, Retention, State,
-    change::GlobalRevision,
+    ChangeOperation, Changeset, ChangesetMode, HistoryId, HistoryReadError, HistoryRetention, KeyFilter, PutOp, RequestId, StoreCommand,
+    StoreState, WriteOp, WritePrecondition, change::GlobalRevision,
 };
 
 /// Limits that are small enough for a test script to reach all of them.
@@ -33,7 +33,7 @@ struct Model {
 }
 
 impl Model {
-    fn note(&mut self, state: &State) {
+    fn note(&mut self, state: &StoreState) {
         let view = state.view();
         if self.states.last().is_none_or(|(revision, ..)| *revision < view.revision()) {
             let content = view.iter().map(|r| (r.key.clone(), r.clone())).collect();
@@ -58,26 +58,26 @@ fn all_keys() -> Vec<ResourceKey> {
     meshes.chain(services).collect()
 }
 
-fn arb_op() -> impl Strategy<Value = Op> {
+fn arb_op() -> impl Strategy<Value = WriteOp> {
     let any_key = || prop::sample::select(all_keys());
     let put = (any_key(), 0..5u64).prop_map(|(key, value)| {
         let owner = (!key.mesh().is_empty()).then(|| ResourceKey::mesh_itself(key.mesh()).unwrap());
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key,
             labels: Labels::from([("n".to_owned(), (value / 2).to_string())]),
             spec: json!({ "value": value, "text": "x".repeat(40) }),
             status: None,
             owner,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })
     });
-    prop_oneof![4 => put, 1 => any_key().prop_map(Op::delete)]
+    prop_oneof![4 => put, 1 => any_key().prop_map(WriteOp::delete)]
 }
 
-fn arb_command() -> impl Strategy<Value = Command> {
+fn arb_command() -> impl Strategy<Value = StoreCommand> {
     let set = (1..20u64, prop::collection::vec(arb_op(), 0..4), any::<bool>()).prop_map(|(at, ops, global)| {
-        Command::Change(Changeset {
-            mode: Mode::Each,
+        StoreCommand::Change(Changeset {
+            mode: ChangesetMode::Each,
             global: global.then_some(GlobalRevision {
                 history: HistoryId(3),
                 revision: at,
@@ -86,21 +86,21 @@ fn arb_command() -> impl Strategy<Value = Command> {
             ..Changeset::each(RequestId::default(), Timestamp(at), ops)
         })
     });
-    prop_oneof![15 => set, 1 => (0..30u64).prop_map(|floor| Command::Compact { floor })]
+    prop_oneof![15 => set, 1 => (0..30u64).prop_map(|floor| StoreCommand::Compact { floor })]
 }
 
-fn small() -> State {
-    let mut state = State::default();
+fn small() -> StoreState {
+    let mut state = StoreState::default();
     state.view.history.window = SMALL;
-    state.apply(1, &Command::Init { history: HistoryId(7) });
+    state.apply(1, &StoreCommand::Init { history: HistoryId(7) });
     state
 }
 
-fn play(script: &[Command], each: &mut dyn FnMut(&Model, &mut State)) -> (Model, State) {
+fn play(script: &[StoreCommand], each: &mut dyn FnMut(&Model, &mut StoreState)) -> (Model, StoreState) {
     let (mut model, mut state) = (Model::default(), small());
     for (index, command) in (2..).zip(script) {
         state.apply(index, command);
-        if let Command::Compact { floor } = command {
+        if let StoreCommand::Compact { floor } = command {
             model.compacted = model.compacted.max((*floor).min(state.view().revision()));
         }
         model.note(&state);
@@ -109,22 +109,22 @@ fn play(script: &[Command], each: &mut dyn FnMut(&Model, &mut State)) -> (Model,
     (model, state)
 }
 
-fn bytes(state: &State) -> Vec<u8> {
+fn bytes(state: &StoreState) -> Vec<u8> {
     let mut out = Vec::new();
     state.write_snapshot(&mut out).unwrap();
     out
 }
 
-fn operation(before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>) -> Operation {
+fn operation(before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>) -> ChangeOperation {
     match (before, after) {
-        (None, _) => Operation::Create,
-        (_, None) => Operation::Delete,
-        _ => Operation::Update,
+        (None, _) => ChangeOperation::Create,
+        (_, None) => ChangeOperation::Delete,
+        _ => ChangeOperation::Update,
     }
 }
 
 /// Compares the state with the model, for every query and every pair of revisions.
-fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
+fn compare(model: &Model, state: &StoreState) -> Result<(), TestCaseError> {
     let view = state.view();
     let (past, newest) = (view.past(), view.revision());
     let anything = |_: &ResourceKey| true;
@@ -139,9 +139,9 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
     for at in 0..=newest + 1 {
         if at < past.oldest() || at > newest {
             let expected = if at > newest {
-                PastError::Newer { asked: at, newest }
+                HistoryReadError::Newer { asked: at, newest }
             } else {
-                PastError::Compacted {
+                HistoryReadError::Compacted {
                     asked: at,
                     oldest: past.oldest(),
                 }
@@ -198,7 +198,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn compare_log(model: &Model, state: &State, from: Revision) -> Result<(), TestCaseError> {
+fn compare_log(model: &Model, state: &StoreState, from: Revision) -> Result<(), TestCaseError> {
     let view = state.view();
     let (past, newest) = (view.past(), view.revision());
     let anything = |_: &ResourceKey| true;
@@ -207,7 +207,7 @@ fn compare_log(model: &Model, state: &State, from: Revision) -> Result<(), TestC
     prop_assert_eq!(log.iter().map(|e| e.revision).collect::<Vec<_>>(), expected);
     for entry in &log {
         let ((_, _, _, before), (_, at, _, after)) = (model.at(entry.revision - 1), model.at(entry.revision));
-        let changed: Vec<(ResourceKey, Operation)> = all_keys()
+        let changed: Vec<(ResourceKey, ChangeOperation)> = all_keys()
             .into_iter()
             .filter(|k| before.get(k) != after.get(k))
             .map(|k| (k.clone(), operation(before.get(&k), after.get(&k))))
@@ -244,7 +244,7 @@ proptest! {
         let (model, restarted) = play(&script, &mut |_, state| {
             count += 1;
             if count % every == 0 {
-                *state = State::read_snapshot(bytes(state).as_slice()).unwrap();
+                *state = StoreState::read_snapshot(bytes(state).as_slice()).unwrap();
                 state.view.history.window = SMALL;
             }
         });
@@ -260,7 +260,7 @@ proptest! {
         let mut damaged = bytes(&state);
         let at = at.index(damaged.len());
         if cut { damaged.truncate(at) } else { damaged[at] ^= 0x55 }
-        if let Ok(state) = State::read_snapshot(damaged.as_slice()) {
+        if let Ok(state) = StoreState::read_snapshot(damaged.as_slice()) {
             prop_assert!(!cut);
             // The decoder accepted the damaged snapshot; only the caller's checksum would detect it. Reading the history must still not
             // panic or hang.
@@ -277,12 +277,12 @@ proptest! {
         let past = state.view().past();
         let kept = |floor: Revision| model.states.iter().filter(|(r, ..)| *r > floor).count() as u64;
         let long = std::time::Duration::MAX;
-        let floor = past.floor_for(Retention { revisions, age: long }, Timestamp(u64::MAX));
+        let floor = past.floor_for(HistoryRetention { revisions, age: long }, Timestamp(u64::MAX));
         let left = kept(floor.unwrap_or(past.oldest()));
         prop_assert!(left >= revisions.min(kept(past.oldest())) && left < revisions + SMALL.block as u64, "{left}");
-        // The age limit never removes the newest `Retention::ALWAYS` revisions, and this script has fewer than that.
+        // The age limit never removes the newest `HistoryRetention::ALWAYS` revisions, and this script has fewer than that.
         let age = std::time::Duration::from_millis(age);
-        prop_assert_eq!(past.floor_for(Retention { revisions: 99, age }, Timestamp(1_000_000)), None);
+        prop_assert_eq!(past.floor_for(HistoryRetention { revisions: 99, age }, Timestamp(1_000_000)), None);
     }
 
     #[test]
@@ -297,24 +297,27 @@ proptest! {
 
 #[test]
 fn age_retention_keeps_the_newest_thousand_revisions() {
-    let mut state = State::default();
+    let mut state = StoreState::default();
     for index in 1..=3_000 {
-        let put = Put {
+        let put = PutOp {
             key: key(Kind::Mesh, "", "m"),
             labels: Labels::new(),
             spec: json!({ "value": index }),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
         state.apply(
             index,
-            &Command::Change(Changeset::atomic(RequestId::default(), Timestamp(index), vec![Op::Put(put)])),
+            &StoreCommand::Change(Changeset::atomic(RequestId::default(), Timestamp(index), vec![WriteOp::Put(put)])),
         );
     }
     let floor = |age, now| {
         let age = std::time::Duration::from_millis(age);
-        state.view().past().floor_for(Retention { revisions: 10_000, age }, Timestamp(now))
+        state
+            .view()
+            .past()
+            .floor_for(HistoryRetention { revisions: 10_000, age }, Timestamp(now))
     };
     assert_eq!(floor(2_500, 3_000), Some(499));
     assert_eq!(floor(5_000, 3_000), None);
@@ -326,17 +329,17 @@ fn byte_limit_overrides_the_retention_settings() {
     let mut state = small();
     state.view.history.window.bytes = 4_000;
     for index in 2..200 {
-        let put = Put {
+        let put = PutOp {
             key: key(Kind::Mesh, "", "m"),
             labels: Labels::new(),
             spec: json!({ "value": index, "text": "y".repeat(200) }),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
         state.apply(
             index,
-            &Command::Change(Changeset::atomic(RequestId::default(), Timestamp(index), vec![Op::Put(put)])),
+            &StoreCommand::Change(Changeset::atomic(RequestId::default(), Timestamp(index), vec![WriteOp::Put(put)])),
         );
     }
     let kept = state.view().past().kept();

@@ -10,11 +10,11 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
-use super::{Authority, MAX_JOURNAL, MAX_JOURNAL_KEYS, Observation, ObservedView, Zone};
+use super::{MAX_JOURNAL, MAX_JOURNAL_KEYS, ObservedChange, ObservedView, ObservedWriteAuthority, Zone};
 
 /// A fencing token for the node that writes a zone's observed resources. It grows whenever another node takes over the zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Fence {
+pub struct FencingToken {
     pub epoch: u64,
     /// Id of the node.
     pub node: u64,
@@ -22,29 +22,29 @@ pub struct Fence {
 
 /// The position of a zone's replicated observed resources (its copy). Of two copies, the one with the larger position is newer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct CopyAt {
-    pub fence: Fence,
+pub struct ReplicaPosition {
+    pub fence: FencingToken,
     /// Number of batches applied to the copy. It is not reset when the fence changes.
     pub version: u64,
 }
 
 /// The control plane node that keeps a zone's observed resources up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum ReplicaHolder {
     /// This node serves the zone, or was the last node that served it.
     Here,
     /// Another node serves the zone, and that node is reachable.
     Node(u64),
-    /// No reachable node has kept the zone's resources up to date since [`Copy::as_of`].
+    /// No reachable node has kept the zone's resources up to date since [`ReplicaMeta::as_of`].
     Nobody,
 }
 
 /// The metadata of one zone's replicated observed resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Copy {
-    pub at: CopyAt,
-    pub holder: Holder,
-    /// When the zone's resources were last known to be up to date. Only meaningful with [`Holder::Nobody`].
+pub struct ReplicaMeta {
+    pub at: ReplicaPosition,
+    pub holder: ReplicaHolder,
+    /// When the zone's resources were last known to be up to date. Only meaningful with [`ReplicaHolder::Nobody`].
     pub as_of: Timestamp,
     /// The sequence number of the write batch in which this node took over the zone. A peer node that has received only earlier batches
     /// needs the zone's full state instead of a delta.
@@ -53,11 +53,11 @@ pub struct Copy {
 
 /// A message that replicates a zone's observed resources from one control plane node to another.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Update {
+pub enum ReplicaUpdate {
     /// The complete content of the zone's copy.
     Full {
         zone: Zone,
-        at: CopyAt,
+        at: ReplicaPosition,
         /// Whether the sender keeps this copy up to date. If not, the copy was last known to be current at `as_of`.
         held: bool,
         as_of: Timestamp,
@@ -66,18 +66,18 @@ pub enum Update {
     /// The changes between two versions of the copy: the newest state of each key that changed.
     Delta {
         zone: Zone,
-        from: CopyAt,
-        to: CopyAt,
+        from: ReplicaPosition,
+        to: ReplicaPosition,
         puts: Vec<Arc<Resource>>,
         deletes: Vec<ResourceKey>,
     },
     /// The Zone resource was deleted. The receiver removes the zone's resources, unless their fencing token is greater than `up_to`.
-    Drop { zone: Zone, up_to: Fence },
+    Drop { zone: Zone, up_to: FencingToken },
 }
 
-/// The result of merging an [`Update`].
+/// The result of merging an [`ReplicaUpdate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeOutcome {
     /// The update changed the local copy.
     Taken,
     /// The update contained nothing new.
@@ -88,11 +88,11 @@ pub enum Merged {
 
 impl ObservedView {
     /// Iterates over all zones, each with the metadata of its observed resources.
-    pub fn copies(&self) -> impl Iterator<Item = (&str, &Copy)> {
+    pub fn copies(&self) -> impl Iterator<Item = (&str, &ReplicaMeta)> {
         self.copies.iter().map(|(zone, copy)| (zone.as_ref(), copy))
     }
 
-    pub fn copy_of(&self, zone: &str) -> Option<&Copy> {
+    pub fn copy_of(&self, zone: &str) -> Option<&ReplicaMeta> {
         self.copies.get(zone)
     }
 
@@ -106,14 +106,14 @@ impl ObservedView {
             .filter_map(|((_, key), ())| self.objects.get(key))
     }
 
-    /// Builds an [`Update::Full`] of a zone's copy. Its `as_of` is `now` if the copy has a holder.
-    pub fn full(&self, zone: &str, now: Timestamp) -> Option<Update> {
+    /// Builds an [`ReplicaUpdate::Full`] of a zone's copy. Its `as_of` is `now` if the copy has a holder.
+    pub fn full(&self, zone: &str, now: Timestamp) -> Option<ReplicaUpdate> {
         let (zone, copy) = self.copies.get_key_value(zone)?;
-        Some(Update::Full {
+        Some(ReplicaUpdate::Full {
             zone: zone.clone(),
             at: copy.at,
-            held: copy.holder == Holder::Here,
-            as_of: if copy.holder == Holder::Nobody { copy.as_of } else { now },
+            held: copy.holder == ReplicaHolder::Here,
+            as_of: if copy.holder == ReplicaHolder::Nobody { copy.as_of } else { now },
             resources: self.of_zone(zone).cloned().collect(),
         })
     }
@@ -178,9 +178,9 @@ pub(super) fn zone_of(owner: Option<&ResourceKey>) -> Option<&str> {
 pub(super) fn write(
     view: &mut ObservedView,
     node: u64,
-    authority: &dyn Authority,
+    authority: &dyn ObservedWriteAuthority,
     at: Timestamp,
-    batch: impl IntoIterator<Item = Observation>,
+    batch: impl IntoIterator<Item = ObservedChange>,
 ) -> bool {
     let mut rights: BTreeMap<Zone, bool> = BTreeMap::new();
     let mut touched: BTreeMap<Zone, ()> = BTreeMap::new();
@@ -188,7 +188,7 @@ pub(super) fn write(
     let mut changed = false;
     for observation in batch {
         let zone: Option<Zone> = match &observation {
-            Observation::Put { key, owner, .. } => {
+            ObservedChange::Put { key, owner, .. } => {
                 let stored = view.objects.get(key).and_then(|old| zone_of(old.owner.as_ref()));
                 let wanted = zone_of(owner.as_ref());
                 if stored.is_some() && stored != wanted {
@@ -196,7 +196,7 @@ pub(super) fn write(
                 }
                 wanted.map(Into::into)
             }
-            Observation::Delete(key) => view.objects.get(key).and_then(|old| zone_of(old.owner.as_ref())).map(Into::into),
+            ObservedChange::Delete(key) => view.objects.get(key).and_then(|old| zone_of(old.owner.as_ref())).map(Into::into),
         };
         let Some(zone) = zone else {
             changed |= view.take(at, observation);
@@ -212,11 +212,11 @@ pub(super) fn write(
             continue;
         }
         let (key, did) = match &observation {
-            Observation::Delete(key) => {
+            ObservedChange::Delete(key) => {
                 view.remove_member(&zone, key);
                 (key.clone(), true)
             }
-            Observation::Put { key, .. } => {
+            ObservedChange::Put { key, .. } => {
                 let key = key.clone();
                 let did = view.take(at, observation);
                 if did {
@@ -232,11 +232,11 @@ pub(super) fn write(
     }
     for zone in touched.keys() {
         if let Some(copy) = view.copies.get(zone).copied() {
-            let at = CopyAt {
+            let at = ReplicaPosition {
                 version: copy.at.version + 1,
                 ..copy.at
             };
-            view.copies.insert_mut(zone.clone(), Copy { at, ..copy });
+            view.copies.insert_mut(zone.clone(), ReplicaMeta { at, ..copy });
         }
     }
     changed |= !touched.is_empty();
@@ -246,29 +246,29 @@ pub(super) fn write(
 }
 
 /// Returns whether this node may write the zone's in-memory resources. If the zone has just connected to this node, first records this node
-/// as their writer (`Holder::Here`).
-fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone) -> bool {
+/// as their writer (`ReplicaHolder::Here`).
+fn hold(view: &mut ObservedView, node: u64, authority: &dyn ObservedWriteAuthority, zone: &Zone) -> bool {
     let claimed = authority.claimed(zone);
     let (fence, since) = match (view.copies.get(zone).copied(), claimed) {
-        (Some(copy), None) => return copy.holder == Holder::Here,
-        (Some(copy), Some(epoch)) if copy.holder == Holder::Here => {
+        (Some(copy), None) => return copy.holder == ReplicaHolder::Here,
+        (Some(copy), Some(epoch)) if copy.holder == ReplicaHolder::Here => {
             if epoch <= copy.at.fence.epoch {
                 return true;
             }
-            (Fence { epoch, node }, copy.since)
+            (FencingToken { epoch, node }, copy.since)
         }
         (Some(copy), Some(epoch)) => {
             let epoch = epoch.max(copy.at.fence.epoch.saturating_add(1));
-            (Fence { epoch, node }, view.sequence + 1)
+            (FencingToken { epoch, node }, view.sequence + 1)
         }
-        (None, Some(epoch)) => (Fence { epoch, node }, view.sequence + 1),
+        (None, Some(epoch)) => (FencingToken { epoch, node }, view.sequence + 1),
         // The zone has been deleted, so these observations are late messages from its old stream. Drop them.
         (None, None) => return false,
     };
     let version = view.copies.get(zone).map_or(0, |copy| copy.at.version) + 1;
-    let copy = Copy {
-        at: CopyAt { fence, version },
-        holder: Holder::Here,
+    let copy = ReplicaMeta {
+        at: ReplicaPosition { fence, version },
+        holder: ReplicaHolder::Here,
         as_of: Timestamp::default(),
         since,
     };
@@ -277,22 +277,28 @@ fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zo
 }
 
 /// Merges an update from node `from`.
-pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authority, from: u64, update: Update) -> Merged {
+pub(super) fn merge(
+    view: &mut ObservedView,
+    node: u64,
+    authority: &dyn ObservedWriteAuthority,
+    from: u64,
+    update: ReplicaUpdate,
+) -> MergeOutcome {
     match update {
-        Update::Drop { zone, up_to } => {
+        ReplicaUpdate::Drop { zone, up_to } => {
             let goes = view
                 .copies
                 .get(&zone)
-                .is_some_and(|copy| copy.holder != Holder::Here && copy.at.fence <= up_to);
+                .is_some_and(|copy| copy.holder != ReplicaHolder::Here && copy.at.fence <= up_to);
             if !goes {
-                return Merged::Known;
+                return MergeOutcome::Known;
             }
             view.remove_all(&zone);
             view.copies.remove_mut(&zone);
             view.sequence += 1;
-            Merged::Taken
+            MergeOutcome::Taken
         }
-        Update::Full {
+        ReplicaUpdate::Full {
             zone,
             at,
             held,
@@ -306,7 +312,7 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
                     return confirm(view, zone, current, at, held.then_some(from), as_of);
                 }
                 if keep_mine(view, node, authority, &zone, current, at) {
-                    return Merged::Taken;
+                    return MergeOutcome::Taken;
                 }
             }
             let keys: std::collections::BTreeSet<&ResourceKey> = resources.iter().map(|r| &r.key).collect();
@@ -322,12 +328,12 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
                 take(view, &zone, resource);
             }
             let holder = match current {
-                _ if held => Holder::Node(from),
+                _ if held => ReplicaHolder::Node(from),
                 // The fencing token is unchanged, so the copy still has the same holder.
                 Some(current) if current.at.fence == at.fence => current.holder,
-                _ => Holder::Nobody,
+                _ => ReplicaHolder::Nobody,
             };
-            let copy = Copy {
+            let copy = ReplicaMeta {
                 at,
                 holder,
                 as_of,
@@ -335,9 +341,9 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
             };
             view.copies.insert_mut(zone, copy);
             view.sequence += 1;
-            Merged::Taken
+            MergeOutcome::Taken
         }
-        Update::Delta {
+        ReplicaUpdate::Delta {
             zone,
             from: base,
             to,
@@ -345,19 +351,19 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
             deletes,
         } => {
             let Some(current) = view.copies.get(&zone).copied() else {
-                return Merged::Gap;
+                return MergeOutcome::Gap;
             };
             if to <= current.at {
                 return confirm(view, zone, current, to, Some(from), Timestamp::default());
             }
             if keep_mine(view, node, authority, &zone, current, to) {
-                return Merged::Taken;
+                return MergeOutcome::Taken;
             }
             // A delta contains the newest state of every key that changed since `base`. So it applies to any local version from `base` up
             // to `to`.
             let follows = to.fence.node == from && [base.fence, to.fence].contains(&current.at.fence) && base.version <= current.at.version;
             if !follows {
-                return Merged::Gap;
+                return MergeOutcome::Gap;
             }
             for key in &deletes {
                 view.remove_member(&zone, key);
@@ -365,15 +371,15 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
             for resource in &puts {
                 take(view, &zone, resource);
             }
-            let copy = Copy {
+            let copy = ReplicaMeta {
                 at: to,
-                holder: Holder::Node(from),
+                holder: ReplicaHolder::Node(from),
                 as_of: current.as_of,
                 since: 0,
             };
             view.copies.insert_mut(zone, copy);
             view.sequence += 1;
-            Merged::Taken
+            MergeOutcome::Taken
         }
     }
 }
@@ -394,34 +400,48 @@ fn take(view: &mut ObservedView, zone: &Zone, resource: &Resource) {
 
 /// Handles an update that is not newer than the local copy of the zone's resources. An update of the same version can still tell which node
 /// serves the zone, or when the copy was last current.
-fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: Option<u64>, as_of: Timestamp) -> Merged {
+fn confirm(
+    view: &mut ObservedView,
+    zone: Zone,
+    current: ReplicaMeta,
+    at: ReplicaPosition,
+    by: Option<u64>,
+    as_of: Timestamp,
+) -> MergeOutcome {
     let mut copy = current;
     match by {
-        _ if at != current.at || current.holder == Holder::Here => {}
-        Some(by) => copy.holder = Holder::Node(by),
+        _ if at != current.at || current.holder == ReplicaHolder::Here => {}
+        Some(by) => copy.holder = ReplicaHolder::Node(by),
         None => copy.as_of = copy.as_of.max(as_of),
     }
     if copy == current {
-        return Merged::Known;
+        return MergeOutcome::Known;
     }
     view.copies.insert_mut(zone, copy);
     view.sequence += 1;
-    Merged::Taken
+    MergeOutcome::Taken
 }
 
 /// Handles another node's copy of a zone that has a larger position, `at`. If this node serves the zone, keeps the local copy, raises its
 /// position above `at`, and returns `true`. The other copy only looks newer, because the other node has not heard of this node's takeover
 /// yet, or has a clock that is ahead.
-fn keep_mine(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone, current: Copy, at: CopyAt) -> bool {
-    if current.holder != Holder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
+fn keep_mine(
+    view: &mut ObservedView,
+    node: u64,
+    authority: &dyn ObservedWriteAuthority,
+    zone: &Zone,
+    current: ReplicaMeta,
+    at: ReplicaPosition,
+) -> bool {
+    if current.holder != ReplicaHolder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
         return false;
     }
-    let fence = Fence {
+    let fence = FencingToken {
         epoch: at.fence.epoch.saturating_add(1),
         node,
     };
-    let copy = Copy {
-        at: CopyAt {
+    let copy = ReplicaMeta {
+        at: ReplicaPosition {
             fence,
             version: current.at.version.max(at.version) + 1,
         },
@@ -434,11 +454,11 @@ fn keep_mine(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone
 }
 
 pub(super) fn lost(view: &mut ObservedView, node: u64, as_of: Timestamp) -> bool {
-    let held = view.copies.iter().filter(|(_, copy)| copy.holder == Holder::Node(node));
-    let zones: Vec<(Zone, Copy)> = held.map(|(zone, copy)| (zone.clone(), *copy)).collect();
+    let held = view.copies.iter().filter(|(_, copy)| copy.holder == ReplicaHolder::Node(node));
+    let zones: Vec<(Zone, ReplicaMeta)> = held.map(|(zone, copy)| (zone.clone(), *copy)).collect();
     for (zone, copy) in &zones {
-        let copy = Copy {
-            holder: Holder::Nobody,
+        let copy = ReplicaMeta {
+            holder: ReplicaHolder::Nobody,
             as_of: copy.as_of.max(as_of),
             ..*copy
         };

@@ -8,18 +8,18 @@ use std::{
 
 use ursa_model::{ResourceKey, Timestamp};
 
-use super::{CopyAt, Holder, ObservedView, Update, Zone};
+use super::{ObservedView, ReplicaHolder, ReplicaPosition, ReplicaUpdate, Zone};
 
-/// The sender's state of one stream to another node. Create a new `Follower` for each stream.
+/// The sender's state of one stream to another node. Create a new `ReplicationCursor` for each stream.
 #[derive(Debug)]
-pub struct Follower {
+pub struct ReplicationCursor {
     node: u64,
-    sent: BTreeMap<Zone, CopyAt>,
+    sent: BTreeMap<Zone, ReplicaPosition>,
     /// The sequence number of the last view that was sent.
     sequence: Option<u64>,
 }
 
-impl Follower {
+impl ReplicationCursor {
     /// Creates the state for a new stream to `node`.
     pub fn new(node: u64) -> Self {
         Self {
@@ -32,27 +32,27 @@ impl Follower {
     /// Returns the updates that bring the peer node up to date with `view`. The first call includes the resources of all zones, except the
     /// zones that the peer serves itself. Later calls also skip zones that a third node serves, because that node sends the updates for
     /// them.
-    pub fn updates(&mut self, view: &ObservedView, now: Timestamp) -> Vec<Update> {
+    pub fn updates(&mut self, view: &ObservedView, now: Timestamp) -> Vec<ReplicaUpdate> {
         let mut updates = Vec::new();
         let last = self.sequence.replace(view.sequence);
         let gone: Vec<Zone> = self.sent.keys().filter(|zone| !view.copies.contains_key(*zone)).cloned().collect();
         for zone in gone {
             if let Some(at) = self.sent.remove(&zone) {
-                updates.push(Update::Drop { zone, up_to: at.fence });
+                updates.push(ReplicaUpdate::Drop { zone, up_to: at.fence });
             }
         }
         let changed = last.map(|last| view.changed_after(last));
         for (zone, copy) in view.copies.iter() {
             let sent = self.sent.get(zone).copied();
             let send = match copy.holder {
-                Holder::Node(node) => node != self.node && last.is_none(),
-                Holder::Here | Holder::Nobody => true,
+                ReplicaHolder::Node(node) => node != self.node && last.is_none(),
+                ReplicaHolder::Here | ReplicaHolder::Nobody => true,
             };
             if !send || sent == Some(copy.at) {
                 continue;
             }
             let delta = match (sent, last, &changed) {
-                (Some(sent), Some(last), Some(Some(changed))) if copy.holder == Holder::Here && last >= copy.since => {
+                (Some(sent), Some(last), Some(Some(changed))) if copy.holder == ReplicaHolder::Here && last >= copy.since => {
                     let keys = changed.get(zone);
                     Some(view.delta(zone, sent, copy.at, keys.into_iter().flatten()))
                 }
@@ -81,7 +81,13 @@ impl ObservedView {
         Some(changed)
     }
 
-    fn delta<'a>(&self, zone: &Zone, from: CopyAt, to: CopyAt, keys: impl Iterator<Item = &'a &'a ResourceKey>) -> Update {
+    fn delta<'a>(
+        &self,
+        zone: &Zone,
+        from: ReplicaPosition,
+        to: ReplicaPosition,
+        keys: impl Iterator<Item = &'a &'a ResourceKey>,
+    ) -> ReplicaUpdate {
         let (mut puts, mut deletes) = (Vec::new(), Vec::new());
         for key in keys {
             let member = self.members.contains_key(&(zone.clone(), (*key).clone()));
@@ -90,7 +96,7 @@ impl ObservedView {
                 None => deletes.push((*key).clone()),
             }
         }
-        Update::Delta {
+        ReplicaUpdate::Delta {
             zone: zone.clone(),
             from,
             to,

@@ -6,14 +6,14 @@ use std::{mem, sync::Arc};
 use serde_json::Value;
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
-use super::{Copy, Holder, ObservedView, Zone, subscriptions};
+use super::{ObservedView, ReplicaHolder, ReplicaMeta, Zone, subscriptions};
 
 /// Label on the resources of an offline zone. Its value is the time of the last observation, in the basic format of ISO 8601 (`20260131T120000Z`),
 /// which is valid in a label.
 pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 
 /// Builds the views that readers see, in which disconnected zones and their proxies are marked as offline. A zone is disconnected if it has
-/// no open stream to a running node. The result is cached per zone, and rebuilt only if the zone's [`Copy`] (its version metadata) has
+/// no open stream to a running node. The result is cached per zone, and rebuilt only if the zone's [`ReplicaMeta`] (its version metadata) has
 /// changed.
 #[derive(Debug, Default)]
 pub struct ReaderViews {
@@ -25,7 +25,7 @@ pub struct ReaderViews {
 #[derive(Debug)]
 struct ShownZone {
     zone: Zone,
-    copy: Copy,
+    copy: ReplicaMeta,
     /// Pairs of a stored resource and its offline form. Empty while the zone is online.
     replaced: Vec<(Arc<Resource>, Arc<Resource>)>,
 }
@@ -57,7 +57,7 @@ impl ReaderViews {
 }
 
 impl ObservedView {
-    fn shown_zone(&self, zone: &Zone, copy: &Copy) -> ShownZone {
+    fn shown_zone(&self, zone: &Zone, copy: &ReplicaMeta) -> ShownZone {
         let replace = |since| {
             self.of_zone(zone)
                 .map(|stored| (stored.clone(), Arc::new(as_of(stored, since))))
@@ -71,7 +71,7 @@ impl ObservedView {
     }
 
     /// When the zone was last seen. `None` if it is online.
-    fn offline_since(&self, zone: &str, copy: &Copy) -> Option<Timestamp> {
+    fn offline_since(&self, zone: &str, copy: &ReplicaMeta) -> Option<Timestamp> {
         let insight = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
         let insight = insight.and_then(|key| self.objects.get(&key));
         let all = insight.map(|insight| subscriptions(insight)).unwrap_or_default();
@@ -82,12 +82,12 @@ impl ObservedView {
                 .max()
         };
         match copy.holder {
-            Holder::Here | Holder::Node(_) if open => None,
+            ReplicaHolder::Here | ReplicaHolder::Node(_) if open => None,
             // `closed()` returns `None` for a zone that is still connecting for the first time. Such a zone is not marked as offline,
             // because it has no data that could be outdated.
-            Holder::Here | Holder::Node(_) => closed(),
-            Holder::Nobody if open => Some(copy.as_of),
-            Holder::Nobody => Some(closed().unwrap_or(copy.as_of)),
+            ReplicaHolder::Here | ReplicaHolder::Node(_) => closed(),
+            ReplicaHolder::Nobody if open => Some(copy.as_of),
+            ReplicaHolder::Nobody => Some(closed().unwrap_or(copy.as_of)),
         }
     }
 }

@@ -7,7 +7,7 @@ use ursa_model::Resource;
 /// The fields of a subscription that can change, without the counts of sent and acknowledged responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Subscription {
+pub struct SubscriptionTimes {
     pub id: Option<String>,
     pub connect_time: Option<String>,
     pub disconnect_time: Option<String>,
@@ -25,7 +25,7 @@ struct Counts {
     responses_rejected: Option<String>,
 }
 
-impl Subscription {
+impl SubscriptionTimes {
     pub fn is_open(&self) -> bool {
         self.connect_time.is_some() && self.disconnect_time.is_none()
     }
@@ -37,10 +37,10 @@ impl Subscription {
 }
 
 /// The subscriptions of an insight, oldest first.
-pub fn subscriptions(insight: &Resource) -> Vec<Subscription> {
+pub fn subscriptions(insight: &Resource) -> Vec<SubscriptionTimes> {
     #[derive(Deserialize)]
     struct Insight {
-        subscriptions: Vec<Subscription>,
+        subscriptions: Vec<SubscriptionTimes>,
     }
     insight
         .spec

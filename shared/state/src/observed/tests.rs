@@ -10,7 +10,7 @@ use super::*;
 #[derive(Clone, Default)]
 struct Claims(Arc<Mutex<BTreeMap<String, u64>>>);
 
-impl Authority for Claims {
+impl ObservedWriteAuthority for Claims {
     fn claimed(&self, zone: &str) -> Option<u64> {
         self.0.lock().get(zone).copied()
     }
@@ -30,8 +30,8 @@ fn zone_key(zone: &str) -> ResourceKey {
     ResourceKey::new(Kind::Zone, "", zone).unwrap()
 }
 
-fn put(zone: &str, name: &str, value: u32) -> Observation {
-    Observation::Put {
+fn put(zone: &str, name: &str, value: u32) -> ObservedChange {
+    ObservedChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap(),
         labels: Labels::new(),
         spec: json!({ "value": value }).into(),
@@ -40,8 +40,8 @@ fn put(zone: &str, name: &str, value: u32) -> Observation {
     }
 }
 
-fn insight(zone: &str, spec: serde_json::Value) -> Observation {
-    Observation::Put {
+fn insight(zone: &str, spec: serde_json::Value) -> ObservedChange {
+    ObservedChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
         labels: Labels::new(),
         spec: spec.into(),
@@ -50,13 +50,13 @@ fn insight(zone: &str, spec: serde_json::Value) -> Observation {
     }
 }
 
-fn delete(zone: &str, name: &str) -> Observation {
-    Observation::Delete(ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap())
+fn delete(zone: &str, name: &str) -> ObservedChange {
+    ObservedChange::Delete(ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap())
 }
 
-fn node(id: u64) -> (Observed, Claims) {
+fn node(id: u64) -> (ObservedTier, Claims) {
     let claims = Claims::default();
-    (Observed::of_node(id, Arc::new(claims.clone())), claims)
+    (ObservedTier::of_node(id, Arc::new(claims.clone())), claims)
 }
 
 /// The content that must be equal on all nodes.
@@ -67,7 +67,7 @@ fn content(view: &ObservedView, zone: &str) -> Content {
     view.of_zone(zone).map(entry).collect()
 }
 
-fn replicate(from: (u64, &Observed), to: &Observed, follower: &mut Follower) -> Vec<Merged> {
+fn replicate(from: (u64, &ObservedTier), to: &ObservedTier, follower: &mut ReplicationCursor) -> Vec<MergeOutcome> {
     let updates = follower.updates(&from.1.view(), Timestamp(9));
     updates.into_iter().map(|update| to.merge(from.0, update)).collect()
 }
@@ -77,19 +77,19 @@ fn holder_sends_a_full_copy_and_then_deltas() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1), put("east", "b", 1)]);
-    let mut follower = Follower::new(2);
-    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Taken]);
-    assert_eq!(two.view().copy_of("east").unwrap().holder, Holder::Node(1));
+    let mut follower = ReplicationCursor::new(2);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [MergeOutcome::Taken]);
+    assert_eq!(two.view().copy_of("east").unwrap().holder, ReplicaHolder::Node(1));
 
     one.apply(Timestamp(2), [put("east", "a", 2), put("east", "c", 1)]);
     one.apply(Timestamp(3), [delete("east", "b")]);
     let updates = follower.updates(&one.view(), Timestamp(9));
-    let [Update::Delta { puts, deletes, .. }] = updates.as_slice() else {
+    let [ReplicaUpdate::Delta { puts, deletes, .. }] = updates.as_slice() else {
         panic!("{updates:?}")
     };
     assert_eq!((puts.len(), deletes.len()), (2, 1), "two batches are one update");
-    assert_eq!(two.merge(1, updates[0].clone()), Merged::Taken);
-    assert_eq!(two.merge(1, updates[0].clone()), Merged::Known, "again is harmless");
+    assert_eq!(two.merge(1, updates[0].clone()), MergeOutcome::Taken);
+    assert_eq!(two.merge(1, updates[0].clone()), MergeOutcome::Known, "again is harmless");
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
     assert!(follower.updates(&one.view(), Timestamp(9)).is_empty());
 
@@ -102,7 +102,7 @@ fn newer_stream_wins_and_late_writes_of_the_older_are_dropped() {
     let ((one, first), (two, second)) = (node(1), node(2));
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    let (mut to_two, mut to_one) = (Follower::new(2), Follower::new(1));
+    let (mut to_two, mut to_one) = (ReplicationCursor::new(2), ReplicationCursor::new(1));
     replicate((1, &one), &two, &mut to_two);
 
     second.claim("east", 6);
@@ -114,7 +114,7 @@ fn newer_stream_wins_and_late_writes_of_the_older_are_dropped() {
     assert_eq!(content(&two.view(), "east").values().next().unwrap().0, json!({ "value": 2 }));
     replicate((2, &two), &one, &mut to_one);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
-    assert_eq!(one.view().copy_of("east").unwrap().holder, Holder::Node(2));
+    assert_eq!(one.view().copy_of("east").unwrap().holder, ReplicaHolder::Node(2));
     // Now node 1 knows of the takeover.
     one.apply(Timestamp(4), [put("east", "a", 100), delete("east", "a")]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
@@ -125,18 +125,18 @@ fn takeover_by_a_node_with_a_slow_clock_loses_no_updates() {
     let ((one, first), (two, second)) = (node(1), node(2));
     first.claim("east", 1_000);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    replicate((1, &one), &two, &mut Follower::new(2));
+    replicate((1, &one), &two, &mut ReplicationCursor::new(2));
     // Node 1 dies; node 2's clock is far behind.
     two.lost(1, Timestamp(7));
     second.claim("east", 3);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
-    assert_eq!(two.view().copy_of("east").unwrap().holder, Holder::Here);
+    assert_eq!(two.view().copy_of("east").unwrap().holder, ReplicaHolder::Here);
     // Node 1 restarts with its old data.
     let (back, _) = node(1);
     back.merge(1, one.view().full("east", Timestamp(8)).unwrap());
     back.lost(1, Timestamp(8));
-    replicate((1, &back), &two, &mut Follower::new(2));
-    replicate((2, &two), &back, &mut Follower::new(1));
+    replicate((1, &back), &two, &mut ReplicationCursor::new(2));
+    replicate((2, &two), &back, &mut ReplicationCursor::new(1));
     assert_eq!(content(&back.view(), "east").values().next().unwrap().0, json!({ "value": 2 }));
     assert_eq!(content(&back.view(), "east"), content(&two.view(), "east"));
 }
@@ -146,13 +146,13 @@ fn follower_too_far_behind_gets_a_full_copy() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 0)]);
-    let mut follower = Follower::new(2);
+    let mut follower = ReplicationCursor::new(2);
     replicate((1, &one), &two, &mut follower);
     for value in 0..=u32::try_from(MAX_JOURNAL).unwrap() {
         one.apply(Timestamp(2), [put("east", "b", value)]);
     }
     let updates = follower.updates(&one.view(), Timestamp(9));
-    assert!(matches!(updates.as_slice(), [Update::Full { .. }]), "{updates:?}");
+    assert!(matches!(updates.as_slice(), [ReplicaUpdate::Full { .. }]), "{updates:?}");
     assert!(one.view().journal.size() <= MAX_JOURNAL);
     two.merge(1, updates[0].clone());
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
@@ -163,11 +163,11 @@ fn delta_on_a_missing_base_is_a_gap() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    let mut follower = Follower::new(2);
+    let mut follower = ReplicationCursor::new(2);
     follower.updates(&one.view(), Timestamp(9));
     one.apply(Timestamp(2), [put("east", "b", 1)]);
-    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Gap]);
-    assert_eq!(replicate((1, &one), &two, &mut Follower::new(2)), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [MergeOutcome::Gap]);
+    assert_eq!(replicate((1, &one), &two, &mut ReplicationCursor::new(2)), [MergeOutcome::Taken]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
 }
 
@@ -176,17 +176,17 @@ fn zone_deletion_replicates_and_the_zone_can_return() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    let mut follower = Follower::new(2);
+    let mut follower = ReplicationCursor::new(2);
     replicate((1, &one), &two, &mut follower);
     one.forget(|zone| zone == "east");
     claims.release("east");
     one.apply(Timestamp(2), [put("east", "a", 2)]);
     assert!(one.view().copy_of("east").is_none(), "nobody speaks for it any more");
-    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [MergeOutcome::Taken]);
     assert_eq!(two.view().list(Kind::Dataplane).count(), 0);
     claims.claim("east", 6);
     one.apply(Timestamp(3), [put("east", "b", 1)]);
-    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [MergeOutcome::Taken]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
 }
 
@@ -199,12 +199,12 @@ fn late_drop_keeps_newer_data() {
     second.claim("east", 6);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
     let (three, _) = node(3);
-    replicate((2, &two), &three, &mut Follower::new(3));
-    let drop = Update::Drop {
+    replicate((2, &two), &three, &mut ReplicationCursor::new(3));
+    let drop = ReplicaUpdate::Drop {
         zone: "east".into(),
         up_to: fence,
     };
-    assert_eq!(three.merge(1, drop), Merged::Known);
+    assert_eq!(three.merge(1, drop), MergeOutcome::Known);
     assert_eq!(content(&three.view(), "east"), content(&two.view(), "east"));
 }
 
@@ -213,15 +213,15 @@ fn delta_from_another_stream_is_a_gap() {
     let ((one, first), (two, second), (three, _)) = (node(1), node(2), node(3));
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    replicate((1, &one), &three, &mut Follower::new(3));
+    replicate((1, &one), &three, &mut ReplicationCursor::new(3));
     second.claim("east", 6);
-    let mut follower = Follower::new(3);
+    let mut follower = ReplicationCursor::new(3);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
     follower.updates(&two.view(), Timestamp(9));
     two.apply(Timestamp(3), [put("east", "b", 2)]);
     assert_eq!(
         replicate((2, &two), &three, &mut follower),
-        [Merged::Gap],
+        [MergeOutcome::Gap],
         "it would mix two copies"
     );
     assert_eq!(content(&three.view(), "east"), content(&one.view(), "east"));
@@ -230,7 +230,7 @@ fn delta_from_another_stream_is_a_gap() {
 #[test]
 fn resources_without_a_zone_are_not_replicated() {
     let ((one, _), (two, _)) = (node(1), node(2));
-    let mine = Observation::Put {
+    let mine = ObservedChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "mine").unwrap(),
         labels: Labels::new(),
         spec: json!({}).into(),
@@ -239,7 +239,7 @@ fn resources_without_a_zone_are_not_replicated() {
     };
     one.apply(Timestamp(1), [mine]);
     assert_eq!(one.view().list(Kind::Dataplane).count(), 1);
-    assert!(replicate((1, &one), &two, &mut Follower::new(2)).is_empty());
+    assert!(replicate((1, &one), &two, &mut ReplicationCursor::new(2)).is_empty());
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn zone_held_by_no_node_is_shown_offline_with_its_proxies() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     let open = json!({ "subscriptions": [{ "id": "1", "connectTime": "2026-01-31T12:00:00Z" }] });
-    let proxy = Observation::Put {
+    let proxy = ObservedChange::Put {
         key: ResourceKey::new(Kind::DataplaneInsight, "default", "a").unwrap(),
         labels: Labels::new(),
         spec: open.clone().into(),
@@ -255,7 +255,7 @@ fn zone_held_by_no_node_is_shown_offline_with_its_proxies() {
         owner: Some(zone_key("east")),
     };
     one.apply(Timestamp(1), [insight("east", open), proxy, put("east", "a", 1)]);
-    replicate((1, &one), &two, &mut Follower::new(2));
+    replicate((1, &one), &two, &mut ReplicationCursor::new(2));
     let ends = |view: &ObservedView| {
         let of = |kind| {
             view.list(kind)
@@ -331,14 +331,14 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 struct Link {
-    follower: Follower,
-    queue: VecDeque<Update>,
+    follower: ReplicationCursor,
+    queue: VecDeque<ReplicaUpdate>,
 }
 
 struct World {
-    nodes: Vec<(Observed, Claims)>,
+    nodes: Vec<(ObservedTier, Claims)>,
     links: BTreeMap<(usize, usize), Link>,
-    checkpoints: Vec<Vec<Update>>,
+    checkpoints: Vec<Vec<ReplicaUpdate>>,
     /// For each zone, the index of the node that the zone connected to last.
     truth: BTreeMap<&'static str, usize>,
     clock: u64,
@@ -353,7 +353,7 @@ impl World {
     fn new() -> Self {
         let pairs = (0..NODES).flat_map(|a| (0..NODES).map(move |b| (a, b))).filter(|(a, b)| a != b);
         let link = |(a, b)| {
-            let (follower, queue) = (Follower::new(id(b)), VecDeque::new());
+            let (follower, queue) = (ReplicationCursor::new(id(b)), VecDeque::new());
             ((a, b), Link { follower, queue })
         };
         Self {
@@ -367,7 +367,7 @@ impl World {
     }
 
     fn reset(&mut self, a: usize, b: usize) {
-        let (follower, queue) = (Follower::new(id(b)), VecDeque::new());
+        let (follower, queue) = (ReplicationCursor::new(id(b)), VecDeque::new());
         self.links.insert((a, b), Link { follower, queue });
     }
 
@@ -444,7 +444,7 @@ impl World {
         let Some(update) = self.links.get_mut(&(a, b)).and_then(|link| link.queue.pop_front()) else {
             return;
         };
-        if self.nodes[b].0.merge(id(a), update) == Merged::Gap {
+        if self.nodes[b].0.merge(id(a), update) == MergeOutcome::Gap {
             self.reset(a, b);
         }
     }
@@ -508,7 +508,7 @@ proptest! {
 proptest! {
     #[test]
     fn changes_of_a_kind_transform_one_view_into_the_next(first in prop::collection::vec((0..8_u8, 0..3_u32), 0..10), then in prop::collection::vec((0..8_u8, 0..3_u32), 0..10)) {
-        let observed = Observed::default();
+        let observed = ObservedTier::default();
         let play = |script: Vec<(u8, u32)>| {
             let steps = script.into_iter().map(|(name, value)| match value {
                 0 => delete("east", &name.to_string()),
@@ -560,13 +560,16 @@ fn change_in_one_zone_does_not_recompute_the_others() {
 fn reader_gets_only_the_changed_keys_or_learns_that_they_are_unknown() {
     let claims = Claims::default();
     claims.claim("east", 1);
-    for observed in [Observed::default(), Observed::of_node(1, Arc::new(claims))] {
+    for observed in [ObservedTier::default(), ObservedTier::of_node(1, Arc::new(claims))] {
         let empty = observed.view();
         observed.apply(Timestamp(1), (0..MAX_RECENT).map(|number| put("east", &number.to_string(), 0)));
         let full = observed.view();
         assert_eq!(full.changed_keys(&empty).unwrap().count() as u64, MAX_RECENT);
         let gone = ResourceKey::new(Kind::Dataplane, "default", "east-3").unwrap();
-        observed.apply(Timestamp(2), [put("east", "1", 0), put("east", "2", 7), Observation::Delete(gone)]);
+        observed.apply(
+            Timestamp(2),
+            [put("east", "1", 0), put("east", "2", 7), ObservedChange::Delete(gone)],
+        );
         let now = observed.view();
         assert_eq!(
             Vec::from_iter(now.changed_keys(&full).unwrap().map(ResourceKey::name)),

@@ -1,4 +1,4 @@
-//! Reads earlier revisions of a [`View`]. It can return one resource or all resources at a revision, the differences between two revisions, and
+//! Reads earlier revisions of a [`StoreView`]. It can return one resource or all resources at a revision, the differences between two revisions, and
 //! the changes of each revision.
 //!
 //! A retained revision always has the same content, also after snapshots and restarts. Errors name the oldest revision that can be read. The
@@ -18,15 +18,15 @@ use std::{
 use ursa_model::{Resource, ResourceKey, Timestamp};
 
 use crate::{
-    change::{Change, GlobalRevision, Revision},
+    change::{GlobalRevision, ResourceChange, Revision},
     history::{History, HistorySize, Run},
-    view::View,
+    view::StoreView,
 };
 use walk::{Flow, VisitedRevision, visit};
 
 /// Why an earlier revision cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PastError {
+pub enum HistoryReadError {
     /// The revision was removed by compaction.
     #[error("revision {asked} is no longer kept: the oldest that can be read is {oldest}")]
     Compacted { asked: Revision, oldest: Revision },
@@ -40,7 +40,7 @@ pub enum PastError {
 
 /// What a revision did to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum ChangeOperation {
     Create,
     Update,
     Delete,
@@ -55,7 +55,7 @@ pub struct LogEntry {
     pub actor: String,
     pub global: Option<GlobalRevision>,
     /// The changes that match the filter, ordered by key.
-    pub changes: Vec<(ResourceKey, Operation)>,
+    pub changes: Vec<(ResourceKey, ChangeOperation)>,
 }
 
 /// Selects the keys to read: one key, or all keys that match a predicate. One key is faster, because it is found by index.
@@ -67,30 +67,30 @@ pub enum KeyFilter<'a> {
 
 /// How much history to keep. The newest revision can always be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct HistoryRetention {
     /// Number of revisions to keep. Up to one block (64 revisions) more may stay.
     pub revisions: u64,
-    /// Maximum age of a revision. The newest [`Retention::ALWAYS`] revisions are exempt, so that a wrong clock cannot erase the whole history.
+    /// Maximum age of a revision. The newest [`HistoryRetention::ALWAYS`] revisions are exempt, so that a wrong clock cannot erase the whole history.
     pub age: Duration,
 }
 
-impl Retention {
+impl HistoryRetention {
     /// Number of newest revisions that are never dropped because of their age.
     pub const ALWAYS: u64 = 1_000;
 }
 
-/// Reads the earlier revisions of a [`View`]. Get one from [`View::past`].
+/// Reads the earlier revisions of a [`StoreView`]. Get one from [`StoreView::past`].
 #[derive(Clone, Copy, Debug)]
-pub struct Past<'a>(&'a View);
+pub struct HistoryReader<'a>(&'a StoreView);
 
-impl View {
+impl StoreView {
     /// Returns a reader for the earlier revisions that are still kept.
-    pub fn past(&self) -> Past<'_> {
-        Past(self)
+    pub fn past(&self) -> HistoryReader<'_> {
+        HistoryReader(self)
     }
 }
 
-impl Past<'_> {
+impl HistoryReader<'_> {
     /// The oldest revision that can be read.
     pub fn oldest(&self) -> Revision {
         self.0.history.floor()
@@ -101,12 +101,12 @@ impl Past<'_> {
         self.0.history.kept()
     }
 
-    fn check(&self, asked: Revision) -> Result<(), PastError> {
+    fn check(&self, asked: Revision) -> Result<(), HistoryReadError> {
         let (oldest, newest) = (self.oldest(), self.0.revision());
         if asked < oldest {
-            Err(PastError::Compacted { asked, oldest })
+            Err(HistoryReadError::Compacted { asked, oldest })
         } else if asked > newest {
-            Err(PastError::Newer { asked, newest })
+            Err(HistoryReadError::Newer { asked, newest })
         } else {
             Ok(())
         }
@@ -115,8 +115,8 @@ impl Past<'_> {
     /// Returns the revision that was the newest at `time`, or `None` if that revision is no longer kept.
     ///
     /// # Errors
-    /// See [`PastError`].
-    pub fn revision_at(&self, time: Timestamp) -> Result<Option<Revision>, PastError> {
+    /// See [`HistoryReadError`].
+    pub fn revision_at(&self, time: Timestamp) -> Result<Option<Revision>, HistoryReadError> {
         let mut newest = None;
         let nothing = |_: &ResourceKey| false;
         for run in self.0.history.runs(self.oldest()) {
@@ -142,8 +142,8 @@ impl Past<'_> {
     /// Returns one resource as it was at revision `at`.
     ///
     /// # Errors
-    /// See [`PastError`].
-    pub fn get(&self, key: &ResourceKey, at: Revision) -> Result<Option<Arc<Resource>>, PastError> {
+    /// See [`HistoryReadError`].
+    pub fn get(&self, key: &ResourceKey, at: Revision) -> Result<Option<Arc<Resource>>, HistoryReadError> {
         self.check(at)?;
         let mut found = None;
         self.walk(at, self.0.revision(), KeyFilter::Key(key), &mut |met| match met.changes.first() {
@@ -159,8 +159,8 @@ impl Past<'_> {
     /// Returns the resources that match the filter as they were at revision `at`, ordered by key.
     ///
     /// # Errors
-    /// See [`PastError`].
-    pub fn list_at(&self, wanted: KeyFilter<'_>, at: Revision) -> Result<Vec<Arc<Resource>>, PastError> {
+    /// See [`HistoryReadError`].
+    pub fn list_at(&self, wanted: KeyFilter<'_>, at: Revision) -> Result<Vec<Arc<Resource>>, HistoryReadError> {
         self.check(at)?;
         let now = self.0.iter().filter(|r| wanted.has(&r.key));
         let mut all: BTreeMap<ResourceKey, Arc<Resource>> = now.map(|r| (r.key.clone(), r.clone())).collect();
@@ -176,8 +176,8 @@ impl Past<'_> {
     /// Returns a view of all resources as they were at revision `at`. The view has no history of its own.
     ///
     /// # Errors
-    /// See [`PastError`].
-    pub fn view(&self, at: Revision) -> Result<View, PastError> {
+    /// See [`HistoryReadError`].
+    pub fn view(&self, at: Revision) -> Result<StoreView, HistoryReadError> {
         self.check(at)?;
         if let Ok(view) = self.0.at(at) {
             return Ok(view);
@@ -221,7 +221,7 @@ impl Past<'_> {
             }
         }
         let (revision, time) = newest.unwrap_or((at, Timestamp::default()));
-        Ok(View {
+        Ok(StoreView {
             origin: self.0.origin.clone(),
             history_id: self.0.history_id,
             revision,
@@ -235,8 +235,8 @@ impl Past<'_> {
     /// Returns the differences between revisions `from` and `to`, ordered by key. A key that was changed and changed back is left out.
     ///
     /// # Errors
-    /// See [`PastError`].
-    pub fn diff(&self, from: Revision, to: Revision, wanted: KeyFilter<'_>) -> Result<Vec<Change>, PastError> {
+    /// See [`HistoryReadError`].
+    pub fn diff(&self, from: Revision, to: Revision, wanted: KeyFilter<'_>) -> Result<Vec<ResourceChange>, HistoryReadError> {
         self.check(from)?;
         self.check(to)?;
         let mut before = self.first_changes(from, to, wanted)?;
@@ -258,7 +258,7 @@ impl Past<'_> {
                 (before, after) => before.is_none() && after.is_none(),
             };
             if !same {
-                found.push(Change { key, before, after });
+                found.push(ResourceChange { key, before, after });
             }
         }
         Ok(found)
@@ -268,7 +268,7 @@ impl Past<'_> {
     /// revisions that changed no matching key are left out.
     ///
     /// # Errors
-    /// See [`PastError`].
+    /// See [`HistoryReadError`].
     pub fn log(
         &self,
         from: Revision,
@@ -276,7 +276,7 @@ impl Past<'_> {
         wanted: KeyFilter<'_>,
         touching: bool,
         most: usize,
-    ) -> Result<Vec<LogEntry>, PastError> {
+    ) -> Result<Vec<LogEntry>, HistoryReadError> {
         self.check(from)?;
         self.check(to)?;
         let mut found = Vec::new();
@@ -308,7 +308,7 @@ impl Past<'_> {
 
     /// Returns the newest revision that the retention policy `keep` allows to be compacted at time `now`. Returns `None` if nothing may be
     /// compacted.
-    pub fn floor_for(&self, keep: Retention, now: Timestamp) -> Option<Revision> {
+    pub fn floor_for(&self, keep: HistoryRetention, now: Timestamp) -> Option<Revision> {
         let oldest_kept = now.0.saturating_sub(u64::try_from(keep.age.as_millis()).unwrap_or(u64::MAX));
         let mut left = self.0.history.revisions();
         let mut floor = None;
@@ -319,7 +319,7 @@ impl Past<'_> {
             };
             left = left.saturating_sub(count);
             let too_many = left >= keep.revisions;
-            let too_old = last_at < oldest_kept && left >= Retention::ALWAYS;
+            let too_old = last_at < oldest_kept && left >= HistoryRetention::ALWAYS;
             if !too_many && !too_old {
                 break;
             }
@@ -329,7 +329,7 @@ impl Past<'_> {
     }
 
     /// For each matching key that changed in the range, returns its value before the first change.
-    fn first_changes(&self, after: Revision, upto: Revision, wanted: KeyFilter<'_>) -> Result<Values, PastError> {
+    fn first_changes(&self, after: Revision, upto: Revision, wanted: KeyFilter<'_>) -> Result<Values, HistoryReadError> {
         let mut first = BTreeMap::new();
         self.walk(after, upto, wanted, &mut |met| {
             for change in met.changes {
@@ -349,7 +349,7 @@ impl Past<'_> {
         upto: Revision,
         wanted: KeyFilter<'_>,
         each: &mut dyn FnMut(VisitedRevision<'_>) -> Flow,
-    ) -> Result<(), PastError> {
+    ) -> Result<(), HistoryReadError> {
         for run in self.0.history.runs(after) {
             match &run {
                 Run::Packed(block) if block.head.first > upto => break,

@@ -6,7 +6,7 @@ use std::{
 
 use ursa_model::{Resource, ResourceKey, Timestamp};
 
-use super::{KeyFilter, Operation, PastError};
+use super::{ChangeOperation, HistoryReadError, KeyFilter};
 use crate::{
     change::{GlobalRevision, Revision, RevisionChanges},
     history::{Block, Damaged, Packed, PackedChange, Run, hash},
@@ -31,7 +31,7 @@ impl KeyFilter<'_> {
 /// One change of a visited revision.
 pub(super) struct VisitedChange<'a> {
     pub(super) key: ResourceKey,
-    pub(super) operation: Operation,
+    pub(super) operation: ChangeOperation,
     before: Before<'a>,
 }
 
@@ -97,11 +97,11 @@ impl<'a> VisitedRevision<'a> {
     }
 }
 
-fn operation(is_new: bool, gone: bool) -> Operation {
+fn operation(is_new: bool, gone: bool) -> ChangeOperation {
     match (is_new, gone) {
-        (_, true) => Operation::Delete,
-        (true, false) => Operation::Create,
-        (false, false) => Operation::Update,
+        (_, true) => ChangeOperation::Delete,
+        (true, false) => ChangeOperation::Create,
+        (false, false) => ChangeOperation::Update,
     }
 }
 
@@ -113,7 +113,7 @@ pub(super) fn visit(
     wanted: KeyFilter<'_>,
     newest_first: bool,
     each: &mut dyn FnMut(VisitedRevision<'_>) -> Flow,
-) -> Result<ControlFlow<()>, PastError> {
+) -> Result<ControlFlow<()>, HistoryReadError> {
     let block = match run {
         Run::Packed(block) => block,
         Run::Recent(recent) => {
@@ -137,8 +137,8 @@ pub(super) fn visit(
     inside().map_err(|d| at(block.head.first, block.head.last, d))
 }
 
-fn at(first: Revision, last: Revision, damaged: Damaged) -> PastError {
-    PastError::Damaged {
+fn at(first: Revision, last: Revision, damaged: Damaged) -> HistoryReadError {
+    HistoryReadError::Damaged {
         first,
         last,
         reason: damaged.0,

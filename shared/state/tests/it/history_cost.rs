@@ -5,7 +5,7 @@ use std::{fs, time::Instant};
 
 use serde_json::json;
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
-use ursa_state::{Changeset, Command, Expect, HistoryId, KeyFilter, Op, Put, RequestId, State};
+use ursa_state::{Changeset, HistoryId, KeyFilter, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
 const RESOURCES: u64 = 100_000;
 const REVISIONS: u64 = 1_000_000;
@@ -16,13 +16,13 @@ fn rss_mib() -> u64 {
     line.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or(0) / 1024
 }
 
-fn put(n: u64, value: u64) -> Op {
+fn put(n: u64, value: u64) -> WriteOp {
     let mut labels = Labels::new();
     for (key, value) in [("kuma.io/origin", "global"), ("kuma.io/mesh", "default"), ("team", "payments")] {
         labels.insert(key.to_owned(), value.to_owned());
     }
     let noise = value.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key: ResourceKey::new(Kind::MeshTimeout, "default", &format!("timeout-{n:06}")).unwrap(),
         labels,
         spec: json!({
@@ -34,23 +34,23 @@ fn put(n: u64, value: u64) -> Op {
         }),
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
 #[test]
 #[ignore = "a measurement of a minute and a GiB"]
 fn measure_memory_restart_and_reads_of_a_long_history() {
-    let mut state = State::default();
+    let mut state = StoreState::default();
     let mut index = 1;
-    let mut run = |state: &mut State, ops: Vec<Op>| {
+    let mut run = |state: &mut StoreState, ops: Vec<WriteOp>| {
         index += 1;
         state.apply(
             index,
-            &Command::Change(Changeset::atomic(RequestId::default(), Timestamp(1_700_000_000_000 + index), ops)),
+            &StoreCommand::Change(Changeset::atomic(RequestId::default(), Timestamp(1_700_000_000_000 + index), ops)),
         );
     };
-    state.apply(1, &Command::Init { history: HistoryId(1) });
+    state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
     for chunk in 0..RESOURCES / 1000 {
         run(&mut state, (0..1000).map(|n| put(chunk * 1000 + n, 0)).collect());
     }
@@ -101,7 +101,7 @@ fn measure_memory_restart_and_reads_of_a_long_history() {
     timed("everything at the oldest revision", &mut || past.view(oldest).unwrap().len());
     drop(state);
     let started = Instant::now();
-    let again = State::read_snapshot(bytes.as_slice()).unwrap();
+    let again = StoreState::read_snapshot(bytes.as_slice()).unwrap();
     println!("snapshot read in {:?}", started.elapsed());
     assert_eq!(again.view().past().kept(), kept);
     assert_eq!(again.view().len(), view.len());

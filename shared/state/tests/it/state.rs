@@ -5,16 +5,17 @@ use proptest::prelude::*;
 use serde_json::json;
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
 use ursa_state::{
-    Applied, Changeset, Command, Expect, GlobalRevision, HistoryId, Mode, Op, OpError, OpResult, Put, RequestId, State, View,
+    ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, OpError, OpResult, PutOp, RequestId, StoreCommand, StoreState,
+    StoreView, WriteOp, WritePrecondition,
 };
 
 fn key(kind: Kind, mesh: &str, name: &str) -> ResourceKey {
     ResourceKey::new(kind, mesh, name).unwrap()
 }
 
-fn put(key: ResourceKey, value: u64, expect: Expect) -> Op {
+fn put(key: ResourceKey, value: u64, expect: WritePrecondition) -> WriteOp {
     let owner = (!key.mesh().is_empty()).then(|| ResourceKey::mesh_itself(key.mesh()).unwrap());
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key,
         labels: Labels::new(),
         spec: json!({ "value": value }),
@@ -24,33 +25,33 @@ fn put(key: ResourceKey, value: u64, expect: Expect) -> Op {
     })
 }
 
-fn mesh(name: &str) -> Op {
-    put(key(Kind::Mesh, "", name), 0, Expect::Any)
+fn mesh(name: &str) -> WriteOp {
+    put(key(Kind::Mesh, "", name), 0, WritePrecondition::Any)
 }
 
 struct Node {
-    state: State,
+    state: StoreState,
     index: u64,
 }
 
 impl Node {
     fn new() -> Self {
         let mut node = Self {
-            state: State::default(),
+            state: StoreState::default(),
             index: 0,
         };
-        node.run(Command::Init { history: HistoryId(7) });
+        node.run(StoreCommand::Init { history: HistoryId(7) });
         node
     }
 
-    fn run(&mut self, command: Command) -> Applied {
+    fn run(&mut self, command: StoreCommand) -> ApplyOutcome {
         self.index += 1;
         self.state.apply(self.index, &command)
     }
 
-    fn atomic(&mut self, ops: Vec<Op>) -> Applied {
+    fn atomic(&mut self, ops: Vec<WriteOp>) -> ApplyOutcome {
         let id = RequestId(u128::from(self.index) + 1_000);
-        self.run(Command::Change(Changeset::atomic(id, Timestamp(self.index), ops)))
+        self.run(StoreCommand::Change(Changeset::atomic(id, Timestamp(self.index), ops)))
     }
 }
 
@@ -58,16 +59,16 @@ impl Node {
 fn failing_op_rejects_an_atomic_changeset_but_only_itself_otherwise() {
     let mut node = Node::new();
     let service = key(Kind::MeshService, "default", "a");
-    let ops = || vec![mesh("default"), put(service.clone(), 1, Expect::Version(3))];
+    let ops = || vec![mesh("default"), put(service.clone(), 1, WritePrecondition::Version(3))];
     let rejected = node.atomic(ops());
     assert_eq!(rejected.rejected, Some((1, OpError::Missing(service.clone()))));
     assert_eq!((node.state.view().len(), rejected.revision), (0, 0));
 
     let set = Changeset {
-        mode: Mode::Each,
+        mode: ChangesetMode::Each,
         ..Changeset::atomic(RequestId(1), Timestamp(1), ops())
     };
-    let each = node.run(Command::Change(set));
+    let each = node.run(StoreCommand::Change(set));
     assert_eq!(each.results, [OpResult::Created, OpResult::Refused(OpError::Missing(service))]);
     assert_eq!((node.state.view().len(), each.revision), (1, node.index));
 }
@@ -75,28 +76,32 @@ fn failing_op_rejects_an_atomic_changeset_but_only_itself_otherwise() {
 #[test]
 fn retry_gets_the_first_result_and_changes_nothing() {
     let mut node = Node::new();
-    let set = Changeset::atomic(RequestId(5), Timestamp(1), vec![put(key(Kind::Mesh, "", "m"), 1, Expect::Absent)]);
-    let first = node.run(Command::Change(set.clone()));
+    let set = Changeset::atomic(
+        RequestId(5),
+        Timestamp(1),
+        vec![put(key(Kind::Mesh, "", "m"), 1, WritePrecondition::Absent)],
+    );
+    let first = node.run(StoreCommand::Change(set.clone()));
     node.atomic(vec![mesh("other")]);
-    let again = node.run(Command::Change(set));
+    let again = node.run(StoreCommand::Change(set));
     assert_eq!((again, node.state.view().len()), (first, 2));
 }
 
 #[test]
 fn deleting_an_owner_cascades_to_its_dependents() {
     let mut node = Node::new();
-    let address = Put {
+    let address = PutOp {
         owner: Some(key(Kind::Dataplane, "m", "ingress")),
         ..bare(key(Kind::MeshZoneAddress, "m", "ingress"))
     };
     node.atomic(vec![
         mesh("m"),
         mesh("n"),
-        put(key(Kind::Dataplane, "m", "ingress"), 1, Expect::Any),
-        Op::Put(address),
+        put(key(Kind::Dataplane, "m", "ingress"), 1, WritePrecondition::Any),
+        WriteOp::Put(address),
     ]);
-    node.atomic(vec![put(key(Kind::Dataplane, "n", "other"), 1, Expect::Any)]);
-    let gone = node.atomic(vec![Op::delete(key(Kind::Mesh, "", "m"))]);
+    node.atomic(vec![put(key(Kind::Dataplane, "n", "other"), 1, WritePrecondition::Any)]);
+    let gone = node.atomic(vec![WriteOp::delete(key(Kind::Mesh, "", "m"))]);
     assert_eq!(gone.results, [OpResult::Deleted(3)]);
     let left: Vec<String> = node.state.view().iter().map(|r| r.key.to_string()).collect();
     assert_eq!(left, ["Mesh/n", "Dataplane/n/other"]);
@@ -113,21 +118,21 @@ fn deleting_an_owner_cascades_to_its_dependents() {
     );
 }
 
-fn bare(key: ResourceKey) -> Put {
-    Put {
+fn bare(key: ResourceKey) -> PutOp {
+    PutOp {
         key,
         labels: Labels::new(),
         spec: json!({}),
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     }
 }
 
 #[test]
 fn put_with_a_missing_owner_is_rejected() {
     let mut node = Node::new();
-    let orphan = node.atomic(vec![put(key(Kind::Secret, "none", "s"), 1, Expect::Any)]);
+    let orphan = node.atomic(vec![put(key(Kind::Secret, "none", "s"), 1, WritePrecondition::Any)]);
     assert!(matches!(orphan.rejected, Some((0, OpError::OwnerMissing(_)))));
 }
 
@@ -135,17 +140,17 @@ fn put_with_a_missing_owner_is_rejected() {
 fn update_increments_the_version_and_keeps_an_omitted_status() {
     let mut node = Node::new();
     let k = key(Kind::Mesh, "", "m");
-    node.atomic(vec![Op::Put(Put {
+    node.atomic(vec![WriteOp::Put(PutOp {
         status: Some(json!({"s": 1})),
         ..bare(k.clone())
     })]);
-    node.atomic(vec![put(k.clone(), 2, Expect::Version(1))]);
+    node.atomic(vec![put(k.clone(), 2, WritePrecondition::Version(1))]);
     let r = node.state.view().get(&k).unwrap();
     assert_eq!(
         (r.version, r.status_value(), r.create_revision < r.mod_revision),
         (2, Some(json!({"s": 1})), true)
     );
-    let conflict = node.atomic(vec![put(k.clone(), 3, Expect::Version(1))]);
+    let conflict = node.atomic(vec![put(k.clone(), 3, WritePrecondition::Version(1))]);
     assert_eq!(conflict.rejected, Some((0, OpError::Conflict { key: k, have: 2, want: 1 })));
 }
 
@@ -160,8 +165,16 @@ fn identical_write_creates_no_revision() {
 #[test]
 fn timestamps_never_decrease() {
     let mut node = Node::new();
-    node.run(Command::Change(Changeset::atomic(RequestId(1), Timestamp(500), vec![mesh("a")])));
-    node.run(Command::Change(Changeset::atomic(RequestId(2), Timestamp(100), vec![mesh("b")])));
+    node.run(StoreCommand::Change(Changeset::atomic(
+        RequestId(1),
+        Timestamp(500),
+        vec![mesh("a")],
+    )));
+    node.run(StoreCommand::Change(Changeset::atomic(
+        RequestId(2),
+        Timestamp(100),
+        vec![mesh("b")],
+    )));
     assert_eq!(node.state.view().get(&key(Kind::Mesh, "", "b")).unwrap().created, Timestamp(500));
 }
 
@@ -176,7 +189,7 @@ fn empty_changeset_still_advances_the_global_revision() {
         global: Some(mark),
         ..Changeset::each(RequestId(3), Timestamp(1), vec![])
     };
-    node.run(Command::Change(set));
+    node.run(StoreCommand::Change(set));
     assert_eq!(node.state.view().global(), Some(mark));
 }
 
@@ -191,7 +204,7 @@ fn past_view_has_its_global_revision() {
     for step in 0..4u128 {
         let global = (step % 2 == 0).then(|| mark(40 + step as u64));
         let ops = vec![mesh(&format!("m{step}"))];
-        node.run(Command::Change(Changeset {
+        node.run(StoreCommand::Change(Changeset {
             global,
             ..Changeset::each(RequestId(50 + step), Timestamp(1), ops)
         }));
@@ -201,7 +214,7 @@ fn past_view_has_its_global_revision() {
         assert_eq!(node.state.view().at(then.revision()).unwrap().global(), then.global());
     }
     // Compact away all revisions that recorded a revision of the global control plane. `global()` must still return the last recorded one.
-    node.run(Command::Compact {
+    node.run(StoreCommand::Compact {
         floor: views[2].revision(),
     });
     assert_eq!(node.state.view().at(views[2].revision()).unwrap().global(), Some(mark(42)));
@@ -214,12 +227,16 @@ fn request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
     let first = node.atomic(vec![mesh("m")]);
     let repeat = Changeset::atomic(RequestId(1_001), Timestamp(1), vec![mesh("m")]);
     for n in 0..ursa_state::MIN_REQUESTS as u128 + 10 {
-        node.run(Command::Change(Changeset::atomic(RequestId(1 << 64 | n), Timestamp(5_000), vec![])));
+        node.run(StoreCommand::Change(Changeset::atomic(
+            RequestId(1 << 64 | n),
+            Timestamp(5_000),
+            vec![],
+        )));
     }
-    assert_eq!(node.run(Command::Change(repeat.clone())), first);
+    assert_eq!(node.run(StoreCommand::Change(repeat.clone())), first);
     let bytes = snapshot(&node.state);
-    let mut again = State::read_snapshot(bytes.as_slice()).unwrap();
-    assert_eq!(again.apply(node.index + 1, &Command::Change(repeat)), first);
+    let mut again = StoreState::read_snapshot(bytes.as_slice()).unwrap();
+    assert_eq!(again.apply(node.index + 1, &StoreCommand::Change(repeat)), first);
     // All replicas forget the request at the same log entry, whether they applied the whole log or started from a snapshot.
     for index in node.index + 2..node.index + 60 {
         let late = Changeset::atomic(
@@ -227,8 +244,8 @@ fn request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
             Timestamp(index * 2_000),
             vec![mesh(&format!("m{index}"))],
         );
-        node.state.apply(index, &Command::Change(late.clone()));
-        again.apply(index, &Command::Change(late));
+        node.state.apply(index, &StoreCommand::Change(late.clone()));
+        again.apply(index, &StoreCommand::Change(late));
         node.state.skip(index);
     }
     again.skip(node.index + 60);
@@ -243,7 +260,7 @@ fn compacted_revision_error_names_the_oldest_available() {
         node.atomic(vec![mesh(&format!("m{i}"))]);
     }
     let floor = node.state.view().revision() - 1;
-    node.run(Command::Compact { floor });
+    node.run(StoreCommand::Compact { floor });
     let err = node.state.view().at(1).unwrap_err();
     assert_eq!((err.asked, err.oldest), (1, floor));
     assert_eq!(node.state.view().changes_since(floor).unwrap().count(), 1);
@@ -252,14 +269,19 @@ fn compacted_revision_error_names_the_oldest_available() {
 #[test]
 fn snapshot_of_another_format_is_refused() {
     let mut bytes = Vec::new();
-    State::default().write_snapshot(&mut bytes).unwrap();
+    StoreState::default().write_snapshot(&mut bytes).unwrap();
     bytes[8] = 99;
-    let newer = State::read_snapshot(bytes.as_slice()).unwrap_err().to_string();
+    let newer = StoreState::read_snapshot(bytes.as_slice()).unwrap_err().to_string();
     assert!(newer.contains("format 99") && newer.contains("newer"), "{newer}");
     let text = r#"{"format":3,"history":"00000000000000000000000000000000","revision_base":0,"applied_index":0,"revision":0,"floor":0,
         "time":0,"global":null,"feature_level":0,"objects":[],"changes":[],"requests":[]}"#;
-    assert!(State::read_snapshot(text.as_bytes()).unwrap_err().to_string().contains("format 3"));
-    assert!(State::read_snapshot(&b"{}"[..]).is_err());
+    assert!(
+        StoreState::read_snapshot(text.as_bytes())
+            .unwrap_err()
+            .to_string()
+            .contains("format 3")
+    );
+    assert!(StoreState::read_snapshot(&b"{}"[..]).is_err());
 }
 
 /// A snapshot that the first version wrote. It must always stay readable.
@@ -275,13 +297,13 @@ fn snapshot_of_the_first_format_is_read() {
         "changes":[{{"revision":3,"at":6,"actor":"me","changes":[{{"key":{{"kind":"Mesh","name":"m"}},"before":{before},"after":{object}}}]}}],
         "requests":[[3,"00000000000000000000000000000009",{{"revision":3,"results":["updated"]}}]]}}"#
     );
-    let state = State::read_snapshot(text.as_bytes()).unwrap();
+    let state = StoreState::read_snapshot(text.as_bytes()).unwrap();
     let (view, mesh) = (state.view(), key(Kind::Mesh, "", "m"));
     assert_eq!((view.revision(), view.past().oldest(), state.feature_level()), (3, 2, 1));
     assert_eq!(view.past().get(&mesh, 2).unwrap().unwrap().spec, json!({"value": 1}));
     assert_eq!(view.get(&mesh).unwrap().spec, json!({"value": 2}));
     // A state that was read from the old format is written in the newest format, with the same content.
-    let again = State::read_snapshot(snapshot(&state).as_slice()).unwrap();
+    let again = StoreState::read_snapshot(snapshot(&state).as_slice()).unwrap();
     assert_eq!((snapshot(&again), again.applied_index()), (snapshot(&state), 3));
 }
 
@@ -292,33 +314,33 @@ fn arb_key() -> impl Strategy<Value = ResourceKey> {
     })
 }
 
-fn arb_expect() -> impl Strategy<Value = Expect> {
-    prop_oneof![5 => Just(Expect::Any), 1 => Just(Expect::Absent), 1 => Just(Expect::Present), 1 => (1..4u64).prop_map(Expect::Version)]
+fn arb_expect() -> impl Strategy<Value = WritePrecondition> {
+    prop_oneof![5 => Just(WritePrecondition::Any), 1 => Just(WritePrecondition::Absent), 1 => Just(WritePrecondition::Present), 1 => (1..4u64).prop_map(WritePrecondition::Version)]
 }
 
-fn arb_op() -> impl Strategy<Value = Op> {
+fn arb_op() -> impl Strategy<Value = WriteOp> {
     prop_oneof![
         3 => (arb_key(), 0..4u64, arb_expect()).prop_map(|(k, v, e)| put(k, v, e)),
-        1 => (arb_key(), arb_expect()).prop_map(|(key, expect)| Op::Delete { key, expect }),
+        1 => (arb_key(), arb_expect()).prop_map(|(key, expect)| WriteOp::Delete { key, expect }),
     ]
 }
 
-fn arb_command() -> impl Strategy<Value = Command> {
+fn arb_command() -> impl Strategy<Value = StoreCommand> {
     let set = (0..40u128, 0..100u64, any::<bool>(), prop::collection::vec(arb_op(), 0..5)).prop_map(|(id, at, atomic, ops)| {
-        let mode = if atomic { Mode::Atomic } else { Mode::Each };
-        Command::Change(Changeset {
+        let mode = if atomic { ChangesetMode::Atomic } else { ChangesetMode::Each };
+        StoreCommand::Change(Changeset {
             mode,
             ..Changeset::atomic(RequestId(id), Timestamp(at), ops)
         })
     });
-    prop_oneof![20 => set, 1 => (0..30u64).prop_map(|floor| Command::Compact { floor })]
+    prop_oneof![20 => set, 1 => (0..30u64).prop_map(|floor| StoreCommand::Compact { floor })]
 }
 
-fn content(view: &View) -> Vec<(String, serde_json::Value, u64)> {
+fn content(view: &StoreView) -> Vec<(String, serde_json::Value, u64)> {
     view.iter().map(|r| (r.key.to_string(), r.spec.to_value(), r.version)).collect()
 }
 
-fn snapshot(state: &State) -> Vec<u8> {
+fn snapshot(state: &StoreState) -> Vec<u8> {
     let mut out = Vec::new();
     state.write_snapshot(&mut out).unwrap();
     out
@@ -331,11 +353,11 @@ proptest! {
     #[test]
     fn replay_from_any_snapshot_gives_the_same_state_and_history(script in prop::collection::vec(arb_command(), 1..40), cut in 0..40usize) {
         let mut node = Node::new();
-        let mut pictures: Vec<View> = Vec::new();
+        let mut pictures: Vec<StoreView> = Vec::new();
         let mut replica = None;
         for (i, command) in script.iter().enumerate() {
             if i == cut.min(script.len() - 1) {
-                replica = Some((State::read_snapshot(snapshot(&node.state).as_slice()).unwrap(), node.index));
+                replica = Some((StoreState::read_snapshot(snapshot(&node.state).as_slice()).unwrap(), node.index));
             }
             let before = node.state.clone();
             let applied = node.run(command.clone());

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::raft::Timings;
+use crate::raft::RaftTimings;
 
 /// The leader stops acting as leader only after this many consecutive ticks at which the last response from a majority was older than the
 /// lease. A tick is one heartbeat period.
@@ -23,7 +23,7 @@ const STALE_TICKS: u32 = 3;
 /// leader's lease and their election timeouts have expired.
 const VOTES: u32 = 3;
 
-/// Timeouts, derived from [`Timings`].
+/// Timeouts, derived from [`RaftTimings`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// The leader's lease. After this time without a response from a majority, the leader accepts no writes, so nothing is lost if it stops
@@ -36,7 +36,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn of(timings: &Timings) -> Self {
+    pub(super) fn of(timings: &RaftTimings) -> Self {
         let lease = crate::raft::lease(timings);
         let timings = timings.sane();
         Self {
@@ -148,7 +148,7 @@ mod tests {
             let now = Instant::now();
             let mut leader = Self {
                 check_quorum: CheckQuorum::Follower,
-                limits: Limits::of(&Timings::default()),
+                limits: Limits::of(&RaftTimings::default()),
                 now,
                 answered: now,
                 term: 7,
@@ -214,7 +214,7 @@ mod tests {
     fn leader_stays_muted_until_the_others_could_elect_another() {
         let mut leader = Leader::elected();
         leader.until(Action::Mute, true);
-        let timings = Timings::default();
+        let timings = RaftTimings::default();
         assert!(leader.until(Action::Unmute, true) > 2 * timings.election_max);
         leader.until(Action::Mute, false);
         leader.until(Action::Probe, false);

@@ -4,15 +4,15 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_state::Command;
+use ursa_state::StoreCommand;
 
 use crate::Error;
 use crate::level;
 use crate::net::admission::say_hello;
 use crate::net::call::CallError;
-use crate::net::{Peers, Refusal};
+use crate::net::{PeerRefusal, RaftPeers};
 use crate::raft::members;
 use crate::store::{Inner, Store};
 
@@ -24,14 +24,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Raises the feature level whenever possible, until the store closes.
-pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationToken) {
+pub(super) async fn run(inner: Weak<Inner>, peers: RaftPeers, closing: CancellationToken) {
     let (mut leads, mut announced) = (peers.leader(), peers.shared.announced.subscribe());
     let mut ticker = heartbeat::every(CHECK_INTERVAL, &closing);
     loop {
         if *leads.borrow_and_update() == Some(peers.node_id()) {
             let Some(store) = inner.upgrade().map(Store::from) else { return };
             if let Err(error) = store.raise_level().await {
-                tracing::debug!(error = %Chain(&error), "the feature level is not raised now");
+                tracing::debug!(error = %ErrorChain(&error), "the feature level is not raised now");
             }
         }
         tokio::select! {
@@ -43,13 +43,13 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
     }
 }
 
-impl Peers {
-    /// Asks the other members which feature levels they support, and updates [`Peers::status`]. Otherwise a follower learns that of
+impl RaftPeers {
+    /// Asks the other members which feature levels they support, and updates [`RaftPeers::status`]. Otherwise a follower learns that of
     /// another follower only seconds after either has started.
     pub fn ask_levels(&self) -> BoxFuture<'_, ()> {
         let ask = move |node: u64| async move {
             // A member refuses the first call of a node that has restarted.
-            if matches!(say_hello(self, node).await, Err(CallError::Refused(Refusal::Introduce { .. }))) {
+            if matches!(say_hello(self, node).await, Err(CallError::Refused(PeerRefusal::Introduce { .. }))) {
                 let _ = say_hello(self, node).await;
             }
         };
@@ -95,7 +95,7 @@ impl Store {
         let Some(next) = level::next(now, needed, &said) else {
             return Ok(now);
         };
-        self.submit(&Command::RaiseFeatureLevel { level: next }).await?;
+        self.submit(&StoreCommand::RaiseFeatureLevel { level: next }).await?;
         tracing::info!(from = now, to = next, "raised the Raft group's feature level");
         Ok(self.feature_level())
     }

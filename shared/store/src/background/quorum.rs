@@ -14,12 +14,12 @@ use ursa_runtime::{CancellationToken, heartbeat};
 
 use super::check_quorum::{Action, CheckQuorum, Limits, TickState};
 use super::clock::{self, Clock, Role};
-use crate::defects::{self, Defect};
+use crate::defects::{self, InjectedDefect};
 use crate::log;
 use crate::net::call::Method;
 use crate::net::wire::{self, Transfer};
-use crate::net::{ConnectionClass, Peers, admission};
-use crate::raft::Timings;
+use crate::net::{ConnectionClass, RaftPeers, admission};
+use crate::raft::RaftTimings;
 use crate::store::{Inner, Store};
 
 /// The Raft state of this node, sampled at each tick of the heartbeat timer.
@@ -35,7 +35,7 @@ struct TickSample {
 }
 
 /// Records the last contact with a majority. If a majority does not respond, makes this node stop acting as leader.
-pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationToken) {
+pub(super) async fn run(inner: Weak<Inner>, peers: RaftPeers, closing: CancellationToken) {
     let shared = peers.shared.clone();
     let base = shared.clock.timings();
     let mut timings = base;
@@ -86,7 +86,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
         let others = found.voters.iter().copied().filter(|id| *id != peers.node_id());
         match check_quorum.tick(&Limits::of(&timings), seen) {
             Action::Nothing => {}
-            Action::Mute if defects::on(Defect::DeafLeaderTalks) => {}
+            Action::Mute if defects::on(InjectedDefect::DeafLeaderTalks) => {}
             Action::Mute => {
                 tracing::warn!(target: "ursa_store::background", "no majority responds to this leader: it is muted, so that the others can elect another one");
                 shared.muted.store(true, Ordering::Release);
@@ -111,7 +111,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
 }
 
 /// Adapts the speed of openraft's clock to the round-trip times between this node and its peers. Returns whether the speed has changed.
-fn adapt(peers: &Peers, base: &Timings) -> bool {
+fn adapt(peers: &RaftPeers, base: &RaftTimings) -> bool {
     let (clock, now) = (&peers.shared.clock, Instant::now());
     let mut round_trips = peers.shared.round_trips.lock();
     let (scale, longest_round_trip) = (round_trips.scale(base.election_max, now), round_trips.longest(now));
@@ -119,7 +119,7 @@ fn adapt(peers: &Peers, base: &Timings) -> bool {
     let has_changed = scale != clock.scale();
     if has_changed {
         clock.set_scale(scale);
-        let Timings {
+        let RaftTimings {
             heartbeat, election_max, ..
         } = clock.timings();
         tracing::info!(
@@ -131,7 +131,7 @@ fn adapt(peers: &Peers, base: &Timings) -> bool {
     has_changed
 }
 
-fn take_sample(store: &Store, peers: &Peers) -> TickSample {
+fn take_sample(store: &Store, peers: &RaftPeers) -> TickSample {
     let metrics = store.inner().raft.metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(peers.node_id());
@@ -178,7 +178,7 @@ fn set_clock(store: &Store, action: clock::Action) {
 /// Builds the leadership transfer message. It tells the other members to ignore this leader's lease, and tells `next` to start an election
 /// at once. If the message is lost, the members start an election after their timeouts.
 fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
-    let from = log::Vote {
+    let from = log::PersistedVote {
         term,
         node_id: me,
         committed: true,
@@ -192,7 +192,7 @@ fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
     })
 }
 
-fn send_transfer(peers: Peers, node: u64, message: bytes::Bytes, wait: Duration) -> BoxFuture<'static, bool> {
+fn send_transfer(peers: RaftPeers, node: u64, message: bytes::Bytes, wait: Duration) -> BoxFuture<'static, bool> {
     Box::pin(async move {
         let told = peers
             .call(node, ConnectionClass::Control, Method::TransferLeader, message, wait)
@@ -202,6 +202,6 @@ fn send_transfer(peers: Peers, node: u64, message: bytes::Bytes, wait: Duration)
     })
 }
 
-fn say_hello(peers: Peers, node: u64) -> BoxFuture<'static, bool> {
+fn say_hello(peers: RaftPeers, node: u64) -> BoxFuture<'static, bool> {
     Box::pin(async move { admission::say_hello(&peers, node).await.is_ok() })
 }

@@ -4,12 +4,12 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::{Backoff, CancellationToken};
 
-use crate::log::Refused;
-use crate::net::Peers;
+use crate::log::DiskWriteRefused;
+use crate::net::RaftPeers;
 use crate::store::disk_space::WriteCapacity;
 use crate::store::{Inner, Store};
 
@@ -20,7 +20,7 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration
 const HAND_OVER: Duration = Duration::from_secs(2);
 
 /// Retries writing to the log for as long as the disk refuses writes.
-pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
+pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Option<DiskWriteRefused>>, closing: CancellationToken) {
     while refused.wait_for(Option::is_some).await.is_ok() {
         let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
         while refused.borrow().is_some() {
@@ -37,7 +37,12 @@ pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Optio
 
 /// Transfers leadership if the leader's disk refuses writes and a majority has working disks. Among the members with a working disk, the
 /// one with the newest log entries becomes the leader.
-pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
+pub(super) async fn hand_over(
+    inner: Weak<Inner>,
+    peers: RaftPeers,
+    mut refused: watch::Receiver<Option<DiskWriteRefused>>,
+    closing: CancellationToken,
+) {
     let (mut leads, mut others) = (peers.leader(), peers.shared.disks.others());
     let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
     loop {
@@ -48,7 +53,7 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
         if let Some(next) = next(&store) {
             tracing::warn!(target: "ursa_store::background", to = next, "the leader's disk refuses writes: transferring leadership");
             if let Err(error) = store.hand_over_to(Some(next), Deadline::after(HAND_OVER)).await {
-                tracing::warn!(target: "ursa_store::background", error = %Chain(&error), "leadership is not transferred yet");
+                tracing::warn!(target: "ursa_store::background", error = %ErrorChain(&error), "leadership is not transferred yet");
             }
         } else if !refuses {
             backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);

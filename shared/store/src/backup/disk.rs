@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{DiskFile, FileSystem};
 
 /// A file of the overlay. Reads go to the underlying disk until the file is changed.
 #[derive(Debug)]
@@ -20,19 +20,19 @@ struct OverlayFile {
 /// A disk whose changes are kept in memory and never reach the underlying disk.
 #[derive(Debug)]
 pub(crate) struct Overlay {
-    below: Arc<dyn Disk>,
+    below: Arc<dyn FileSystem>,
     /// Files that were opened or created; `None` for removed ones.
     files: Mutex<BTreeMap<PathBuf, Option<Arc<OverlayFile>>>>,
 }
 
 impl Overlay {
-    pub(crate) fn new(below: Arc<dyn Disk>) -> Self {
+    pub(crate) fn new(below: Arc<dyn FileSystem>) -> Self {
         let files = Mutex::default();
         Self { below, files }
     }
 }
 
-impl Disk for Overlay {
+impl FileSystem for Overlay {
     fn create_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }

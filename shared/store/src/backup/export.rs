@@ -3,31 +3,31 @@ use std::io::Write;
 
 use futures::future::BoxFuture;
 use ursa_model::Timestamp;
-use ursa_pki::age::Recipient;
-use ursa_runtime::error::Chain;
-use ursa_state::State;
+use ursa_pki::age::AgeRecipient;
+use ursa_runtime::error::ErrorChain;
+use ursa_state::StoreState;
 
-use super::{Error, Head};
+use super::{BackupHeader, Error};
 use crate::Store;
 
 /// The state of the store at the exported revision. It keeps that revision in memory, and shares all unchanged data with the running store.
-pub struct Export {
-    pub head: Head,
-    state: State,
+pub struct StateExport {
+    pub head: BackupHeader,
+    state: StoreState,
 }
 
-impl std::fmt::Debug for Export {
+impl std::fmt::Debug for StateExport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Export").field("head", &self.head).finish_non_exhaustive()
+        f.debug_struct("StateExport").field("head", &self.head).finish_non_exhaustive()
     }
 }
 
-impl Export {
+impl StateExport {
     /// Writes the backup and does not flush. Blocks on the writer.
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn write(&self, recipients: &[Recipient], out: impl Write) -> Result<(), Error> {
+    pub fn write(&self, recipients: &[AgeRecipient], out: impl Write) -> Result<(), Error> {
         super::write(&self.head, &self.state, recipients, out)
     }
 }
@@ -38,19 +38,19 @@ impl Store {
     ///
     /// # Errors
     /// [`crate::Error::Stopped`].
-    pub fn export<'a>(&'a self, program: &'a str, at: Timestamp) -> BoxFuture<'a, Result<Export, crate::Error>> {
+    pub fn export<'a>(&'a self, program: &'a str, at: Timestamp) -> BoxFuture<'a, Result<StateExport, crate::Error>> {
         Box::pin(async move {
             let taken = self.inner().raft.with_state_machine(|machine| {
                 let state = machine.state().clone();
                 Box::pin(async move { state })
             });
-            let state = taken.await.map_err(|fatal| crate::Error::Stopped(Chain(&fatal).to_string()))?;
+            let state = taken.await.map_err(|fatal| crate::Error::Stopped(ErrorChain(&fatal).to_string()))?;
             let (view, status) = (state.view(), self.status());
             let mut kinds = std::collections::BTreeMap::new();
             for resource in view.iter() {
                 *kinds.entry(resource.key.kind().to_string()).or_insert(0) += 1;
             }
-            let head = Head {
+            let head = BackupHeader {
                 program: program.to_owned(),
                 history: view.history_id(),
                 revision: view.revision(),
@@ -65,7 +65,7 @@ impl Store {
                 origin: state.view().origin().cloned(),
                 server_ca: None,
             };
-            Ok(Export { head, state })
+            Ok(StateExport { head, state })
         })
     }
 }

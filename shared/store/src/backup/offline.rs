@@ -12,17 +12,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ursa_runtime::error::Chain;
-use ursa_state::{RecoveryOrigin, State};
+use ursa_runtime::error::ErrorChain;
+use ursa_state::{RecoveryOrigin, StoreState};
 
-use crate::codec::{MemberAddress, Members, StoredMembers};
-use crate::disk::{self, Disk};
+use crate::codec::{MemberAddress, RaftMembers, StoredMembers};
+use crate::disk::{self, FileSystem};
 use crate::error::OpenError;
-use crate::folder::Folder;
+use crate::folder::DataFolder;
 use crate::level;
-use crate::log::{EntryId, Log, Vote};
+use crate::log::{EntryId, PersistedVote, WriteAheadLog};
 use crate::raft::{Entry, blank};
-use crate::snapshot::{Meta, Snapshots};
+use crate::snapshot::{SnapshotFolder, SnapshotHeader};
 use crate::store::{StoreConfig, Stored};
 
 /// The only member of the new group.
@@ -38,7 +38,7 @@ impl SoleMember {
         let voters = vec![BTreeSet::from([self.node_id])];
         StoredMembers {
             since: Some(since),
-            members: Members { voters, nodes },
+            members: RaftMembers { voters, nodes },
         }
     }
 }
@@ -46,12 +46,12 @@ impl SoleMember {
 /// Turns the folder into a single-node Raft group that continues from `state` in a new history. `term` is a Raft term that the old group
 /// has reached. Returns the new state.
 pub(super) async fn start_new_history(
-    disk: &Arc<dyn Disk>,
-    (snapshots, log): (&Arc<Snapshots>, &Log<Entry>),
-    state: &State,
+    disk: &Arc<dyn FileSystem>,
+    (snapshots, log): (&Arc<SnapshotFolder>, &WriteAheadLog<Entry>),
+    state: &StoreState,
     (member, term): (SoleMember, u64),
     anew: RecoveryOrigin,
-) -> Result<State, OpenError> {
+) -> Result<StoreState, OpenError> {
     let known = log.state();
     let last = known.last.map_or(0, |last| last.index).max(state.applied_index());
     let terms = [known.vote.map(|vote| vote.term), known.last.map(|last| last.term)];
@@ -62,7 +62,7 @@ pub(super) async fn start_new_history(
     let first = EntryId { term, index: index - 1 };
     let second = EntryId { term, index };
     // Save the new, higher term first. This is safe if a later step fails, because a vote does not change the stored resources.
-    let vote = Vote {
+    let vote = PersistedVote {
         term,
         node_id: member.node_id,
         committed: false,
@@ -99,7 +99,7 @@ pub(super) async fn start_new_history(
 ///
 /// # Errors
 /// Fails if this program does not support the level, or on a disk error.
-pub(super) async fn raise(config: &StoreConfig, stored: &mut Stored, state: &State) -> Result<(), OpenError> {
+pub(super) async fn raise(config: &StoreConfig, stored: &mut Stored, state: &StoreState) -> Result<(), OpenError> {
     let (level, known) = (level::of(state.feature_level()), config.levels());
     let dir = config.data_dir.clone();
     if level > known.max {
@@ -114,13 +114,13 @@ pub(super) async fn raise(config: &StoreConfig, stored: &mut Stored, state: &Sta
 }
 
 async fn save(
-    disk: &Arc<dyn Disk>,
-    snapshots: &Arc<Snapshots>,
+    disk: &Arc<dyn FileSystem>,
+    snapshots: &Arc<SnapshotFolder>,
     member: &SoleMember,
     last: EntryId,
-    state: &State,
+    state: &StoreState,
 ) -> Result<(), OpenError> {
-    let meta = Meta {
+    let meta = SnapshotHeader {
         last: Some(last),
         members: member.members(last),
         history: state.history_id(),
@@ -132,7 +132,7 @@ async fn save(
     match saved {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => failed = Some(OpenError::Snapshot(error)),
-        Err(error) => failed = Some(OpenError::Start(Chain(&error).to_string())),
+        Err(error) => failed = Some(OpenError::Start(ErrorChain(&error).to_string())),
     }
     failed.map_or(Ok(()), Err)
 }
@@ -140,7 +140,7 @@ async fn save(
 /// Completes a restore or recovery that was interrupted. Such an interruption is detected when the newest snapshot has a `HistoryOrigin`,
 /// and its history id differs from the data folder's. The folder then gets a new id, and its list of the other members is deleted. Blocks
 /// on the disk.
-pub(crate) fn settle(disk: &dyn Disk, folder: &mut Folder, state: Option<&State>) -> Result<(), OpenError> {
+pub(crate) fn settle(disk: &dyn FileSystem, folder: &mut DataFolder, state: Option<&StoreState>) -> Result<(), OpenError> {
     let Some(state) = state else { return Ok(()) };
     let other = folder.history().is_some_and(|known| known != state.history_id());
     if !other || state.view().origin().is_none() {

@@ -15,16 +15,16 @@ use tokio_rustls::TlsConnector;
 use ursa_model::Timestamp;
 use ursa_runtime::lease;
 use ursa_runtime::lock::{self, DataLock};
-use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, State};
+use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, StoreState};
 use uuid::Uuid;
 
 use super::disk::Overlay;
 use super::offline::{SoleMember, start_new_history};
 use super::restore::{of_the_group, own_address};
-use crate::codec::{Members, Payload};
-use crate::disk::{self, Disk};
+use crate::codec::{EntryPayload, RaftMembers};
+use crate::disk::{self, FileSystem};
 use crate::error::OpenError;
-use crate::log::{EntryId, Item};
+use crate::log::{EntryId, LogItem};
 use crate::net::tls::Identity;
 use crate::raft::payload;
 use crate::store::{Opening, StoreConfig, Stored, open_stored};
@@ -46,7 +46,7 @@ pub struct StateSummary {
 }
 
 impl StateSummary {
-    fn of(state: &State) -> Self {
+    fn of(state: &StoreState) -> Self {
         let view = state.view();
         Self {
             revision: view.revision(),
@@ -58,7 +58,7 @@ impl StateSummary {
 
 /// The result of inspecting the data folder of a stopped node.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct DataFolderReport {
     pub dir: PathBuf,
     pub node: u64,
     pub history: HistoryId,
@@ -94,7 +94,7 @@ pub enum RecoverError {
 }
 
 /// The node to which the folder belongs.
-fn node_of(disk: &dyn Disk, dir: &Path) -> Result<u64, RecoverError> {
+fn node_of(disk: &dyn FileSystem, dir: &Path) -> Result<u64, RecoverError> {
     let refused = |reason: String| RecoverError::NoFolder {
         dir: dir.to_owned(),
         reason,
@@ -107,13 +107,13 @@ fn node_of(disk: &dyn Disk, dir: &Path) -> Result<u64, RecoverError> {
 }
 
 /// Reads an open folder: its committed state, and the state with all entries.
-async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State), RecoverError> {
+async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(DataFolderReport, StoreState), RecoverError> {
     let (log, machine) = (&stored.log, &stored.machine);
     let known = log.state();
     // A snapshot from the leader may be newer than the newest entry of the log. Everything in a snapshot is committed.
     let covered = *machine.applied().borrow();
     let snapshot = machine.state().clone();
-    let Members { mut voters, mut nodes } = machine.stored_members().members;
+    let RaftMembers { mut voters, mut nodes } = machine.stored_members().members;
     let committed_index = known.committed.map_or(0, |id| id.index).max(snapshot.applied_index());
     let (mut state, mut sure, mut doubtful) = (snapshot.clone(), StateSummary::of(&snapshot), 0);
     let mut committed = known.committed.max(covered);
@@ -128,7 +128,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
         for entry in &entries {
             let id = entry.id();
             match payload(entry) {
-                Payload::Command(proposal) => {
+                EntryPayload::Command(proposal) => {
                     let command = proposal.take_command().map_err(|error| RecoverError::NoFolder {
                         dir: dir.to_owned(),
                         reason: format!("entry {id}: {error}"),
@@ -136,8 +136,8 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
                     state.apply(id.index, &command);
                     doubtful += u64::from(id.index > committed_index);
                 }
-                Payload::Blank => state.skip(id.index),
-                Payload::Members(members) => {
+                EntryPayload::Blank => state.skip(id.index),
+                EntryPayload::Members(members) => {
                     state.skip(id.index);
                     (voters, nodes) = (members.voters, members.nodes);
                 }
@@ -151,7 +151,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
     if state.history_id() == HistoryId::default() {
         return Err(RecoverError::Empty { dir: dir.to_owned() });
     }
-    let survey = Survey {
+    let survey = DataFolderReport {
         dir: dir.to_owned(),
         node,
         history: state.history_id(),
@@ -173,7 +173,11 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
 ///
 /// # Errors
 /// See [`RecoverError`].
-pub fn survey<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn Disk>, dir: Option<&'a Path>) -> BoxFuture<'a, Result<Survey, RecoverError>> {
+pub fn survey<'a>(
+    config: &'a StoreConfig,
+    disk: &'a Arc<dyn FileSystem>,
+    dir: Option<&'a Path>,
+) -> BoxFuture<'a, Result<DataFolderReport, RecoverError>> {
     Box::pin(async move {
         let mut config = config.clone();
         if let Some(dir) = dir {
@@ -188,7 +192,7 @@ pub fn survey<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn Disk>, dir: Option<
             Err(lock::Error::Io { source, .. }) if source.kind() == ErrorKind::ReadOnlyFilesystem => None,
             lock => lock.map_err(|error| OpenError::Folder(error.into()))?,
         };
-        let unchanged: Arc<dyn Disk> = Arc::new(Overlay::new(disk.clone()));
+        let unchanged: Arc<dyn FileSystem> = Arc::new(Overlay::new(disk.clone()));
         let stored = opened(&config, &unchanged).await?;
         let (survey, _) = read(&config.data_dir, config.node_id, &stored).await?;
         Ok(survey)
@@ -200,17 +204,17 @@ pub fn survey<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn Disk>, dir: Option<
 ///
 /// # Errors
 /// See [`RecoverError`].
-pub fn peek<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn Disk>) -> BoxFuture<'a, Result<ursa_state::View, RecoverError>> {
+pub fn peek<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn FileSystem>) -> BoxFuture<'a, Result<ursa_state::StoreView, RecoverError>> {
     Box::pin(async move {
         node_of(&**disk, &config.data_dir)?;
-        let unchanged: Arc<dyn Disk> = Arc::new(Overlay::new(disk.clone()));
+        let unchanged: Arc<dyn FileSystem> = Arc::new(Overlay::new(disk.clone()));
         let stored = opened(config, &unchanged).await?;
         let (_, state) = read(&config.data_dir, config.node_id, &stored).await?;
         Ok(state.view().clone())
     })
 }
 
-async fn opened(config: &StoreConfig, disk: &Arc<dyn Disk>) -> Result<Stored, OpenError> {
+async fn opened(config: &StoreConfig, disk: &Arc<dyn FileSystem>) -> Result<Stored, OpenError> {
     let (at, on) = (config.clone(), disk.clone());
     let dir = config.data_dir.clone();
     let opened = disk::run(&**disk, move || {
@@ -225,7 +229,7 @@ async fn opened(config: &StoreConfig, disk: &Arc<dyn Disk>) -> Result<Stored, Op
 
 /// Returns the best data folder to recover from: the one whose node would win a Raft election. That folder's log contains every entry that
 /// a majority of the inspected nodes has acknowledged. Returns `None` if the folders have different history ids.
-pub fn best(surveys: &[Survey]) -> Option<&Survey> {
+pub fn best(surveys: &[DataFolderReport]) -> Option<&DataFolderReport> {
     let first = surveys.first()?;
     if surveys.iter().any(|other| other.history != first.history) {
         return None;
@@ -243,7 +247,7 @@ pub fn best(surveys: &[Survey]) -> Option<&Survey> {
 /// See [`RecoverError`].
 pub fn recover<'a>(
     config: &'a StoreConfig,
-    disk: &'a Arc<dyn Disk>,
+    disk: &'a Arc<dyn FileSystem>,
     at: Timestamp,
 ) -> BoxFuture<'a, Result<(HistoryId, HistoryOrigin), RecoverError>> {
     Box::pin(async move {
@@ -278,7 +282,7 @@ pub fn recover<'a>(
 ///
 /// # Errors
 /// This node's certificate cannot be used.
-pub fn answering<'a>(config: &'a StoreConfig, surveys: &'a [Survey]) -> BoxFuture<'a, Result<Option<BTreeSet<u64>>, OpenError>> {
+pub fn answering<'a>(config: &'a StoreConfig, surveys: &'a [DataFolderReport]) -> BoxFuture<'a, Result<Option<BTreeSet<u64>>, OpenError>> {
     Box::pin(async move {
         let Some(cluster) = &config.cluster else {
             let mut voters = surveys.iter().flat_map(|survey| &survey.voters);

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, State, records::RecordKind};
+use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, StoreState, records::RecordKind};
 use uuid::Uuid;
 
-use super::Head;
+use super::BackupHeader;
 use super::offline::{SoleMember, start_new_history};
-use crate::disk::Disk;
+use crate::disk::FileSystem;
 use crate::error::OpenError;
 use crate::store::{Opening, StoreConfig, open_stored};
 
@@ -36,7 +36,7 @@ pub enum RestoreError {
         "the backup is at feature level {level}, and this program knows levels {known}: restore it with the version that wrote it, or a newer one; \
          nothing was changed"
     )]
-    Level { level: u32, known: crate::Levels },
+    Level { level: u32, known: crate::FeatureLevelRange },
     #[error("the folder cannot be made")]
     Folder(#[source] OpenError),
 }
@@ -48,7 +48,7 @@ impl From<OpenError> for RestoreError {
 }
 
 /// Keys of the resources that describe only the old Raft group: its join tokens, and the list of nodes that left it.
-pub(super) fn of_the_group(state: &State) -> Vec<ResourceKey> {
+pub(super) fn of_the_group(state: &StoreState) -> Vec<ResourceKey> {
     let keys = state.view().list(Kind::Config).map(|config| config.key.clone());
     keys.filter(|key| RecordKind::of(key).is_some_and(|kind| !kind.rules().restored))
         .collect()
@@ -72,10 +72,10 @@ fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenE
 }
 
 /// Lists the names in the folder, except those that are allowed before a restore. The list is empty if the folder does not exist.
-fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
+fn names(disk: &dyn FileSystem, dir: &Path) -> std::io::Result<Vec<String>> {
     let listed = match disk.real_path(dir) {
         None => disk.list(dir),
-        // `Disk::list` omits subfolders, so use `std::fs` if the disk is a real one.
+        // `FileSystem::list` omits subfolders, so use `std::fs` if the disk is a real one.
         Some(path) => std::fs::read_dir(path).and_then(|entries| {
             let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
             names.collect()
@@ -91,7 +91,7 @@ fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
 }
 
 /// Returns an error if a restore into this folder was interrupted. Blocks on the disk.
-pub(crate) fn is_finished(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn is_finished(disk: &dyn FileSystem, dir: &Path) -> Result<(), OpenError> {
     let path = dir.join(MARK);
     match disk.open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -104,7 +104,7 @@ pub(crate) fn is_finished(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> 
 ///
 /// # Errors
 /// See [`RestoreError`].
-pub fn is_possible(config: &StoreConfig, disk: &dyn Disk) -> Result<(), RestoreError> {
+pub fn is_possible(config: &StoreConfig, disk: &dyn FileSystem) -> Result<(), RestoreError> {
     own_address(config).map_err(|reason| RestoreError::Members { reason })?;
     let dir = &config.data_dir;
     let found = names(disk, dir).map_err(io("read", dir))?;
@@ -124,9 +124,9 @@ pub fn is_possible(config: &StoreConfig, disk: &dyn Disk) -> Result<(), RestoreE
 /// See [`RestoreError`].
 pub fn restore<'a>(
     config: &'a StoreConfig,
-    disk: &'a Arc<dyn Disk>,
-    head: &'a Head,
-    state: &'a State,
+    disk: &'a Arc<dyn FileSystem>,
+    head: &'a BackupHeader,
+    state: &'a StoreState,
     left_out: Vec<ResourceKey>,
     at: Timestamp,
 ) -> BoxFuture<'a, Result<(HistoryId, HistoryOrigin), RestoreError>> {

@@ -2,14 +2,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ursa_model::Timestamp;
-use ursa_pki::age::Identity;
-use ursa_runtime::tasks::Tasks;
-use ursa_state::{GAP, HistoryId, OriginKind, State};
+use ursa_pki::age::AgeIdentity;
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::{GAP, HistoryId, OriginKind, StoreState};
 
-use super::recover::{self, Survey};
+use super::recover::{self, DataFolderReport};
 use super::restore::{self, RestoreError};
 use super::*;
-use crate::disk::{Disk, SimDisk};
+use crate::disk::{FileSystem, SimDisk};
 use crate::log::EntryId;
 use crate::testing::on_disk;
 use crate::tests::{value, write as put};
@@ -22,13 +22,13 @@ fn config() -> StoreConfig {
     StoreConfig::new(DIR, 1)
 }
 
-fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
+fn shared(disk: &SimDisk) -> Arc<dyn FileSystem> {
     Arc::new(disk.clone())
 }
 
 /// A store that holds `a` = 1 and `b` = 2, and its backup, encrypted to `identity`.
-async fn backed_up(identity: &Identity) -> (Store, Vec<u8>) {
-    let store = crate::testing::in_memory(&Tasks::new()).await;
+async fn backed_up(identity: &AgeIdentity) -> (Store, Vec<u8>) {
+    let store = crate::testing::in_memory(&TaskGroup::new()).await;
     put(&store, "a", 1).await.unwrap();
     put(&store, "b", 2).await.unwrap();
     let mut file = Vec::new();
@@ -37,11 +37,11 @@ async fn backed_up(identity: &Identity) -> (Store, Vec<u8>) {
     (store, file)
 }
 
-fn opened<'a>(identity: &Identity, file: &'a [u8]) -> Result<Backup<&'a [u8]>, Error> {
-    Backup::open(&Identity::read_all(&identity.secret_text())?, file)
+fn opened<'a>(identity: &AgeIdentity, file: &'a [u8]) -> Result<BackupReader<&'a [u8]>, Error> {
+    BackupReader::open(&AgeIdentity::read_all(&identity.secret_text())?, file)
 }
 
-fn read(identity: &Identity, file: &[u8]) -> Result<State, Error> {
+fn read(identity: &AgeIdentity, file: &[u8]) -> Result<StoreState, Error> {
     opened(identity, file)?.state()
 }
 
@@ -54,7 +54,7 @@ fn refused<T>(result: Result<T, Error>) -> Error {
 
 #[tokio::test]
 async fn backup_holds_everything_at_one_revision() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (store, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
     put(&store, "a", 3).await.unwrap();
@@ -69,19 +69,19 @@ async fn backup_holds_everything_at_one_revision() {
         document.len() as u64
     });
     assert!(!file.windows(4).any(|part| part == b"mesh" || part == b"Mesh"), "it is encrypted");
-    let other = Identity::generate().unwrap();
+    let other = AgeIdentity::generate().unwrap();
     let error = refused(read(&other, &file));
     assert!(error.to_string().contains("none of them belongs to the identities"), "{error}");
 }
 
 #[tokio::test]
 async fn backup_that_was_cut_anywhere_or_changed_is_refused() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     for len in (0..file.len()).step_by(7).chain(file.len() - 60..file.len()) {
         for error in [
             refused(read(&identity, &file[..len])),
-            refused(opened(&identity, &file[..len]).and_then(Backup::check)),
+            refused(opened(&identity, &file[..len]).and_then(BackupReader::check)),
         ] {
             assert!(matches!(error, Error::CutShort), "{len} bytes: {error}");
             assert!(error.to_string().contains("use another copy"));
@@ -91,23 +91,23 @@ async fn backup_that_was_cut_anywhere_or_changed_is_refused() {
         let mut bad = file.clone();
         bad[at] ^= 4;
         refused(read(&identity, &bad));
-        refused(opened(&identity, &bad).and_then(Backup::check));
+        refused(opened(&identity, &bad).and_then(BackupReader::check));
     }
 }
 
 /// An intact file that is encrypted to `identity` and has this content.
-fn sealed(identity: &Identity, content: &[u8]) -> Vec<u8> {
-    let mut writer = age::Writer::new(&[identity.recipient()], Vec::new()).unwrap();
+fn sealed(identity: &AgeIdentity, content: &[u8]) -> Vec<u8> {
+    let mut writer = age::EncryptingWriter::new(&[identity.recipient()], Vec::new()).unwrap();
     writer.write_all(content).unwrap();
     writer.finish().unwrap()
 }
 
 #[tokio::test]
 async fn corrupt_or_newer_backup_gives_a_specific_error() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let mut inside = Vec::new();
-    age::Reader::new(std::slice::from_ref(&identity), file.as_slice())
+    age::DecryptingReader::new(std::slice::from_ref(&identity), file.as_slice())
         .unwrap()
         .read_to_end(&mut inside)
         .unwrap();
@@ -134,30 +134,30 @@ async fn corrupt_or_newer_backup_gives_a_specific_error() {
             bytes[at] ^= 1;
         },
     ] {
-        let error = refused(opened(&identity, &with(change)).and_then(Backup::check));
+        let error = refused(opened(&identity, &with(change)).and_then(BackupReader::check));
         assert!(matches!(error, Error::Damaged(_)), "{error}");
         refused(read(&identity, &with(change)));
     }
     let short = with(|bytes| bytes.truncate(bytes.len() - 1));
     assert!(matches!(
-        refused(opened(&identity, &short).and_then(Backup::check)),
+        refused(opened(&identity, &short).and_then(BackupReader::check)),
         Error::CutShort
     ));
 }
 
-async fn restored(disk: &SimDisk, head: &Head, state: &State) -> Result<(HistoryId, HistoryOrigin), RestoreError> {
+async fn restored(disk: &SimDisk, head: &BackupHeader, state: &StoreState) -> Result<(HistoryId, HistoryOrigin), RestoreError> {
     restore::restore(&config(), &shared(disk), head, state, Vec::new(), NOW).await
 }
 
 #[tokio::test]
 async fn restored_node_starts_a_new_history() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (old, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
     let state = read(&identity, &file).unwrap();
     let disk = SimDisk::new(7);
     let (history, origin) = restored(&disk, &head, &state).await.unwrap();
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let disk = disk.power_loss();
     let store = on_disk(&disk, &tasks).await.unwrap();
     let view = store.view();
@@ -174,7 +174,7 @@ async fn restored_node_starts_a_new_history() {
     store.shutdown().await.unwrap();
     // The restored folder opens as a node, and a second restore into it is refused.
     let disk = disk.power_loss();
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     assert_eq!((store.view().history_id(), value(&store.view(), "c")), (history, Some(3)));
     let error = restored(&disk, &head, &state).await.unwrap_err();
     assert!(
@@ -185,15 +185,15 @@ async fn restored_node_starts_a_new_history() {
 
 #[tokio::test]
 async fn backup_of_a_newer_feature_level_is_refused() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
     let mut state = read(&identity, &file).unwrap();
-    let level = crate::Levels::BUILT.max + 1;
-    state.apply(100, &ursa_state::Command::RaiseFeatureLevel { level });
+    let level = crate::FeatureLevelRange::BUILT.max + 1;
+    state.apply(100, &ursa_state::StoreCommand::RaiseFeatureLevel { level });
     let disk = SimDisk::new(1);
     let mut config = config();
-    config.levels = crate::Levels::BUILT;
+    config.levels = crate::FeatureLevelRange::BUILT;
     let error = restore::restore(&config, &shared(&disk), &head, &state, Vec::new(), NOW)
         .await
         .unwrap_err();
@@ -206,7 +206,7 @@ async fn backup_of_a_newer_feature_level_is_refused() {
 
 #[tokio::test]
 async fn interrupted_restore_never_opens_as_a_node() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
     let state = read(&identity, &file).unwrap();
@@ -217,7 +217,7 @@ async fn interrupted_restore_never_opens_as_a_node() {
         let done = restored(&disk, &head, &state).await.is_ok();
         let disk = disk.power_loss();
         let empty = disk.list(Path::new(DIR)).map_or(true, |names| names.is_empty());
-        match on_disk(&disk, &Tasks::new()).await {
+        match on_disk(&disk, &TaskGroup::new()).await {
             Ok(store) if value(&store.view(), "b") == Some(2) => seen[0] += 1,
             // The restore had not written anything yet, so the folder looks like that of a new node.
             Ok(_) => {
@@ -238,7 +238,7 @@ async fn interrupted_restore_never_opens_as_a_node() {
 /// Returns the disk of a node that was a member of a group of three.
 async fn survivor(seed: u64) -> (SimDisk, HistoryId, u64) {
     let disk = SimDisk::new(seed);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     put(&store, "a", 1).await.unwrap();
     store.snapshot().await.unwrap();
     let revision = put(&store, "b", 2).await.unwrap();
@@ -247,7 +247,7 @@ async fn survivor(seed: u64) -> (SimDisk, HistoryId, u64) {
     (disk.power_loss(), history, revision)
 }
 
-async fn surveyed(disk: &SimDisk) -> Survey {
+async fn surveyed(disk: &SimDisk) -> DataFolderReport {
     recover::survey(&config(), &shared(disk), None).await.unwrap()
 }
 
@@ -264,7 +264,7 @@ async fn folder_inspection_is_read_only_and_reports_the_contents() {
     assert_eq!(["/node", "/node/log", "/node/snapshots"].map(before), files);
     // If the node has no snapshot yet, the inspection takes the members from the first log entry.
     let young = SimDisk::new(2);
-    drop(on_disk(&young, &Tasks::new()).await.unwrap());
+    drop(on_disk(&young, &TaskGroup::new()).await.unwrap());
     let survey = surveyed(&young.power_loss()).await;
     assert_eq!((survey.voters.len(), survey.members.len()), (1, 1));
     let nothing = recover::survey(&config(), &shared(&SimDisk::new(3)), None).await.unwrap_err();
@@ -275,8 +275,8 @@ async fn folder_inspection_is_read_only_and_reports_the_contents() {
 async fn node_with_the_newest_log_entry_is_best_for_recovery() {
     let (disk, ..) = survivor(1).await;
     let mine = surveyed(&disk).await;
-    let other = |change: fn(&mut Survey)| {
-        let mut other = Survey { node: 2, ..mine.clone() };
+    let other = |change: fn(&mut DataFolderReport)| {
+        let mut other = DataFolderReport { node: 2, ..mine.clone() };
         change(&mut other);
         recover::best(&[mine.clone(), other]).map(|best| best.node)
     };
@@ -301,7 +301,7 @@ async fn recovery_is_atomic_under_power_loss() {
         disk.power_off_in(seed % 150);
         let done = recover::recover(&config(), &shared(&disk), NOW).await;
         let disk = disk.power_loss();
-        let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+        let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
         let view = store.view();
         assert_eq!((value(&view, "a"), value(&view, "b")), (Some(1), Some(2)), "seed {seed}");
         let is_new = view.history_id() != old;
@@ -315,7 +315,7 @@ async fn recovery_is_atomic_under_power_loss() {
         }
         let history = view.history_id();
         drop(store);
-        let store = on_disk(&disk.power_loss(), &Tasks::new()).await.unwrap();
+        let store = on_disk(&disk.power_loss(), &TaskGroup::new()).await.unwrap();
         assert_eq!(
             (store.view().history_id(), value(&store.view(), "c")),
             (history, Some(3)),
@@ -344,7 +344,7 @@ async fn recovered_folder_has_a_new_id_and_two_snapshots() {
     let dir = Path::new("/node/snapshots");
     let newest = disk.list(dir).unwrap().pop().unwrap();
     disk.damage(&dir.join(newest), |bytes| bytes[40] ^= 1).unwrap();
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     assert_eq!((store.view().history_id(), value(&store.view(), "b")), (history, Some(2)));
 }
 
@@ -360,14 +360,14 @@ fn end_of_log(disk: &SimDisk) -> (PathBuf, usize) {
 #[tokio::test]
 async fn folder_whose_log_was_cut_short_can_only_be_recovered() {
     let disk = SimDisk::new(5);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     for n in 1..40 {
         put(&store, "a", n).await.unwrap();
     }
     store.shutdown().await.unwrap();
     let (file, end) = end_of_log(&disk);
     disk.damage(&file, |bytes| bytes.truncate(end - 600)).unwrap();
-    let refused = on_disk(&disk, &Tasks::new()).await.unwrap_err();
+    let refused = on_disk(&disk, &TaskGroup::new()).await.unwrap_err();
     assert!(matches!(refused, OpenError::Shortened { .. }), "{refused}");
     let survey = surveyed(&disk).await;
     assert!(
@@ -375,7 +375,7 @@ async fn folder_whose_log_was_cut_short_can_only_be_recovered() {
         "{survey:?}"
     );
     recover::recover(&config(), &shared(&disk), NOW).await.unwrap();
-    let store = on_disk(&disk.power_loss(), &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk.power_loss(), &TaskGroup::new()).await.unwrap();
     let left = value(&store.view(), "a").unwrap();
     assert!(left > 1 && left < 39, "{left}");
 }
@@ -383,7 +383,7 @@ async fn folder_whose_log_was_cut_short_can_only_be_recovered() {
 #[tokio::test]
 async fn inspection_uses_a_snapshot_that_is_ahead_of_the_log() {
     let disk = SimDisk::new(6);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     put(&store, "a", 1).await.unwrap();
     let before = ["/node", "/node/log"].map(|dir| (Path::new(dir), disk.files(Path::new(dir)).unwrap()));
     for n in 2..30 {
@@ -415,14 +415,14 @@ async fn inspection_uses_a_snapshot_that_is_ahead_of_the_log() {
 
 #[tokio::test]
 async fn restored_and_recovered_folders_record_their_feature_level() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let head = opened(&identity, &file).unwrap().head;
     let mut state = read(&identity, &file).unwrap();
     let level = crate::codec::EXAMPLE;
-    state.apply(100, &ursa_state::Command::RaiseFeatureLevel { level });
+    state.apply(100, &ursa_state::StoreCommand::RaiseFeatureLevel { level });
     let knows = StoreConfig {
-        levels: crate::Levels { min: 1, max: level },
+        levels: crate::FeatureLevelRange { min: 1, max: level },
         ..config()
     };
     let noted = |disk: &SimDisk| disk.files(Path::new(DIR)).unwrap().remove("level");
@@ -442,24 +442,24 @@ async fn restored_and_recovered_folders_record_their_feature_level() {
 
 #[tokio::test]
 async fn backup_header_with_the_maximum_term_is_rejected() {
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let (_, file) = backed_up(&identity).await;
     let mut head = opened(&identity, &file).unwrap().head;
     head.term = u64::MAX;
     let state = read(&identity, &file).unwrap();
     let error = restored(&SimDisk::new(1), &head, &state).await.unwrap_err();
-    let error = ursa_runtime::error::Chain(&error).to_string();
+    let error = ursa_runtime::error::ErrorChain(&error).to_string();
     assert!(error.contains("nothing can follow"), "{error}");
 }
 
 #[tokio::test]
 async fn corrupted_backups_never_panic() {
     use rand::{RngExt, SeedableRng};
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
     let (_, file) = backed_up(&identity).await;
     let mut inside = Vec::new();
-    let mut reader = age::Reader::new(std::slice::from_ref(&identity), file.as_slice()).unwrap();
+    let mut reader = age::DecryptingReader::new(std::slice::from_ref(&identity), file.as_slice()).unwrap();
     reader.read_to_end(&mut inside).unwrap();
     // Each round changes random bytes of the backup and recomputes the checksum, so that the damage reaches the code after the checksum
     // check.
@@ -505,16 +505,16 @@ fn most_memory() -> u64 {
 #[tokio::test]
 #[ignore = "measures, and takes a while"]
 async fn measure_backup_and_restore_of_100_000_resources() {
-    let mut state = State::default();
-    state.apply(1, &ursa_state::Command::Init { history: HistoryId(1) });
+    let mut state = StoreState::default();
+    state.apply(1, &ursa_state::StoreCommand::Init { history: HistoryId(1) });
     for n in 0..1000 {
         let ops = (0..100).map(|m| crate::tests::put(&format!("m{}", n * 100 + m), n)).collect();
-        state.apply(n + 2, &ursa_state::Command::Change(crate::testing::changeset(NOW.0, ops)));
+        state.apply(n + 2, &ursa_state::StoreCommand::Change(crate::testing::changeset(NOW.0, ops)));
     }
-    let identity = Identity::generate().unwrap();
+    let identity = AgeIdentity::generate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("backup");
-    let head = Head {
+    let head = BackupHeader {
         program: String::new(),
         history: state.history_id(),
         revision: state.view().revision(),
@@ -541,14 +541,14 @@ async fn measure_backup_and_restore_of_100_000_resources() {
     );
     let (before, begun) = (most_memory(), tokio::time::Instant::now());
     let input = io::BufReader::new(std::fs::File::open(&path).unwrap());
-    let state = Backup::open(&[identity], input).unwrap().state().unwrap();
+    let state = BackupReader::open(&[identity], input).unwrap().state().unwrap();
     println!("read: {:?}, {} MiB more memory", begun.elapsed(), most_memory() - before);
     let begun = tokio::time::Instant::now();
-    let disk: Arc<dyn Disk> = Arc::new(crate::disk::RealDisk);
+    let disk: Arc<dyn FileSystem> = Arc::new(crate::disk::RealDisk);
     let config = StoreConfig::new(dir.path().join("data"), 1);
     restore::restore(&config, &disk, &head, &state, Vec::new(), NOW).await.unwrap();
     println!("restore: {:?}, at most {} MiB memory", begun.elapsed(), most_memory());
-    let store = Store::open(config, disk, &Tasks::new()).await.unwrap();
+    let store = Store::open(config, disk, &TaskGroup::new()).await.unwrap();
     assert_eq!(store.view().len(), 100_000);
     store.shutdown().await.unwrap();
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::defects::{self, Defect};
+use crate::defects::{self, InjectedDefect};
 
 pub use real::RealDisk;
 #[cfg(any(test, debug_assertions))]
@@ -25,7 +25,7 @@ pub use sim::SimDisk;
 const BACKGROUND_NICE: i32 = 5;
 
 /// A file system. Calls block, so tasks use [`run`].
-pub trait Disk: Debug + Send + Sync + 'static {
+pub trait FileSystem: Debug + Send + Sync + 'static {
     /// Creates `dir` and its missing parents. Durable on return.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// `NotFound`, or the file cannot be opened.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Like [`Disk::open`], but only for reading. It also works on a read-only file system.
+    /// Like [`FileSystem::open`], but only for reading. It also works on a read-only file system.
     ///
     /// # Errors
     /// `NotFound`, or the file cannot be opened.
@@ -156,7 +156,7 @@ pub fn is_refusal(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// The file cannot be read, or is longer than `limit` bytes.
-pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+pub fn read_file(disk: &dyn FileSystem, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     read_all(&*disk.open(path)?, limit)
 }
 
@@ -183,7 +183,7 @@ pub fn read_all(file: &dyn DiskFile, limit: u64) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// A step failed. The file has its old or its new content.
-pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_atomic(disk: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let mut aside = path.as_os_str().to_owned();
     aside.push(".new");
@@ -196,7 +196,7 @@ pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
     let file = disk.create(&aside)?;
     let written = file
         .write_at(0, bytes)
-        .and_then(|()| match defects::on(Defect::SmallFilesNotSynced) {
+        .and_then(|()| match defects::on(InjectedDefect::SmallFilesNotSynced) {
             true => Ok(()),
             false => file.sync_data(),
         });
@@ -212,7 +212,7 @@ pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
 ///
 /// # Errors
 /// Fails if `work` fails, or for any other reason for which [`run`] fails.
-pub async fn run_aside<T, F>(disk: &dyn Disk, work: F) -> io::Result<T>
+pub async fn run_aside<T, F>(disk: &dyn FileSystem, work: F) -> io::Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> io::Result<T> + Send + 'static,
@@ -242,7 +242,7 @@ where
 ///
 /// # Errors
 /// The errors of `work`. If the runtime ends, work that has not started is dropped.
-pub async fn run<T, F>(disk: &dyn Disk, work: F) -> io::Result<T>
+pub async fn run<T, F>(disk: &dyn FileSystem, work: F) -> io::Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> io::Result<T> + Send + 'static,

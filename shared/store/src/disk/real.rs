@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use ursa_runtime::fs::PRIVATE;
 
-use super::{Disk, DiskFile};
+use super::{DiskFile, FileSystem};
 
 /// Mode of folders.
 const DIR_MODE: u32 = 0o700;
 
-/// [`Disk`] over `std::fs`.
+/// [`FileSystem`] over `std::fs`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
-impl Disk for RealDisk {
+impl FileSystem for RealDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
         let mut at = dir;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Disk, DiskFile};
+use super::{DiskFile, FileSystem};
 
 /// Bytes that a device writes atomically.
 const SECTOR: u64 = 512;
@@ -416,7 +416,7 @@ fn write_some(bytes: &mut Vec<u8>, offset: u64, data: &[u8], rng: &mut StdRng) {
     }
 }
 
-impl Disk for SimDisk {
+impl FileSystem for SimDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.enter(true)?;
         state.powered()?;

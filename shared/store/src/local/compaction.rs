@@ -4,17 +4,17 @@
 //! `pagecache/segment.rs`). Where lasting rows are written among short-lived events, it keeps segments that are nearly empty.
 use std::sync::atomic::Ordering;
 
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease;
 
-use super::{Error, FULL_SCAN_TIMEOUT, Local, State, db, marks, remove, remove_all_but};
+use super::{Error, FULL_SCAN_TIMEOUT, LocalDb, State, db, marks, remove, remove_all_but};
 
 /// Highest allowed ratio of the files' size to the content's size. A new copy has a ratio of about 3.
 const MAX_RATIO: u64 = 4;
 /// The fewest bytes that the files may take in addition: two of sled's segments.
 const MIN_SLACK: u64 = 1 << 20;
 
-impl Local {
+impl LocalDb {
     /// Replaces the database with a copy if it wastes space. Reads and writes wait during the copy. After a failure, the old database stays.
     ///
     /// Up to `slack` wasted bytes are accepted, because a process keeps 10 to 20 MiB more memory once it has made copies.
@@ -22,7 +22,7 @@ impl Local {
         let local = self.clone();
         let compacted = tokio::task::spawn_blocking(move || db::guarded(|| local.compact_if_wasteful(slack.max(MIN_SLACK))));
         if let Ok(Ok(Err(error))) = lease::within(FULL_SCAN_TIMEOUT, compacted).await {
-            tracing::warn!(error = %Chain(&error), "cannot compact the local database: trying again when it has grown");
+            tracing::warn!(error = %ErrorChain(&error), "cannot compact the local database: trying again when it has grown");
         }
     }
 

@@ -17,7 +17,7 @@ use ursa_runtime::lease::Deadline;
 
 use super::Error;
 use crate::disk::is_refusal;
-use crate::seal::{DataKey, KeyId, Keys, Location, OVERHEAD};
+use crate::seal::{DataKey, DataKeyRing, KeyId, Location, OVERHEAD};
 
 /// Size of sled's page cache, in bytes. It is small, because the database is mostly written, and the kernel caches its file too.
 const PAGE_CACHE: u64 = 2 << 20;
@@ -32,7 +32,7 @@ const FORMAT: u32 = 3;
 /// The tables of the node's local database. Each table has a separate key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Table {
+pub enum LocalTable {
     /// Events, keyed by their id in big-endian order.
     Events = b'e',
     /// Single values, keyed by name. An example is the newest revision whose changes have been recorded as events.
@@ -53,14 +53,14 @@ struct Meta {
 
 /// Changes that are applied together or not at all. If a key is changed several times, the last change counts.
 #[derive(Clone, Debug, Default)]
-pub struct Batch(Vec<(Vec<u8>, Option<Vec<u8>>)>);
+pub struct LocalWriteBatch(Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
-impl Batch {
-    pub fn put(&mut self, table: Table, key: &[u8], content: Vec<u8>) {
+impl LocalWriteBatch {
+    pub fn put(&mut self, table: LocalTable, key: &[u8], content: Vec<u8>) {
         self.0.push((whole(table, key), Some(content)));
     }
 
-    pub fn remove(&mut self, table: Table, key: &[u8]) {
+    pub fn remove(&mut self, table: LocalTable, key: &[u8]) {
         self.0.push((whole(table, key), None));
     }
 
@@ -73,7 +73,7 @@ impl Batch {
     }
 }
 
-fn whole(table: Table, key: &[u8]) -> Vec<u8> {
+fn whole(table: LocalTable, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key].concat()
 }
 
@@ -123,7 +123,7 @@ impl Value<'_> {
 
 impl Db {
     /// Opens the database, or makes an empty one, and checks every value.
-    pub(super) fn open(path: &Path, keys: &Keys) -> Result<Self, Error> {
+    pub(super) fn open(path: &Path, keys: &DataKeyRing) -> Result<Self, Error> {
         guarded(|| {
             let existed = path.exists();
             let db = start(path)?;
@@ -148,7 +148,7 @@ impl Db {
     /// Copies the intact values of a possibly damaged database to a new database at `path`. It first copies the events, newest first. Then
     /// it copies the zones' observed resources and the traffic statistics, until `deadline`. The copy of the observed resources is valid
     /// only if every row could be read. Returns the new database and the number of copied events.
-    pub(super) fn rescue(from: &Path, path: &Path, keys: &Keys, deadline: Deadline) -> Result<(Self, usize), Error> {
+    pub(super) fn rescue(from: &Path, path: &Path, keys: &DataKeyRing, deadline: Deadline) -> Result<(Self, usize), Error> {
         guarded(|| {
             let db = start(from)?;
             let meta = db
@@ -158,12 +158,12 @@ impl Db {
             let old = Self { key, db };
             let (key, db) = (keys.active(), start(path)?);
             let new = Self { key, db };
-            let events = old.copy_table(&new, Table::Events, None)?.0;
-            old.copy_table(&new, Table::Marks, None)?;
-            if old.copy_table(&new, Table::Observed, Some(deadline))?.1 {
-                old.copy_table(&new, Table::Copies, None)?;
+            let events = old.copy_table(&new, LocalTable::Events, None)?.0;
+            old.copy_table(&new, LocalTable::Marks, None)?;
+            if old.copy_table(&new, LocalTable::Observed, Some(deadline))?.1 {
+                old.copy_table(&new, LocalTable::Copies, None)?;
             }
-            old.copy_table(&new, Table::Traffic, Some(deadline))?;
+            old.copy_table(&new, LocalTable::Traffic, Some(deadline))?;
             new.complete()?;
             new.flush()?;
             old.let_go();
@@ -172,8 +172,8 @@ impl Db {
     }
 
     /// Copies the intact values of a table, last key first. Returns their number, and whether the whole table was copied.
-    fn copy_table(&self, to: &Self, table: Table, deadline: Option<Deadline>) -> Result<(usize, bool), Error> {
-        let (mut batch, mut bytes) = (Batch::default(), 0);
+    fn copy_table(&self, to: &Self, table: LocalTable, deadline: Option<Deadline>) -> Result<(usize, bool), Error> {
+        let (mut batch, mut bytes) = (LocalWriteBatch::default(), 0);
         let (mut count, mut whole) = (0, true);
         for item in self.db.scan_prefix([table as u8]).rev() {
             // After one error, sled's iterator returns errors forever, so stop at the first one.
@@ -204,7 +204,7 @@ impl Db {
     pub(super) fn copy(&self, path: &Path, key: Option<Arc<DataKey>>) -> Result<Self, Error> {
         guarded(|| {
             let copy = Self { key, db: start(path)? };
-            let (mut batch, mut bytes) = (Batch::default(), 0);
+            let (mut batch, mut bytes) = (LocalWriteBatch::default(), 0);
             for item in self.db.iter() {
                 let (key, value) = item?;
                 if &*key == META {
@@ -268,7 +268,7 @@ impl Db {
         (size_of::<u32>() + sealed + content) as u64
     }
 
-    pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    pub(crate) fn get(&self, table: LocalTable, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let key = whole(table, key);
         let found = self.db.get(&key)?;
         found.map(|stored| self.opened(&key, &stored)).transpose()
@@ -277,7 +277,7 @@ impl Db {
     /// Calls `see` for each value whose key is in `first..=last`, in ascending or descending key order, until `see` returns `Break`.
     pub(crate) fn scan(
         &self,
-        table: Table,
+        table: LocalTable,
         (first, last): (&[u8], &[u8]),
         backwards: bool,
         mut see: impl FnMut(&[u8], &Value<'_>) -> Result<ControlFlow<()>, Error>,
@@ -297,7 +297,7 @@ impl Db {
         Ok(())
     }
 
-    pub(crate) fn apply(&self, batch: Batch) -> Result<(), Error> {
+    pub(crate) fn apply(&self, batch: LocalWriteBatch) -> Result<(), Error> {
         let mut changes = sled::Batch::default();
         for (key, content) in batch.0 {
             let Some(content) = content else {
@@ -333,7 +333,7 @@ impl Db {
 }
 
 /// The data key that encrypts the values of a database. `meta` is the database's metadata entry.
-fn sealed_with(meta: &[u8], keys: &Keys) -> Result<Option<Arc<DataKey>>, Error> {
+fn sealed_with(meta: &[u8], keys: &DataKeyRing) -> Result<Option<Arc<DataKey>>, Error> {
     let damaged = |error: &dyn std::fmt::Display| Error::Damaged(error.to_string());
     let meta: Meta = serde_json::from_slice(unframe(META, meta)?).map_err(|error| damaged(&error))?;
     if meta.format != FORMAT {

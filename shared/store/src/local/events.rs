@@ -9,11 +9,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{Backoff, CancellationToken, heartbeat};
-use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventFilter, EventReason, EventRecorder, EventSubject, NewEvent, StoredEvent};
 
-use super::{Batch, Db, Error, FULL_SCAN_TIMEOUT, Local, OP_TIMEOUT, Table};
+use super::{Db, Error, FULL_SCAN_TIMEOUT, LocalDb, LocalTable, LocalWriteBatch, OP_TIMEOUT};
 
 /// An event that is repeated within this time counts as the same event.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3600);
@@ -27,13 +27,13 @@ const IDLE_PERIODS: u32 = 60;
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of concurrent reads. Each read may scan all events.
 const READERS: usize = 4;
-/// Key of the entry in `Table::Marks` that stores the newest revision whose changes were recorded as events.
+/// Key of the entry in `LocalTable::Marks` that stores the newest revision whose changes were recorded as events.
 const RECORDED_REVISION: &[u8] = b"revision";
 const ALL: (&[u8], &[u8]) = (&[0; 8], &[u8::MAX; 8]);
 
 /// Limits for the stored events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct EventRetention {
     /// Maximum age of an event. With `None`, events are not deleted because of their age.
     pub max_age: Option<Duration>,
     /// Maximum total size of the events, in bytes. sled needs a few times as much on disk.
@@ -46,8 +46,8 @@ pub struct EventLog(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    local: Local,
-    keep: Retention,
+    local: LocalDb,
+    keep: EventRetention,
     /// The node that reports the events.
     node: u64,
     /// Id of the newest event.
@@ -69,7 +69,7 @@ fn id_of(key: &[u8]) -> u64 {
     key.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-fn decode(content: &[u8]) -> Result<Event, Error> {
+fn decode(content: &[u8]) -> Result<StoredEvent, Error> {
     serde_json::from_slice(content).map_err(|error| Error::Damaged(error.to_string()))
 }
 
@@ -96,7 +96,7 @@ impl Writer {
     fn load(db: &Db) -> Result<Self, Error> {
         let mut writer = Self::default();
         let since = now().saturating_sub(micros(REPEAT_WINDOW));
-        db.scan(Table::Events, ALL, false, |key, value| {
+        db.scan(LocalTable::Events, ALL, false, |key, value| {
             writer.newest = id_of(key);
             writer.bytes += value.size();
             if writer.newest >= since {
@@ -111,33 +111,33 @@ impl Writer {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let told = db.get(Table::Marks, RECORDED_REVISION)?;
+        let told = db.get(LocalTable::Marks, RECORDED_REVISION)?;
         writer.told = told.map_or(0, |told| id_of(&told));
         Ok(writer)
     }
 
-    fn write(&mut self, db: &Db, node: u64, reports: Vec<Report>) -> Result<(), Error> {
-        let (now, mut batch) = (now(), Batch::default());
+    fn write(&mut self, db: &Db, node: u64, reports: Vec<NewEvent>) -> Result<(), Error> {
+        let (now, mut batch) = (now(), LocalWriteBatch::default());
         let before = self.told;
         for report in reports {
             let dedup_hash = report.dedup_hash();
             let again = self.recent.get(&dedup_hash).copied();
             let again = again.filter(|recent| recent.id.saturating_add(micros(REPEAT_WINDOW)) >= now);
             if let Some(recent) = again {
-                batch.remove(Table::Events, &recent.id.to_be_bytes());
+                batch.remove(LocalTable::Events, &recent.id.to_be_bytes());
                 self.bytes = self.bytes.saturating_sub(recent.size);
             }
             self.newest = now.max(self.newest.saturating_add(1));
             if matches!(
                 report.reason,
-                Reason::ResourceCreated | Reason::ResourceChanged | Reason::ResourceRemoved
+                EventReason::ResourceCreated | EventReason::ResourceChanged | EventReason::ResourceRemoved
             ) {
                 self.told = self.told.max(report.revision.unwrap_or(0));
             }
-            let event = Event {
+            let event = StoredEvent {
                 first: again.map_or(report.at, |recent| recent.first),
                 count: again.map_or(0, |recent| recent.count).saturating_add(report.times),
-                ..Event::new(self.newest, node, report)
+                ..StoredEvent::new(self.newest, node, report)
             };
             let content = serde_json::to_vec(&event).map_err(|error| Error::Damaged(error.to_string()))?;
             let size = db.size_of(content.len());
@@ -149,26 +149,26 @@ impl Writer {
                 size,
             };
             self.recent.insert(dedup_hash, recent);
-            batch.put(Table::Events, &event.id.to_be_bytes(), content);
+            batch.put(LocalTable::Events, &event.id.to_be_bytes(), content);
         }
         if self.told > before {
-            batch.put(Table::Marks, RECORDED_REVISION, self.told.to_be_bytes().to_vec());
+            batch.put(LocalTable::Marks, RECORDED_REVISION, self.told.to_be_bytes().to_vec());
         }
         db.apply(batch)
     }
 
     /// Deletes the oldest events until the age and size limits in `keep` are met.
-    fn forget(&mut self, db: &Db, keep: &Retention) -> Result<(), Error> {
+    fn forget(&mut self, db: &Db, keep: &EventRetention) -> Result<(), Error> {
         let now = now();
         let oldest = keep.max_age.map_or(0, |age| now.saturating_sub(micros(age)));
-        let (mut batch, mut first_kept) = (Batch::default(), 0);
-        db.scan(Table::Events, ALL, false, |key, value| {
+        let (mut batch, mut first_kept) = (LocalWriteBatch::default(), 0);
+        db.scan(LocalTable::Events, ALL, false, |key, value| {
             if id_of(key) >= oldest && self.bytes <= keep.max_bytes {
                 return Ok(ControlFlow::Break(()));
             }
             first_kept = id_of(key).saturating_add(1);
             self.bytes = self.bytes.saturating_sub(value.size());
-            batch.remove(Table::Events, key);
+            batch.remove(LocalTable::Events, key);
             Ok(ControlFlow::Continue(()))
         })?;
         // Forget the deleted events too. A repetition would otherwise subtract their size a second time.
@@ -179,7 +179,7 @@ impl Writer {
 }
 
 impl EventLog {
-    pub fn new(local: Local, node: u64, keep: Retention) -> Self {
+    pub fn new(local: LocalDb, node: u64, keep: EventRetention) -> Self {
         Self(Arc::new(Inner {
             local,
             keep,
@@ -190,7 +190,7 @@ impl EventLog {
     }
 
     /// Writes reported events until cancelled, including those that were reported before the cancellation.
-    pub fn run(self, recorder: Recorder, mut reports: mpsc::Receiver<Report>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    pub fn run(self, recorder: EventRecorder, mut reports: mpsc::Receiver<NewEvent>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (mut writer, mut waiting) = (None, Vec::new());
             let (mut lost, mut quiet, mut dirty) = (0, 0, false);
@@ -220,7 +220,7 @@ impl EventLog {
                 let losses = recorder.counts().1;
                 if losses > lost {
                     let message = "events were not kept: there were more than could be written, or they could not be written";
-                    waiting.push(Report::new(Reason::EventsLost, Subject::node(self.0.node), message).times(losses - lost));
+                    waiting.push(NewEvent::new(EventReason::EventsLost, EventSubject::node(self.0.node), message).times(losses - lost));
                     lost = losses;
                 }
                 let count = waiting.len() as u64;
@@ -240,7 +240,7 @@ impl EventLog {
                         recorder.lose(count);
                         writer = None;
                         if backoff.attempts() == 0 {
-                            tracing::warn!(error = %Chain(&error), "events cannot be written: it will be tried again");
+                            tracing::warn!(error = %ErrorChain(&error), "events cannot be written: it will be tried again");
                         }
                         if backoff.wait(&cancel).await && !matches!(error, Error::Refused) {
                             self.0.local.reopen().await;
@@ -251,7 +251,7 @@ impl EventLog {
         })
     }
 
-    async fn write(&self, writer: &mut Option<Writer>, reports: Vec<Report>) -> Result<(), Error> {
+    async fn write(&self, writer: &mut Option<Writer>, reports: Vec<NewEvent>) -> Result<(), Error> {
         self.0.local.takes()?;
         let mut state = match writer.take() {
             Some(state) => state,
@@ -292,7 +292,7 @@ impl EventLog {
     /// See [`Error`].
     pub fn told(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
-            let told = self.0.local.get(Table::Marks, RECORDED_REVISION.to_vec()).await?;
+            let told = self.0.local.get(LocalTable::Marks, RECORDED_REVISION.to_vec()).await?;
             Ok(told.map(|told| id_of(&told)))
         })
     }
@@ -306,7 +306,7 @@ impl EventLog {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Error>> {
+    pub fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, Error>> {
         Box::pin(async move {
             let last = than.unwrap_or(u64::MAX).saturating_sub(1);
             let (events, _) = self.read(filter, (0, last), true, limit).await?;
@@ -319,7 +319,7 @@ impl EventLog {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn newer(&self, filter: Filter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<Event>, u64), Error>> {
+    pub fn newer(&self, filter: EventFilter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<StoredEvent>, u64), Error>> {
         Box::pin(async move {
             let (events, reached) = self.read(filter, (than.saturating_add(1), u64::MAX), false, limit).await?;
             Ok((events, reached.unwrap_or(than)))
@@ -328,11 +328,11 @@ impl EventLog {
 
     async fn read(
         &self,
-        filter: Filter,
+        filter: EventFilter,
         (first, last): (u64, u64),
         backwards: bool,
         limit: usize,
-    ) -> Result<(Vec<Event>, Option<u64>), Error> {
+    ) -> Result<(Vec<StoredEvent>, Option<u64>), Error> {
         let _place = self.0.readers.acquire().await.map_err(|_| Error::Closed)?;
         // An event's id is never smaller than its time in microseconds, so the scan can start at the id that corresponds to `since`.
         let first = first.max(filter.since.map_or(0, |since| since.0.saturating_mul(1000)));
@@ -342,7 +342,7 @@ impl EventLog {
         let read = self.0.local.ask(OP_TIMEOUT, move |db| {
             let (mut found, mut reached) = (Vec::new(), None);
             let range = (&first.to_be_bytes()[..], &last.to_be_bytes()[..]);
-            db.scan(Table::Events, range, backwards, |key, value| {
+            db.scan(LocalTable::Events, range, backwards, |key, value| {
                 if found.len() >= limit {
                     return Ok(ControlFlow::Break(()));
                 }

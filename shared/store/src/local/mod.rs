@@ -3,7 +3,7 @@
 //!
 //! Writes to the store never wait for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database
 //! is therefore reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact
-//! values are copied to a new database, and [`Local::emptied`] shows that it may be incomplete.
+//! values are copied to a new database, and [`LocalDb::emptied`] shows that it may be incomplete.
 mod compaction;
 mod db;
 pub mod events;
@@ -21,16 +21,16 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{self, Deadline};
 
 pub(crate) use db::Db;
-pub use db::{Batch, Table};
+pub use db::{LocalTable, LocalWriteBatch};
 
-use crate::disk::{Disk, is_refusal};
-use crate::folder::Folder;
-use crate::log::Refused;
-use crate::seal::Keys;
+use crate::disk::{FileSystem, is_refusal};
+use crate::folder::DataFolder;
+use crate::log::DiskWriteRefused;
+use crate::seal::DataKeyRing;
 
 /// Errors of the database.
 #[derive(Debug, thiserror::Error)]
@@ -72,17 +72,17 @@ type Row = (Vec<u8>, Vec<u8>);
 
 /// Handle to the database; clones share it.
 #[derive(Clone)]
-pub struct Local(Arc<Inner>);
+pub struct LocalDb(Arc<Inner>);
 
-impl std::fmt::Debug for Local {
+impl std::fmt::Debug for LocalDb {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Local").field("dir", &self.0.dir).finish_non_exhaustive()
+        f.debug_struct("LocalDb").field("dir", &self.0.dir).finish_non_exhaustive()
     }
 }
 
 struct Inner {
     dir: PathBuf,
-    keys: Keys,
+    keys: DataKeyRing,
     state: RwLock<State>,
     /// Becomes true when the first attempt to open or replace the database has ended, even if it failed.
     opened: watch::Sender<bool>,
@@ -90,7 +90,7 @@ struct Inner {
     emptied: AtomicU64,
     /// The size of the files, in bytes, above which the database is next checked for wasted space.
     next_compaction: AtomicU64,
-    refused: watch::Receiver<Option<Refused>>,
+    refused: watch::Receiver<Option<DiskWriteRefused>>,
 }
 
 enum State {
@@ -100,10 +100,15 @@ enum State {
     Closed,
 }
 
-impl Local {
+impl LocalDb {
     /// Opens the database of a data folder on a separate thread. Creates an empty database if the existing one cannot be reused. Returns
     /// `None` for a simulated disk, because sled needs real files. `refused` tells whether the disk refuses writes.
-    pub(crate) fn open(disk: &dyn Disk, folder: &Folder, keys: &Keys, refused: watch::Receiver<Option<Refused>>) -> Option<Self> {
+    pub(crate) fn open(
+        disk: &dyn FileSystem,
+        folder: &DataFolder,
+        keys: &DataKeyRing,
+        refused: watch::Receiver<Option<DiskWriteRefused>>,
+    ) -> Option<Self> {
         let local = Self::new(disk.real_path(&folder.part(DIR))?, keys.clone(), refused);
         let before = disk.real_path(&folder.part(LEGACY_CACHE_DIR));
         let opening = local.clone();
@@ -120,7 +125,7 @@ impl Local {
             .map(|_| local)
     }
 
-    fn new(dir: PathBuf, keys: Keys, refused: watch::Receiver<Option<Refused>>) -> Self {
+    fn new(dir: PathBuf, keys: DataKeyRing, refused: watch::Receiver<Option<DiskWriteRefused>>) -> Self {
         Self(Arc::new(Inner {
             dir,
             keys,
@@ -143,7 +148,7 @@ impl Local {
                     *state = State::Open(db);
                 }
             }
-            Err(error) => tracing::warn!(error = %Chain(&error), "events are not stored until the local database can be opened"),
+            Err(error) => tracing::warn!(error = %ErrorChain(&error), "events are not stored until the local database can be opened"),
         }
     }
 
@@ -194,7 +199,7 @@ impl Local {
                 remove(&next)?;
                 return Err(error);
             }
-            Ok(Ok(Err(error))) => Chain(&error).to_string(),
+            Ok(Ok(Err(error))) => ErrorChain(&error).to_string(),
             Ok(Err(_)) => "it did not answer in time".to_owned(),
             Err(error) => error.to_string(),
         };
@@ -208,7 +213,7 @@ impl Local {
             Ok(db) => Ok(Some(db)),
             Err(error) if is_full(&error) => Err(error),
             Err(error) => {
-                tracing::warn!(path = %path.display(), error = %Chain(&error), "the local database is damaged: only its intact records are kept");
+                tracing::warn!(path = %path.display(), error = %ErrorChain(&error), "the local database is damaged: only its intact records are kept");
                 Ok(None)
             }
         }
@@ -248,11 +253,11 @@ impl Local {
         }
     }
 
-    /// Applies changes; they are readable on return. Without [`Local::flush`] they may be lost when the process ends.
+    /// Applies changes; they are readable on return. Without [`LocalDb::flush`] they may be lost when the process ends.
     ///
     /// # Errors
     /// After an error, it is unknown what was changed. The exception is [`Error::Refused`], which means that nothing was changed.
-    pub fn apply(&self, batch: Batch) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn apply(&self, batch: LocalWriteBatch) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.takes()?;
             self.ask(OP_TIMEOUT, move |db| db.apply(batch)).await
@@ -279,7 +284,7 @@ impl Local {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn get(&self, table: Table, key: Vec<u8>) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+    pub fn get(&self, table: LocalTable, key: Vec<u8>) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
         Box::pin(self.ask(OP_TIMEOUT, move |db| db.get(table, &key)))
     }
 
@@ -287,7 +292,7 @@ impl Local {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn all(&self, table: Table) -> BoxFuture<'_, Result<Vec<Row>, Error>> {
+    pub fn all(&self, table: LocalTable) -> BoxFuture<'_, Result<Vec<Row>, Error>> {
         Box::pin(self.ask(FULL_SCAN_TIMEOUT, move |db| {
             let mut all = Vec::new();
             db.scan(table, (&[], &[u8::MAX; 64]), false, |key, value| {
@@ -304,7 +309,7 @@ impl Local {
     /// See [`Error`]. The time limit is 10 s.
     pub fn fold<T: Send + 'static>(
         &self,
-        table: Table,
+        table: LocalTable,
         (first, last): (Vec<u8>, Vec<u8>),
         mut state: T,
         mut see: impl FnMut(&mut T, &[u8], &[u8]) + Send + 'static,
@@ -406,7 +411,7 @@ impl Local {
                 *state = State::Open(db);
             }
             Err(error) => {
-                tracing::warn!(error = %Chain(&error), "cannot re-encrypt the local database: its events and the observed state are dropped");
+                tracing::warn!(error = %ErrorChain(&error), "cannot re-encrypt the local database: its events and the observed state are dropped");
                 self.0.emptied.fetch_add(1, Ordering::AcqRel);
                 marks::wipe(dir, &marks::boot_id())?;
                 *state = State::Open(Db::open(&marks::next(dir), keys)?);
@@ -426,7 +431,7 @@ impl Local {
         };
         let problem = match lease::within(OP_TIMEOUT, closed).await {
             Ok(Ok(Ok(()))) => return,
-            Ok(Ok(Err(error))) => Chain(&error).to_string(),
+            Ok(Ok(Err(error))) => ErrorChain(&error).to_string(),
             Ok(Err(error)) => error.to_string(),
             Err(late) => late.to_string(),
         };

@@ -4,28 +4,28 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ursa_model::Kind;
 use ursa_runtime::CancellationToken;
-use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventFilter, EventReason, EventRecorder, EventSubject, NewEvent, StoredEvent};
 use ursa_test_kit::wait;
 
-use super::events::{EventLog, Retention};
+use super::events::{EventLog, EventRetention};
 use super::*;
 
 /// Opens the database as if the machine had this boot id.
-fn open(dir: &Path, boot: &str) -> Local {
-    let local = Local::new(dir.to_owned(), Keys::default(), watch::channel(None).1);
+fn open(dir: &Path, boot: &str) -> LocalDb {
+    let local = LocalDb::new(dir.to_owned(), DataKeyRing::default(), watch::channel(None).1);
     local.begin(boot);
     local.0.opened.send_replace(true);
     local
 }
 
-async fn put(local: &Local, range: std::ops::Range<u32>) {
-    let mut batch = Batch::default();
-    range.for_each(|n| batch.put(Table::Observed, &n.to_be_bytes(), format!("value {n}").into_bytes()));
+async fn put(local: &LocalDb, range: std::ops::Range<u32>) {
+    let mut batch = LocalWriteBatch::default();
+    range.for_each(|n| batch.put(LocalTable::Observed, &n.to_be_bytes(), format!("value {n}").into_bytes()));
     local.apply(batch).await.unwrap();
 }
 
-async fn count(local: &Local) -> usize {
-    local.all(Table::Observed).await.unwrap().len()
+async fn count(local: &LocalDb) -> usize {
+    local.all(LocalTable::Observed).await.unwrap().len()
 }
 
 /// After a clean close, or within the same boot, the database is complete. Otherwise its intact values are kept, and `emptied` reports the possible loss.
@@ -42,8 +42,8 @@ async fn restart_keeps_all_rows_and_flags_possible_loss() {
         let dir = tempfile::tempdir().unwrap();
         let local = open(dir.path(), "boot-1");
         put(&local, 0..40).await;
-        let changed = report(Reason::ResourceChanged, "a", "").at_revision(7);
-        keep(&local, KEEP, [report(Reason::ProxyConnected, "b", ""), changed]).await;
+        let changed = report(EventReason::ResourceChanged, "a", "").at_revision(7);
+        keep(&local, KEEP, [report(EventReason::ProxyConnected, "b", ""), changed]).await;
         local.flush().await.unwrap();
         if clean {
             local.end().unwrap();
@@ -52,7 +52,7 @@ async fn restart_keeps_all_rows_and_flags_possible_loss() {
         let local = open(dir.path(), boot);
         assert_eq!(count(&local).await, 40, "{context}");
         assert_eq!(local.emptied(), u64::from(!whole), "{context}");
-        let log = keep(&local, KEEP, [report(Reason::ProxyConnected, "c", "")]).await;
+        let log = keep(&local, KEEP, [report(EventReason::ProxyConnected, "c", "")]).await;
         assert_eq!(names(&all(&log).await), ["c", "a", "b"], "{context}");
         assert_eq!(log.told().await.unwrap(), Some(7), "{context}");
         put(&local, 100..110).await;
@@ -75,7 +75,12 @@ async fn corruption_loses_rows_but_the_database_still_opens() {
         let dir = tempfile::tempdir().unwrap();
         let local = open(dir.path(), "boot-1");
         put(&local, 0..200).await;
-        keep(&local, KEEP, (0..200).map(|n| report(Reason::ProxyConnected, &n.to_string(), ""))).await;
+        keep(
+            &local,
+            KEEP,
+            (0..200).map(|n| report(EventReason::ProxyConnected, &n.to_string(), "")),
+        )
+        .await;
         local.flush().await.unwrap();
         if round % 2 == 0 {
             local.end().unwrap();
@@ -96,7 +101,7 @@ async fn corruption_loses_rows_but_the_database_still_opens() {
         }
         std::fs::write(&path, &bytes).unwrap();
         let local = open(dir.path(), "boot-1");
-        for (key, value) in local.all(Table::Observed).await.unwrap() {
+        for (key, value) in local.all(LocalTable::Observed).await.unwrap() {
             let n = u32::from_be_bytes(key.try_into().unwrap());
             assert_eq!(value, format!("value {n}").into_bytes(), "round {round}");
         }
@@ -117,7 +122,7 @@ async fn failed_database_creation_is_retried_on_reopen() {
     let at = dir.path().join("local");
     std::fs::write(&at, "in the way").unwrap();
     let local = open(&at, "boot");
-    assert!(matches!(local.all(Table::Events).await, Err(Error::Closed)));
+    assert!(matches!(local.all(LocalTable::Events).await, Err(Error::Closed)));
     std::fs::remove_file(&at).unwrap();
     local.reopen().await;
     put(&local, 0..3).await;
@@ -131,10 +136,10 @@ async fn database_stays_small_with_mixed_long_and_short_lived_rows() {
     for round in 0..60 {
         put(&local, round * 20..(round + 1) * 20).await;
         for n in round * 20..(round + 1) * 20 {
-            let mut batch = Batch::default();
+            let mut batch = LocalWriteBatch::default();
             for event in n * 20..(n + 1) * 20 {
-                batch.put(Table::Events, &(event + 500).to_be_bytes(), vec![7; 300]);
-                batch.remove(Table::Events, &event.to_be_bytes());
+                batch.put(LocalTable::Events, &(event + 500).to_be_bytes(), vec![7; 300]);
+                batch.remove(LocalTable::Events, &event.to_be_bytes());
             }
             local.apply(batch).await.unwrap();
         }
@@ -160,19 +165,19 @@ async fn copy_that_a_crash_left_empty_does_not_replace_the_database() {
     assert_eq!(count(&open(dir.path(), "boot")).await, 40);
 }
 
-const KEEP: Retention = Retention {
+const KEEP: EventRetention = EventRetention {
     max_age: None,
     max_bytes: 1 << 20,
 };
 
-fn report(reason: Reason, name: &str, message: &str) -> Report {
-    Report::new(reason, Subject::named(Kind::Dataplane, "default", name), message)
+fn report(reason: EventReason, name: &str, message: &str) -> NewEvent {
+    NewEvent::new(reason, EventSubject::named(Kind::Dataplane, "default", name), message)
 }
 
 /// Stores these reports, then stops the writer.
-async fn keep(local: &Local, keep: Retention, reports: impl IntoIterator<Item = Report>) -> EventLog {
+async fn keep(local: &LocalDb, keep: EventRetention, reports: impl IntoIterator<Item = NewEvent>) -> EventLog {
     let log = EventLog::new(local.clone(), 7, keep);
-    let (recorder, queue) = Recorder::new();
+    let (recorder, queue) = EventRecorder::new();
     reports.into_iter().for_each(|report| recorder.record(report));
     let cancel = CancellationToken::new();
     cancel.cancel();
@@ -180,11 +185,11 @@ async fn keep(local: &Local, keep: Retention, reports: impl IntoIterator<Item = 
     log
 }
 
-async fn all(log: &EventLog) -> Vec<Event> {
-    log.older(Filter::default(), None, 10_000).await.unwrap()
+async fn all(log: &EventLog) -> Vec<StoredEvent> {
+    log.older(EventFilter::default(), None, 10_000).await.unwrap()
 }
 
-fn names(events: &[Event]) -> Vec<&str> {
+fn names(events: &[StoredEvent]) -> Vec<&str> {
     events.iter().map(|event| event.subject.name.as_str()).collect()
 }
 
@@ -192,8 +197,8 @@ fn names(events: &[Event]) -> Vec<&str> {
 async fn repeated_event_is_merged_and_moves_to_the_front() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
-    let refused = || report(Reason::ProxyRefused, "a", "no token");
-    let log = keep(&local, KEEP, [refused(), report(Reason::ProxyConnected, "b", "")]).await;
+    let refused = || report(EventReason::ProxyRefused, "a", "no token");
+    let log = keep(&local, KEEP, [refused(), report(EventReason::ProxyConnected, "b", "")]).await;
     let first = all(&log).await;
     assert_eq!(names(&first), ["b", "a"]);
     assert!(first[0].id > first[1].id && first[0].node == 7);
@@ -202,7 +207,7 @@ async fn repeated_event_is_merged_and_moves_to_the_front() {
     // Repeated events are also merged after a restart.
     local.end().unwrap();
     let local = open(dir.path(), "another");
-    let other = report(Reason::ProxyRefused, "a", "expired");
+    let other = report(EventReason::ProxyRefused, "a", "expired");
     let log = keep(&local, KEEP, [refused().times(4), other, refused()]).await;
     let now = all(&log).await;
     assert_eq!(names(&now), ["a", "a", "b"]);
@@ -213,24 +218,27 @@ async fn repeated_event_is_merged_and_moves_to_the_front() {
     assert_eq!((now[1].count, now[1].message.as_str()), (1, "expired"));
 
     // Pages of events, in both directions.
-    let page = log.older(Filter::default(), Some(now[0].id), 1).await.unwrap();
+    let page = log.older(EventFilter::default(), Some(now[0].id), 1).await.unwrap();
     assert_eq!(page, now[1..2]);
-    let (page, reached) = log.newer(Filter::default(), now[2].id, 1).await.unwrap();
+    let (page, reached) = log.newer(EventFilter::default(), now[2].id, 1).await.unwrap();
     assert_eq!((page, reached), (now[1..2].to_vec(), now[1].id));
-    let nobody = Filter {
+    let nobody = EventFilter {
         name: "nobody".to_owned(),
-        ..Filter::default()
+        ..EventFilter::default()
     };
     assert_eq!(log.newer(nobody, 0, 10).await.unwrap(), (Vec::new(), now[0].id));
-    assert_eq!(log.newer(Filter::default(), now[0].id, 10).await.unwrap(), (Vec::new(), now[0].id));
+    assert_eq!(
+        log.newer(EventFilter::default(), now[0].id, 10).await.unwrap(),
+        (Vec::new(), now[0].id)
+    );
 }
 
 #[tokio::test]
 async fn oldest_events_are_evicted_by_size_and_by_age() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
-    let small = Retention { max_bytes: 20_000, ..KEEP };
-    let many = |from: u32| (from..from + 400).map(|n| report(Reason::ProxyConnected, &n.to_string(), "connected"));
+    let small = EventRetention { max_bytes: 20_000, ..KEEP };
+    let many = |from: u32| (from..from + 400).map(|n| report(EventReason::ProxyConnected, &n.to_string(), "connected"));
     let log = keep(&local, small, many(0)).await;
     let left = all(&log).await;
     assert!((50..200).contains(&left.len()), "{}", left.len());
@@ -242,13 +250,13 @@ async fn oldest_events_are_evicted_by_size_and_by_age() {
     let log = keep(&local, small, many(1000)).await;
     assert_eq!(all(&log).await.len(), left.len(), "it counts what was there before");
 
-    let brief = Retention {
+    let brief = EventRetention {
         max_age: Some(Duration::ZERO),
         ..KEEP
     };
     let log = EventLog::new(local.clone(), 7, brief);
-    let (recorder, queue) = Recorder::new();
-    recorder.record(report(Reason::ProxyConnected, "last", ""));
+    let (recorder, queue) = EventRecorder::new();
+    recorder.record(report(EventReason::ProxyConnected, "last", ""));
     let cancel = CancellationToken::new();
     let running = tokio::spawn(log.clone().run(recorder, queue, cancel.clone()));
     wait::for_state("the events are forgotten", async || all(&log).await.len(), |left| *left == 0).await;
@@ -260,16 +268,16 @@ async fn oldest_events_are_evicted_by_size_and_by_age() {
 async fn events_that_return_after_their_deletion_stay_within_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
-    let log = EventLog::new(local, 7, Retention { max_bytes: 20_000, ..KEEP });
-    let (recorder, queue) = Recorder::new();
+    let log = EventLog::new(local, 7, EventRetention { max_bytes: 20_000, ..KEEP });
+    let (recorder, queue) = EventRecorder::new();
     let cancel = CancellationToken::new();
     let running = tokio::spawn(log.clone().run(recorder.clone(), queue, cancel.clone()));
     for round in 0..2 {
-        (0..400).for_each(|n: u32| recorder.record(report(Reason::ProxyConnected, &n.to_string(), "connected")));
+        (0..400).for_each(|n: u32| recorder.record(report(EventReason::ProxyConnected, &n.to_string(), "connected")));
         let last = format!("end-{round}");
-        recorder.record(report(Reason::ProxyConnected, &last, ""));
+        recorder.record(report(EventReason::ProxyConnected, &last, ""));
         // The writer publishes the newest id after it has deleted the oldest events.
-        let is_written = |events: &Vec<Event>| {
+        let is_written = |events: &Vec<StoredEvent>| {
             events
                 .first()
                 .is_some_and(|e| e.subject.name == last && e.id == *log.newest().borrow())
@@ -286,9 +294,9 @@ async fn events_that_return_after_their_deletion_stay_within_the_limit() {
 async fn event_log_tracks_the_last_reported_revision() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
-    let log = keep(&local, KEEP, [report(Reason::ProxyConnected, "a", "").at_revision(90)]).await;
+    let log = keep(&local, KEEP, [report(EventReason::ProxyConnected, "a", "").at_revision(90)]).await;
     assert_eq!(log.told().await.unwrap(), None);
-    let changed = |revision| report(Reason::ResourceChanged, "a", "").at_revision(revision);
+    let changed = |revision| report(EventReason::ResourceChanged, "a", "").at_revision(revision);
     let log = keep(&local, KEEP, [changed(7), changed(6)]).await;
     assert_eq!(log.told().await.unwrap(), Some(7));
 }
@@ -299,8 +307,8 @@ async fn dropped_events_are_counted_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
     let log = EventLog::new(local.clone(), 7, KEEP);
-    let (recorder, queue) = Recorder::new();
-    (0..5_000_u32).for_each(|n| recorder.record(report(Reason::ProxyConnected, &n.to_string(), "")));
+    let (recorder, queue) = EventRecorder::new();
+    (0..5_000_u32).for_each(|n| recorder.record(report(EventReason::ProxyConnected, &n.to_string(), "")));
     let lost = recorder.counts().1;
     assert!(lost > 0);
     let cancel = CancellationToken::new();

@@ -43,23 +43,23 @@ pub enum Error {
     Hole { got: EntryId, after: String },
     /// An earlier write or sync failed, or the log was closed.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] LogFailure),
 }
 
 /// Why the log rejects all further calls. If several failures occur, the log keeps the first one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum LogFailure {
     /// A write or sync failed. It is unknown what reached the disk, and a repeated sync would prove nothing.
     #[error("the log can no longer be written: {0}")]
     Disk(String),
-    /// [`super::Log::close`] was called.
+    /// [`super::WriteAheadLog::close`] was called.
     #[error("the log is closed")]
     Closed,
 }
 
 /// The disk refuses writes at the moment. Everything written so far is still valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct DiskWriteRefused {
     /// Text of the system error.
     pub reason: String,
     /// Whether the log's preallocated space is used up, or nearly so. If it is, a new write waits for free space, and blocks all writes
@@ -67,8 +67,8 @@ pub struct Refused {
     pub closed: bool,
 }
 
-impl From<Failure> for io::Error {
-    fn from(failure: Failure) -> Self {
+impl From<LogFailure> for io::Error {
+    fn from(failure: LogFailure) -> Self {
         Self::other(failure)
     }
 }

@@ -12,23 +12,23 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::memory::{Found, Memory};
 use super::writer::{Job, Op, Writer};
-use super::{EntryId, Error, Failure, Item, Options, Refused, Vote, record, recover, rewrite, segment};
-use crate::defects::{self, Defect};
-use crate::disk::{self, Disk};
-use crate::seal::Keys;
+use super::{DiskWriteRefused, EntryId, Error, LogFailure, LogItem, LogOptions, PersistedVote, record, recover, rewrite, segment};
+use crate::defects::{self, InjectedDefect};
+use crate::disk::{self, FileSystem};
+use crate::seal::DataKeyRing;
 
 /// A callback that runs once a write to the log is durable, or once it is certain that the write will never be durable. It runs on the
 /// writer's thread and must not block.
-pub type Done = Box<dyn FnOnce(Result<(), Failure>) + Send>;
+pub type FlushCallback = Box<dyn FnOnce(Result<(), LogFailure>) + Send>;
 
 /// A value that the log keeps alive until its writer has ended. An example is the data folder's lock, which keeps other processes out while the
 /// writer can still write.
-pub type Guard = Box<dyn std::any::Any + Send>;
+pub type LogWriterGuard = Box<dyn std::any::Any + Send>;
 
 /// Summary of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    pub vote: Option<Vote>,
+    pub vote: Option<PersistedVote>,
     /// Newest entry known to be committed. It may be too low after a crash.
     pub committed: Option<EntryId>,
     /// The newest entry that was purged.
@@ -37,11 +37,11 @@ pub struct LogState {
     pub last: Option<EntryId>,
 }
 
-/// Handle to the log. Clones share it. The writer ends when all of them are dropped, see also [`Log::close`].
-pub struct Log<E> {
-    disk: Arc<dyn Disk>,
+/// Handle to the log. Clones share it. The writer ends when all of them are dropped, see also [`WriteAheadLog::close`].
+pub struct WriteAheadLog<E> {
+    disk: Arc<dyn FileSystem>,
     dir: Arc<Path>,
-    keys: Keys,
+    keys: DataKeyRing,
     memory: Arc<Mutex<Memory<E>>>,
     queue: Queue<E>,
 }
@@ -54,7 +54,7 @@ enum Queue<E> {
     Inline(Arc<Mutex<Writer<E>>>),
 }
 
-impl<E> Clone for Log<E> {
+impl<E> Clone for WriteAheadLog<E> {
     fn clone(&self) -> Self {
         let queue = match &self.queue {
             Queue::Thread(sender, ended) => Queue::Thread(sender.clone(), ended.clone()),
@@ -70,19 +70,25 @@ impl<E> Clone for Log<E> {
     }
 }
 
-impl<E> std::fmt::Debug for Log<E> {
+impl<E> std::fmt::Debug for WriteAheadLog<E> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Log").field("dir", &self.dir).finish_non_exhaustive()
+        f.debug_struct("WriteAheadLog").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 
-impl<E: Item> Log<E> {
+impl<E: LogItem> WriteAheadLog<E> {
     /// Opens the log in `dir`, and creates it if it is missing. Entries are encrypted with `keys`. Blocks on the disk. `guard` is dropped
-    /// once the writer has stopped. That happens in [`Log::close`], or some time after the last handle is dropped.
+    /// once the writer has stopped. That happens in [`WriteAheadLog::close`], or some time after the last handle is dropped.
     ///
     /// # Errors
     /// See [`Error`]. A torn tail (an incomplete last write) is repaired and is not an error.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options, keys: &Keys, guard: Option<Guard>) -> Result<Self, Error> {
+    pub fn open(
+        disk: Arc<dyn FileSystem>,
+        dir: &Path,
+        options: LogOptions,
+        keys: &DataKeyRing,
+        guard: Option<LogWriterGuard>,
+    ) -> Result<Self, Error> {
         let mut writer = recover::open(&disk, dir, options, keys)?;
         writer.guard = guard;
         let memory = writer.memory.clone();
@@ -128,13 +134,13 @@ impl<E: Item> Log<E> {
     }
 
     /// Returns a watch that becomes `Some` when the log has failed or is closed.
-    pub fn failure(&self) -> watch::Receiver<Option<Failure>> {
+    pub fn failure(&self) -> watch::Receiver<Option<LogFailure>> {
         self.memory.lock().watch_failed()
     }
 
     /// Returns a watch channel that holds the error while the disk rejects writes. The log continues to write into its preallocated space.
-    /// When that space is used up, writes wait, see [`Log::retry`].
-    pub fn refused(&self) -> watch::Receiver<Option<Refused>> {
+    /// When that space is used up, writes wait, see [`WriteAheadLog::retry`].
+    pub fn refused(&self) -> watch::Receiver<Option<DiskWriteRefused>> {
         self.memory.lock().watch_refused()
     }
 
@@ -153,7 +159,7 @@ impl<E: Item> Log<E> {
     ///
     /// # Errors
     /// Fails with [`Error::Hole`], or if the log accepts no more calls. `done` is not called in either case.
-    pub async fn append(&self, entries: Vec<E>, done: Done) -> Result<(), Error> {
+    pub async fn append(&self, entries: Vec<E>, done: FlushCallback) -> Result<(), Error> {
         self.submit(Op::Append(entries), Some(done)).await
     }
 
@@ -161,7 +167,7 @@ impl<E: Item> Log<E> {
     ///
     /// # Errors
     /// After an error, the vote may or may not be durable.
-    pub async fn save_vote(&self, vote: Vote) -> Result<(), Error> {
+    pub async fn save_vote(&self, vote: PersistedVote) -> Result<(), Error> {
         self.submit_and_wait(Op::Vote(vote)).await
     }
 
@@ -272,26 +278,31 @@ impl<E: Item> Log<E> {
 
     async fn submit_and_wait(&self, op: Op<E>) -> Result<(), Error> {
         let (sender, receiver) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
+        let done: FlushCallback = Box::new(move |result| {
             // The caller may have given up waiting.
             let _ = sender.send(result);
         });
         self.submit(op, Some(done)).await?;
         match receiver.await {
             Ok(result) => Ok(result?),
-            Err(_) => Err(Failure::Disk("its writer ended".to_owned()).into()),
+            Err(_) => Err(LogFailure::Disk("its writer ended".to_owned()).into()),
         }
     }
 
-    async fn submit(&self, op: Op<E>, done: Option<Done>) -> Result<(), Error> {
+    async fn submit(&self, op: Op<E>, done: Option<FlushCallback>) -> Result<(), Error> {
         match &self.queue {
             Queue::Thread(sender, _) => {
-                let closed = |_| self.memory.lock().failed().unwrap_or(Failure::Disk("its writer ended".to_owned()));
+                let closed = |_| {
+                    self.memory
+                        .lock()
+                        .failed()
+                        .unwrap_or(LogFailure::Disk("its writer ended".to_owned()))
+                };
                 let permit = sender.reserve().await.map_err(closed)?;
                 // The in-memory index and the writer's queue are changed under one lock, so both see the jobs in the same order.
                 let mut memory = self.memory.lock();
                 admit(&mut memory, &op)?;
-                let early = defects::on(Defect::AnswerBeforeSync) && matches!(op, Op::Append(_));
+                let early = defects::on(InjectedDefect::AnswerBeforeSync) && matches!(op, Op::Append(_));
                 let mut job = Job { op, done };
                 if early {
                     job.acknowledge();
@@ -316,13 +327,13 @@ impl<E: Item> Log<E> {
 }
 
 /// Applies a write operation to the log's in-memory index. Returns an error if the log rejects the operation.
-fn admit<E: Item>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
+fn admit<E: LogItem>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
     if let Some(failure) = memory.failed() {
         return Err(failure.into());
     }
     match op {
         Op::Append(entries) => {
-            let ids: Vec<EntryId> = entries.iter().map(Item::id).collect();
+            let ids: Vec<EntryId> = entries.iter().map(LogItem::id).collect();
             memory.check_run(&ids)?;
             for entry in entries {
                 memory.push(entry.id(), entry.encode().len(), Some(entry.clone()), None)?;
@@ -338,7 +349,7 @@ fn admit<E: Item>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
 }
 
 /// Loop of the writer's thread.
-fn run<E: Item>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
+fn run<E: LogItem>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
     let memory = writer.memory.clone();
     let limit = writer.options.batch_bytes;
     let work = std::panic::AssertUnwindSafe(|| {
@@ -352,14 +363,14 @@ fn run<E: Item>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, runnin
         }
     });
     if std::panic::catch_unwind(work).is_err() {
-        memory.lock().fail(Failure::Disk("its writer panicked".to_owned()));
+        memory.lock().fail(LogFailure::Disk("its writer panicked".to_owned()));
     }
     drop(writer.guard.take());
     drop(running);
 }
 
 /// Collects the next batch of writes: `first`, and the jobs that are already in `queue`, until the batch has `limit` bytes.
-pub(super) fn gather<E: Item>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>, limit: usize) -> Vec<Job<E>> {
+pub(super) fn gather<E: LogItem>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>, limit: usize) -> Vec<Job<E>> {
     let mut bytes = weight(&first.op);
     let mut jobs = vec![first];
     while bytes < limit
@@ -372,7 +383,7 @@ pub(super) fn gather<E: Item>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>,
 }
 
 /// Sets up the log's writer for a simulated disk. The writer runs on the caller's thread, or as a task if syncs take simulated time.
-fn aside<E: Item>(writer: Writer<E>) -> Queue<E> {
+fn aside<E: LogItem>(writer: Writer<E>) -> Queue<E> {
     #[cfg(any(test, debug_assertions))]
     if writer.disk.sync_time().is_some() {
         let (sender, receiver) = mpsc::channel(writer.options.queue.max(1));
@@ -383,14 +394,14 @@ fn aside<E: Item>(writer: Writer<E>) -> Queue<E> {
     Queue::Inline(Arc::new(Mutex::new(writer)))
 }
 
-fn weight<E: Item>(op: &Op<E>) -> usize {
+fn weight<E: LogItem>(op: &Op<E>) -> usize {
     match op {
         Op::Append(entries) => entries.iter().map(|entry| entry.encode().len() + record::HEADER).sum(),
         _ => record::HEADER,
     }
 }
 
-fn resolve<E: Item>(found: Vec<Found<E>>, dir: &Path) -> Result<Vec<E>, Error> {
+fn resolve<E: LogItem>(found: Vec<Found<E>>, dir: &Path) -> Result<Vec<E>, Error> {
     found
         .into_iter()
         .map(|found| match found {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::segment_file::SegmentFile;
-use super::{EntryId, Error, Failure, Item, Refused, Vote};
+use super::{DiskWriteRefused, EntryId, Error, LogFailure, LogItem, PersistedVote};
 
 /// The position of an entry's record on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) enum Found<E> {
 /// The in-memory part of the log: the disk position of every entry, and a cache of the newest entries.
 #[derive(Debug)]
 pub(super) struct Memory<E> {
-    pub vote: Option<Vote>,
+    pub vote: Option<PersistedVote>,
     pub committed: Option<EntryId>,
     pub purged: Option<EntryId>,
     /// The log index of the first entry in `slots`.
@@ -53,9 +53,9 @@ pub(super) struct Memory<E> {
     cached_from: u64,
     cached_bytes: usize,
     cache_limit: usize,
-    failed: watch::Sender<Option<Failure>>,
+    failed: watch::Sender<Option<LogFailure>>,
     /// Why the disk refuses writes at the moment.
-    refused: watch::Sender<Option<Refused>>,
+    refused: watch::Sender<Option<DiskWriteRefused>>,
     /// Number of syncs, and their total duration.
     pub syncs: (u64, Duration),
 }
@@ -194,11 +194,11 @@ impl<E> Memory<E> {
     }
 
     /// Returns the failure that has stopped the log, or `None` while the log works.
-    pub(super) fn failed(&self) -> Option<Failure> {
+    pub(super) fn failed(&self) -> Option<LogFailure> {
         self.failed.borrow().clone()
     }
 
-    pub(super) fn watch_refused(&self) -> watch::Receiver<Option<Refused>> {
+    pub(super) fn watch_refused(&self) -> watch::Receiver<Option<DiskWriteRefused>> {
         self.refused.subscribe()
     }
 
@@ -207,7 +207,7 @@ impl<E> Memory<E> {
     }
 
     /// Sets or clears the reason why the disk refuses writes. Returns whether the disk has just started or stopped refusing.
-    pub(super) fn refuse(&self, now: Option<Refused>) -> bool {
+    pub(super) fn refuse(&self, now: Option<DiskWriteRefused>) -> bool {
         let news = self.is_refused() != now.is_some();
         self.refused.send_if_modified(|known| {
             let changed = *known != now;
@@ -217,12 +217,12 @@ impl<E> Memory<E> {
         news
     }
 
-    pub(super) fn watch_failed(&self) -> watch::Receiver<Option<Failure>> {
+    pub(super) fn watch_failed(&self) -> watch::Receiver<Option<LogFailure>> {
         self.failed.subscribe()
     }
 
     /// Makes all further calls fail. Keeps and returns the first failure.
-    pub(super) fn fail(&mut self, failure: Failure) -> Failure {
+    pub(super) fn fail(&mut self, failure: LogFailure) -> LogFailure {
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             failed.get_or_insert_with(|| failure.clone());
@@ -232,7 +232,7 @@ impl<E> Memory<E> {
     }
 }
 
-impl<E: Item> Memory<E> {
+impl<E: LogItem> Memory<E> {
     /// Records the position of an entry that was written (perhaps not synced). An entry that was truncated meanwhile is ignored.
     pub(super) fn written(&mut self, id: EntryId, place: RecordPosition) {
         let Some(slot) = self.slot(id.index) else { return };

@@ -12,8 +12,8 @@
 //! The header field `durable` is a file offset: all bytes before it were on disk when the record was written. It distinguishes an
 //! incomplete last write from damage: if bytes before that offset are unreadable now, acknowledged data is lost. The checksum's seed
 //! depends on the record's position, so swapped files and misdirected writes are detected.
-use crate::defects::{self, Defect};
-use crate::log::{EntryId, Vote};
+use crate::defects::{self, InjectedDefect};
+use crate::log::{EntryId, PersistedVote};
 
 /// First bytes of a record.
 pub(crate) const MAGIC: [u8; 4] = [0xFF, b'U', b'R', 0xFE];
@@ -30,7 +30,7 @@ pub(crate) enum Content<'a> {
     /// First record of a file, see [`super::segment::Head`].
     Head(&'a [u8]),
     Entry(EntryId, &'a [u8]),
-    Vote(Vote),
+    Vote(PersistedVote),
     /// Everything up to this entry was committed, as far as this node knew.
     Committed(EntryId),
     /// Entries up to `upto` were purged. Files before `first_segment` may have been deleted.
@@ -151,7 +151,7 @@ pub(crate) fn decode_at(rest: &[u8], seq: u64, offset: u64) -> Result<Record<'_>
     let size = length.saturating_add(HEADER).checked_next_multiple_of(ALIGN).unwrap_or(usize::MAX);
     let whole = rest.get(..size).ok_or(Invalid::NotARecord("the file ends within a record"))?;
     let intact = checksum(seq, offset, whole.get(8..).unwrap_or_default()) == u32_at(header, 4);
-    if !intact && !defects::on(Defect::TornRecordIgnored) {
+    if !intact && !defects::on(InjectedDefect::TornRecordIgnored) {
         return Err(Invalid::NotARecord("the checksum does not match"));
     }
     let [_, _, _, _, _, _, _, _, _, _, _, _, kind, version, ..] = *header;
@@ -183,7 +183,7 @@ fn parse(kind: u8, payload: &[u8]) -> Option<Content<'_>> {
     let content = match kind {
         1 => return Some(Content::Head(payload)),
         2 => return Some(Content::Entry(fields.id()?, fields.0)),
-        3 => Content::Vote(Vote {
+        3 => Content::Vote(PersistedVote {
             term: fields.u64()?,
             node_id: fields.u64()?,
             committed: fields.bool()?,
@@ -279,7 +279,7 @@ mod tests {
         vec![
             Content::Head(b"head"),
             Content::Entry(ID, b"{\"a\":1}"),
-            Content::Vote(Vote {
+            Content::Vote(PersistedVote {
                 term: 5,
                 node_id: 2,
                 committed: true,
@@ -336,7 +336,7 @@ mod tests {
             1,
             24,
             8,
-            &Content::Vote(Vote {
+            &Content::Vote(PersistedVote {
                 term: 1,
                 node_id: 2,
                 committed: true,

@@ -15,22 +15,22 @@ use super::rewrite;
 use super::segment::{self, Head, Header, Sealing};
 use super::segment_file::{SegmentFile, content_len};
 use super::writer::{self, Current, Writer};
-use super::{Error, Item, Options};
-use crate::defects::{self, Defect};
-use crate::disk::{self, Disk, DiskFile};
-use crate::seal::{DataKey, Keys};
+use super::{Error, LogItem, LogOptions};
+use crate::defects::{self, InjectedDefect};
+use crate::disk::{self, DiskFile, FileSystem};
+use crate::seal::{DataKey, DataKeyRing};
 
-/// Maximum size of a log file that is read. The writer starts a new file at [`Options::segment_bytes`], so a file exceeds that size by one
+/// Maximum size of a log file that is read. The writer starts a new file at [`LogOptions::segment_bytes`], so a file exceeds that size by one
 /// batch at most.
 const MAX_FILE: u64 = 1 << 32;
 
 struct Scan<'a, E> {
-    disk: &'a dyn Disk,
+    disk: &'a dyn FileSystem,
     dir: &'a Path,
     memory: Memory<E>,
     head: Head,
     newest_in: BTreeMap<u64, Option<u64>>,
-    keys: &'a Keys,
+    keys: &'a DataKeyRing,
     /// The encryption metadata of the log file that is being read. `None` if the file is not encrypted.
     sealing: Option<Sealing>,
     /// The number of the previous file, and the offset at which its records end. If that file was re-encrypted, this is the offset in the
@@ -56,7 +56,12 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error 
 }
 
 /// Opens the log in `dir`, and creates an empty one if there is none.
-pub(super) fn open<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, keys: &Keys) -> Result<Writer<E>, Error> {
+pub(super) fn open<E: LogItem>(
+    disk: &Arc<dyn FileSystem>,
+    dir: &Path,
+    options: LogOptions,
+    keys: &DataKeyRing,
+) -> Result<Writer<E>, Error> {
     disk.create_dir(dir).map_err(failed("make", dir))?;
     rewrite::remove_unfinished(&**disk, dir).map_err(failed("clean up", dir))?;
     let mut numbers = numbers(&**disk, dir)?;
@@ -112,12 +117,12 @@ pub(super) fn open<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, 
 }
 
 /// Numbers of the existing segments, ascending.
-fn numbers(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
+fn numbers(disk: &dyn FileSystem, dir: &Path) -> Result<Vec<u64>, Error> {
     let names = disk.list(dir).map_err(failed("list", dir))?;
     Ok(names.iter().filter_map(|name| segment::number(name)).collect())
 }
 
-fn create<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, keys: &Keys) -> Result<Writer<E>, Error> {
+fn create<E: LogItem>(disk: &Arc<dyn FileSystem>, dir: &Path, options: LogOptions, keys: &DataKeyRing) -> Result<Writer<E>, Error> {
     let path = segment::path(dir, 1);
     let current = writer::begin(&**disk, dir, 1, keys.active()).map_err(failed("make", &path))?;
     let mut writer = Writer {
@@ -145,14 +150,14 @@ fn create<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, keys: &Ke
 
 /// Truncates the file after the last valid record, rewrites the data that may not be on disk yet, and syncs. After a failed sync or a
 /// killed process, a page can be readable without being on disk. A sync alone would not write such a page, so it must be rewritten.
-fn make_durable(disk: &dyn Disk, dir: &Path, good: &ValidPrefix) -> io::Result<()> {
+fn make_durable(disk: &dyn FileSystem, dir: &Path, good: &ValidPrefix) -> io::Result<()> {
     if good.len > good.end {
         good.file.set_len(good.end)?;
     }
     let proven = usize::try_from(good.proven.min(good.end)).map_err(io::Error::other)?;
     let end = usize::try_from(good.end).map_err(io::Error::other)?;
     if let Some(doubtful) = good.bytes.get(proven..end).filter(|bytes| !bytes.is_empty())
-        && !defects::on(Defect::DoubtfulTailKept)
+        && !defects::on(InjectedDefect::DoubtfulTailKept)
     {
         good.file.write_at(good.proven.min(good.end), doubtful)?;
     }
@@ -160,7 +165,7 @@ fn make_durable(disk: &dyn Disk, dir: &Path, good: &ValidPrefix) -> io::Result<(
     disk.sync_dir(dir)
 }
 
-fn remove_leftovers(disk: &dyn Disk, dir: &Path, numbers: &[u64], first_needed: u64) {
+fn remove_leftovers(disk: &dyn FileSystem, dir: &Path, numbers: &[u64], first_needed: u64) {
     for seq in numbers.iter().filter(|seq| **seq < first_needed) {
         let path = segment::path(dir, *seq);
         if let Err(error) = disk.remove(&path) {
@@ -169,7 +174,7 @@ fn remove_leftovers(disk: &dyn Disk, dir: &Path, numbers: &[u64], first_needed: 
     }
 }
 
-impl<E: Item> Scan<'_, E> {
+impl<E: LogItem> Scan<'_, E> {
     /// Reads the consecutively numbered log files up to the newest one. Returns `None` if there is no log. If the creation of the newest
     /// file was interrupted, that file's number is removed from `numbers`.
     fn run(mut self, numbers: &mut Vec<u64>) -> Result<Option<(Self, u64, ValidPrefix)>, Error> {

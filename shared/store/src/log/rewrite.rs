@@ -15,7 +15,7 @@ use super::record::{self, Content, Invalid};
 use super::segment::{self, Head, Sealing};
 use super::segment_file::{self, SegmentFile};
 use super::{EntryId, Error};
-use crate::disk::{self, Disk};
+use crate::disk::{self, FileSystem};
 use crate::seal::DataKey;
 
 /// Suffix of a file that is being written.
@@ -46,7 +46,7 @@ fn aside(dir: &Path, seq: u64) -> PathBuf {
 }
 
 /// Removes files that an earlier process left unfinished.
-pub(super) fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+pub(super) fn remove_unfinished(disk: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     for name in disk.list(dir)? {
         if name.strip_suffix(NEW).and_then(segment::number).is_some() {
             disk.remove(&dir.join(name))?;
@@ -56,7 +56,7 @@ pub(super) fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Writes a copy of log file `seq` under a temporary name, encrypted with `key`. Blocks on the disk.
-pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &SegmentFile, key: Arc<DataKey>) -> Result<Rewritten, Error> {
+pub(super) fn rewrite(disk: &dyn FileSystem, dir: &Path, seq: u64, old: &SegmentFile, key: Arc<DataKey>) -> Result<Rewritten, Error> {
     let path = segment::path(dir, seq);
     let bytes = disk::read_all(&*old.file, MAX_FILE).map_err(failed("read", &path))?;
     let (content, places) = reseal(&bytes, &path, seq, old, &key)?;
@@ -147,7 +147,7 @@ fn put_head(buf: &mut Vec<u8>, seq: u64, head: &Head, key: &DataKey, instead: (u
 impl Rewritten {
     /// Renames the new file over the old one. If the old file was purged meanwhile, deletes the new one instead. The writer calls this
     /// between two batches.
-    pub(super) fn take_place<E>(self, disk: &dyn Disk, dir: &Path, is_there: bool, memory: &parking_lot::Mutex<Memory<E>>) {
+    pub(super) fn take_place<E>(self, disk: &dyn FileSystem, dir: &Path, is_there: bool, memory: &parking_lot::Mutex<Memory<E>>) {
         let path = segment::path(dir, self.seq);
         let done = if is_there {
             let renamed = disk.rename(&self.aside, &path);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{EntryId, Vote};
+use super::{EntryId, PersistedVote};
 use crate::seal::KeyId;
 
 /// First bytes of every segment.
@@ -30,7 +30,7 @@ const SUFFIX: &str = ".log";
 pub(super) struct Head {
     /// Length of the previous file in bytes; `None` in the first file.
     pub previous_len: Option<u64>,
-    pub vote: Option<Vote>,
+    pub vote: Option<PersistedVote>,
     pub committed: Option<EntryId>,
     pub purged: Option<EntryId>,
     /// The newest entry. If the log is empty, this is the newest purged entry.
@@ -198,7 +198,7 @@ mod tests {
         let id = |term, index| Some(EntryId { term, index });
         let head = Head {
             previous_len: Some(300),
-            vote: Some(Vote {
+            vote: Some(PersistedVote {
                 term: 2,
                 node_id: 1,
                 committed: true,

@@ -16,8 +16,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::writer::{Job, Op};
 use super::*;
-use crate::disk::{Disk, SimDisk};
-use crate::seal::Keys;
+use crate::disk::{FileSystem, SimDisk};
+use crate::seal::DataKeyRing;
 
 mod full;
 mod real;
@@ -27,7 +27,7 @@ const DIR: &str = "/node/log";
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Text(EntryId, String);
 
-impl Item for Text {
+impl LogItem for Text {
     fn id(&self) -> EntryId {
         self.0
     }
@@ -51,21 +51,21 @@ fn text(term: u64, index: u64, len: usize) -> Text {
     Text(id(term, index), format!("entry {term}.{index} {}", "x".repeat(len)))
 }
 
-fn small() -> Options {
-    Options {
+fn small() -> LogOptions {
+    LogOptions {
         segment_bytes: 700,
         cache_bytes: 200,
         room_bytes: 90,
-        ..Options::default()
+        ..LogOptions::default()
     }
 }
 
-fn open(disk: &SimDisk) -> Result<Log<Text>, Error> {
-    open_with(disk, &Keys::default())
+fn open(disk: &SimDisk) -> Result<WriteAheadLog<Text>, Error> {
+    open_with(disk, &DataKeyRing::default())
 }
 
-fn open_with(disk: &SimDisk, keys: &Keys) -> Result<Log<Text>, Error> {
-    Log::open(Arc::new(disk.clone()), Path::new(DIR), small(), keys, None)
+fn open_with(disk: &SimDisk, keys: &DataKeyRing) -> Result<WriteAheadLog<Text>, Error> {
+    WriteAheadLog::open(Arc::new(disk.clone()), Path::new(DIR), small(), keys, None)
 }
 
 fn now<F: Future>(future: F) -> F::Output {
@@ -75,7 +75,7 @@ fn now<F: Future>(future: F) -> F::Output {
 /// The durable content of a log.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Model {
-    vote: Option<Vote>,
+    vote: Option<PersistedVote>,
     purged: Option<EntryId>,
     entries: BTreeMap<u64, Text>,
 }
@@ -84,7 +84,7 @@ struct Model {
 #[derive(Clone, Debug)]
 enum Effect {
     Entry(Text),
-    Vote(Vote),
+    Vote(PersistedVote),
     Truncate(Option<EntryId>),
     Purge(EntryId),
 }
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Model {
 
 impl Model {
     fn last(&self) -> Option<EntryId> {
-        self.entries.values().next_back().map(Item::id).or(self.purged)
+        self.entries.values().next_back().map(LogItem::id).or(self.purged)
     }
 
     fn take(&mut self, effect: &Effect) {
@@ -115,7 +115,7 @@ impl Model {
         }
     }
 
-    fn of(log: &Log<Text>) -> Self {
+    fn of(log: &WriteAheadLog<Text>) -> Self {
         let state = log.state();
         let entries = now(log.read(0..u64::MAX, usize::MAX)).unwrap();
         let model = Self {
@@ -132,7 +132,7 @@ impl Model {
 /// acknowledged.
 struct Life<'a> {
     rng: &'a mut StdRng,
-    log: Log<Text>,
+    log: WriteAheadLog<Text>,
     /// The content that the log is expected to have.
     model: Model,
     term: u64,
@@ -152,7 +152,7 @@ impl Life<'_> {
         let op = self.op();
         let lazy = matches!(op, Op::Committed(_) | Op::Close);
         let (count, acknowledged) = (self.effects.len(), self.acknowledged.clone());
-        let done: super::Done = Box::new(move |result| {
+        let done: super::FlushCallback = Box::new(move |result| {
             if result.is_ok() {
                 let mut acknowledged = acknowledged.lock();
                 *acknowledged = count.max(*acknowledged);
@@ -180,7 +180,7 @@ impl Life<'_> {
             }
             12..15 => {
                 self.term += 1;
-                let vote = Vote {
+                let vote = PersistedVote {
                     term: self.term,
                     node_id: self.rng.random_range(1..4),
                     committed: self.rng.random(),
@@ -199,7 +199,7 @@ impl Life<'_> {
                 Op::Truncate(to)
             }
             16 | 17 => {
-                let Some(committed) = pick(self.rng).and_then(|index| self.model.entries.get(&index)).map(Item::id) else {
+                let Some(committed) = pick(self.rng).and_then(|index| self.model.entries.get(&index)).map(LogItem::id) else {
                     return self.op();
                 };
                 self.committed = self.committed.max(Some(committed));
@@ -248,7 +248,7 @@ fn check(before: Model, effects: &[Effect], acknowledged: usize, found: &Model, 
 
 /// Runs `lives` processes in sequence, with a power loss or a kill between them. Returns the number of acknowledged effects that were
 /// checked.
-fn play(seed: u64, lives: u32, keys: &Keys) -> usize {
+fn play(seed: u64, lives: u32, keys: &DataKeyRing) -> usize {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut disk = SimDisk::new(seed);
     let mut durable = Model::default();
@@ -311,7 +311,7 @@ fn play(seed: u64, lives: u32, keys: &Keys) -> usize {
 
 #[test]
 fn no_acknowledged_entry_is_lost_at_any_power_loss() {
-    let checked: usize = (0..12_000).map(|seed| play(seed, 3, &Keys::default())).sum();
+    let checked: usize = (0..12_000).map(|seed| play(seed, 3, &DataKeyRing::default())).sum();
     assert!(checked > 200_000, "only {checked} acknowledged effects were put to the test");
 }
 
@@ -358,7 +358,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_the_next_start_trusts_no_page
 fn closed_log(seed: u64) -> (SimDisk, Model) {
     let disk = SimDisk::new(seed);
     let log = open(&disk).unwrap();
-    now(log.save_vote(Vote {
+    now(log.save_vote(PersistedVote {
         term: 1,
         node_id: 1,
         committed: true,
@@ -530,7 +530,7 @@ fn purge_removes_whole_segments_and_survives_power_loss() {
     assert_eq!(now(log.read(0..100, usize::MAX)).unwrap().len(), 9);
     assert_eq!(
         log.state().vote,
-        Some(Vote {
+        Some(PersistedVote {
             term: 1,
             node_id: 1,
             committed: true

@@ -11,21 +11,21 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::handle::{Done, Guard};
+use super::handle::{FlushCallback, LogWriterGuard};
 use super::memory::{Memory, RecordPosition};
 use super::record::{self, Content};
 use super::rewrite::Rewritten;
 use super::segment::{self, Head, Sealing};
 use super::segment_file::{self, SegmentFile};
-use super::{EntryId, Failure, Item, Options, Refused, Vote};
-use crate::defects::{self, Defect};
-use crate::disk::{self, Disk, DiskFile};
-use crate::seal::{DataKey, Keys};
+use super::{DiskWriteRefused, EntryId, LogFailure, LogItem, LogOptions, PersistedVote};
+use crate::defects::{self, InjectedDefect};
+use crate::disk::{self, DiskFile, FileSystem};
+use crate::seal::{DataKey, DataKeyRing};
 
 /// An operation that is queued for the log's writer.
 pub(super) enum Op<E> {
     Append(Vec<E>),
-    Vote(Vote),
+    Vote(PersistedVote),
     /// Records the newest committed entry. It causes no sync, because after a crash the node learns the commit index from the leader again.
     Committed(EntryId),
     Truncate(Option<EntryId>),
@@ -41,7 +41,7 @@ pub(super) enum Op<E> {
 
 pub(super) struct Job<E> {
     pub op: Op<E>,
-    pub done: Option<Done>,
+    pub done: Option<FlushCallback>,
 }
 
 impl<E> Job<E> {
@@ -52,7 +52,7 @@ impl<E> Job<E> {
         }
     }
 
-    fn finish(self, result: Result<(), Failure>) {
+    fn finish(self, result: Result<(), LogFailure>) {
         if let Some(done) = self.done {
             done(result);
         }
@@ -111,10 +111,10 @@ pub(super) struct Current {
 
 /// The log's writer. It encodes queued jobs as records, and writes them to disk in batches.
 pub(super) struct Writer<E> {
-    pub disk: Arc<dyn Disk>,
+    pub disk: Arc<dyn FileSystem>,
     pub dir: PathBuf,
-    pub options: Options,
-    pub keys: Keys,
+    pub options: LogOptions,
+    pub keys: DataKeyRing,
     pub memory: Arc<Mutex<Memory<E>>>,
     pub current: Current,
     /// The log's state after all records so far. It becomes the head record of the next file.
@@ -129,10 +129,10 @@ pub(super) struct Writer<E> {
     /// Why the last preallocation was refused, if it was.
     pub no_room: Option<String>,
     /// A value, such as the folder's lock, that is kept alive for as long as anything may be written.
-    pub guard: Option<Guard>,
+    pub guard: Option<LogWriterGuard>,
 }
 
-impl<E: Item> Writer<E> {
+impl<E: LogItem> Writer<E> {
     /// Queues `jobs` behind the waiting jobs, and writes them all. Callbacks run on this thread.
     pub(super) fn process(&mut self, jobs: Vec<Job<E>>) {
         let retries = jobs.iter().any(|job| matches!(job.op, Op::Retry));
@@ -161,7 +161,7 @@ impl<E: Item> Writer<E> {
                 Err(WriteError::Failed(error)) => ("the log can no longer be written: this node stops", error),
             };
             tracing::error!(segment = self.current.seq, %error, "{what}");
-            let failure = self.memory.lock().fail(Failure::Disk(error.to_string()));
+            let failure = self.memory.lock().fail(LogFailure::Disk(error.to_string()));
             self.give_up(failure);
         }
     }
@@ -169,7 +169,7 @@ impl<E: Item> Writer<E> {
     /// Publishes whether the disk accepts writes.
     fn publish_disk_state(&self, reason: Option<String>) {
         let closed = self.batch.is_some() || !self.has_room();
-        let refused = reason.clone().map(|reason| Refused { reason, closed });
+        let refused = reason.clone().map(|reason| DiskWriteRefused { reason, closed });
         if !self.memory.lock().refuse(refused) {
             return;
         }
@@ -187,7 +187,7 @@ impl<E: Item> Writer<E> {
     fn finish(&mut self, batch: &Batch) {
         if batch.closes {
             // Mark the log as closed before the callback runs, so that the caller finds it closed.
-            self.memory.lock().fail(Failure::Closed);
+            self.memory.lock().fail(LogFailure::Closed);
         }
         self.publish_disk_state(self.no_room.clone());
         let mut rewritten = Vec::new();
@@ -207,9 +207,9 @@ impl<E: Item> Writer<E> {
     }
 
     /// Fails all jobs. Nothing is written any more.
-    fn give_up(&mut self, failure: Failure) {
+    fn give_up(&mut self, failure: LogFailure) {
         if self.waiting.iter().any(|job| matches!(job.op, Op::Close)) {
-            self.memory.lock().fail(Failure::Closed);
+            self.memory.lock().fail(LogFailure::Closed);
         }
         for job in self.waiting.drain(..) {
             job.finish(Err(failure.clone()));
@@ -255,7 +255,7 @@ impl<E: Item> Writer<E> {
             file.write_at(self.current.written, &self.buf).map_err(refused_or_failed)
         });
         if let Err(trouble) = written
-            && !(matches!(trouble, WriteError::Refused(_)) && defects::on(Defect::RefusedCountsAsWritten))
+            && !(matches!(trouble, WriteError::Refused(_)) && defects::on(InjectedDefect::RefusedCountsAsWritten))
         {
             self.batch = Some(batch);
             return Err(trouble);
@@ -301,11 +301,11 @@ impl<E: Item> Writer<E> {
                 Op::Vote(vote) => {
                     self.head.vote = Some(*vote);
                     self.put(&Content::Vote(*vote));
-                    batch.sync |= !defects::on(Defect::VoteNotSynced);
+                    batch.sync |= !defects::on(InjectedDefect::VoteNotSynced);
                 }
                 Op::Truncate(to) => {
                     self.head.last = (*to).max(self.head.purged);
-                    if !defects::on(Defect::TruncateNotWritten) {
+                    if !defects::on(InjectedDefect::TruncateNotWritten) {
                         self.put(&Content::Truncate(*to));
                     }
                     batch.sync = true;
@@ -377,11 +377,11 @@ impl<E: Item> Writer<E> {
             let (count, time) = memory.syncs;
             memory.syncs = (count + 1, time + took);
         }
-        if !defects::on(Defect::FailedSyncIgnored) {
+        if !defects::on(InjectedDefect::FailedSyncIgnored) {
             synced?;
         }
         if !self.current.named {
-            if !defects::on(Defect::FolderOfLogNotSynced) {
+            if !defects::on(InjectedDefect::FolderOfLogNotSynced) {
                 self.disk.sync_dir(&self.dir)?;
             }
             self.current.named = true;
@@ -431,7 +431,7 @@ impl<E: Item> Writer<E> {
 }
 
 /// Creates an empty log file with the number `seq`.
-pub(super) fn begin(disk: &dyn Disk, dir: &std::path::Path, seq: u64, key: Option<Arc<DataKey>>) -> io::Result<Current> {
+pub(super) fn begin(disk: &dyn FileSystem, dir: &std::path::Path, seq: u64, key: Option<Arc<DataKey>>) -> io::Result<Current> {
     let file = disk.create(&segment::path(dir, seq))?;
     Ok(Current {
         seq,

@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::Refusal;
+use super::PeerRefusal;
 use super::peers::Shared;
-use crate::log::{EntryId, Vote};
+use crate::log::{EntryId, PersistedVote};
 
 /// The newest committed entry that a member has acknowledged, with the id of the process that acknowledged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,11 +42,11 @@ impl AckedIndex {
 #[derive(Debug, Default)]
 struct Member {
     /// The newest entry that the member acknowledged to this node, and the Raft vote that made this node the leader at that time.
-    acked: Option<(Vote, EntryId)>,
+    acked: Option<(PersistedVote, EntryId)>,
     settled: Option<AckedIndex>,
     /// Set if the member has restarted without entries that it had acknowledged. Holds the instance id of the member's process, and the
     /// error to send to that process.
-    lacks: Option<(Uuid, Refusal)>,
+    lacks: Option<(Uuid, PeerRefusal)>,
 }
 
 /// The acknowledged indexes of all members.
@@ -68,14 +68,14 @@ impl AckedIndexes {
     }
 
     /// Newest entry that `node` has acknowledged to the leader with this vote.
-    pub(crate) fn acked(&self, node: u64, vote: Vote) -> Option<EntryId> {
+    pub(crate) fn acked(&self, node: u64, vote: PersistedVote) -> Option<EntryId> {
         let members = self.members.lock();
         members.get(&node)?.acked.filter(|(by, _)| *by == vote).map(|(_, upto)| upto)
     }
 
     /// Records that the process `instance_id` of `node` has acknowledged the entries up to `upto`. `vote` identifies the leader that got
     /// the acknowledgement, and `committed` is that leader's newest committed entry.
-    pub(crate) fn ack(&self, node: u64, instance_id: Uuid, vote: Vote, upto: EntryId, committed: Option<EntryId>) {
+    pub(crate) fn ack(&self, node: u64, instance_id: Uuid, vote: PersistedVote, upto: EntryId, committed: Option<EntryId>) {
         let mut members = self.members.lock();
         let member = members.entry(node).or_default();
         match &mut member.acked {
@@ -87,7 +87,7 @@ impl AckedIndexes {
 
     /// Returns the newest entry that `node` has acknowledged and that is also committed. `committed` is the leader's newest committed
     /// entry.
-    pub(crate) fn settled(&self, node: u64, instance_id: Uuid, vote: Vote, committed: Option<EntryId>) -> Option<AckedIndex> {
+    pub(crate) fn settled(&self, node: u64, instance_id: Uuid, vote: PersistedVote, committed: Option<EntryId>) -> Option<AckedIndex> {
         let mut members = self.members.lock();
         let member = members.get_mut(&node)?;
         member.settle(instance_id, vote, committed);
@@ -113,7 +113,7 @@ impl AckedIndexes {
 
     /// Records that member `node` has lost log entries that it had acknowledged. `instance_id` identifies the member's current process,
     /// which is rejected with `refusal` from now on.
-    pub(crate) fn lacks(&self, node: u64, instance_id: Uuid, refusal: Refusal) {
+    pub(crate) fn lacks(&self, node: u64, instance_id: Uuid, refusal: PeerRefusal) {
         self.members.lock().entry(node).or_default().lacks = Some((instance_id, refusal));
     }
 
@@ -121,8 +121,8 @@ impl AckedIndexes {
     /// `end` is the last entry that its log had when that process started.
     ///
     /// # Errors
-    /// [`Refusal::Shortened`].
-    pub(crate) fn check(&self, node: u64, instance_id: Uuid, end: Option<Option<EntryId>>) -> Result<(), Refusal> {
+    /// [`PeerRefusal::Shortened`].
+    pub(crate) fn check(&self, node: u64, instance_id: Uuid, end: Option<Option<EntryId>>) -> Result<(), PeerRefusal> {
         let members = self.members.lock();
         let Some(member) = members.get(&node) else { return Ok(()) };
         if let Some((_, refusal)) = member.lacks.as_ref().filter(|(of, _)| *of == instance_id) {
@@ -131,7 +131,7 @@ impl AckedIndexes {
         match (member.settled, end) {
             // Compare only with entries that an earlier process of the member acknowledged. The current process reported `end` at its
             // start, and may have acknowledged more entries since.
-            (Some(settled), Some(end)) if settled.instance_id != instance_id && end < Some(settled.id()) => Err(Refusal::Shortened {
+            (Some(settled), Some(end)) if settled.instance_id != instance_id && end < Some(settled.id()) => Err(PeerRefusal::Shortened {
                 node,
                 had: settled.index,
                 has: end.map(|end| end.index),
@@ -142,7 +142,7 @@ impl AckedIndexes {
 }
 
 impl Member {
-    fn settle(&mut self, instance_id: Uuid, vote: Vote, committed: Option<EntryId>) {
+    fn settle(&mut self, instance_id: Uuid, vote: PersistedVote, committed: Option<EntryId>) {
         let acked = self.acked.filter(|(by, _)| *by == vote).map(|(_, upto)| upto);
         if let (Some(upto), Some(committed)) = (acked, committed)
             && self.settled.is_none_or(|settled| settled.id() < upto.min(committed))
@@ -163,12 +163,12 @@ impl Shared {
     }
 
     /// See [`AckedIndexes::ack`].
-    pub(crate) fn acked(&self, node: u64, vote: Vote, upto: EntryId, committed: Option<EntryId>) {
+    pub(crate) fn acked(&self, node: u64, vote: PersistedVote, upto: EntryId, committed: Option<EntryId>) {
         self.acked.ack(node, self.boot_of(node), vote, upto, committed);
     }
 
     /// Durably stores the newest committed entry that follower `node` has acknowledged. Call it when contact with the follower is lost.
-    pub(crate) async fn lost_sight(&self, node: u64, vote: Vote, committed: Option<EntryId>) {
+    pub(crate) async fn lost_sight(&self, node: u64, vote: PersistedVote, committed: Option<EntryId>) {
         let Some(settled) = self.acked.settled(node, self.boot_of(node), vote, committed) else {
             return;
         };
@@ -179,8 +179,8 @@ impl Shared {
 
     /// Handles a follower that lacks the entry `prev`, although it had acknowledged that entry to this leader. The follower's messages are
     /// rejected from then on.
-    pub(crate) fn found_short(&self, node: u64, had: EntryId, prev: EntryId) -> Refusal {
-        let refusal = Refusal::Shortened {
+    pub(crate) fn found_short(&self, node: u64, had: EntryId, prev: EntryId) -> PeerRefusal {
+        let refusal = PeerRefusal::Shortened {
             node,
             had: had.index,
             has: prev.index.checked_sub(1),
@@ -195,7 +195,7 @@ impl Shared {
 mod tests {
     use super::*;
 
-    const VOTE: Vote = Vote {
+    const VOTE: PersistedVote = PersistedVote {
         term: 2,
         node_id: 1,
         committed: true,
@@ -209,8 +209,8 @@ mod tests {
         Uuid::from_u128(n)
     }
 
-    fn short(had: u64, has: Option<u64>) -> Result<(), Refusal> {
-        Err(Refusal::Shortened { node: 3, had, has })
+    fn short(had: u64, has: Option<u64>) -> Result<(), PeerRefusal> {
+        Err(PeerRefusal::Shortened { node: 3, had, has })
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
     fn acknowledgements_count_once_they_are_committed() {
         let acked = AckedIndexes::default();
         acked.ack(3, instance_id(1), VOTE, id(2, 9), Some(id(2, 4)));
-        let next = Vote { term: 3, ..VOTE };
+        let next = PersistedVote { term: 3, ..VOTE };
         assert_eq!((acked.acked(3, VOTE), acked.acked(3, next)), (Some(id(2, 9)), None));
         // The next leader has truncated the log, as Raft allows.
         acked.ack(3, instance_id(1), next, id(3, 6), Some(id(3, 6)));

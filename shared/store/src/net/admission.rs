@@ -26,13 +26,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use ursa_runtime::error::Chain;
-use ursa_runtime::tasks::{StopReason, Tasks};
+use ursa_runtime::error::ErrorChain;
+use ursa_runtime::tasks::{StopReason, TaskGroup};
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::call::{CallError, Method};
 use super::wire::{self, Hello, HelloAnswer};
-use super::{ConnectionClass, Peers, Refusal};
+use super::{ConnectionClass, PeerRefusal, RaftPeers};
 use crate::codec::MemberAddress;
 use crate::disk;
 use crate::store::{FirstStart, Inner, Store};
@@ -58,11 +58,11 @@ fn is_new(noted: &BTreeMap<u64, bool>) -> bool {
 ///
 /// # Errors
 /// See [`CallError`].
-pub(crate) async fn say_hello(peers: &Peers, node: u64) -> Result<HelloAnswer, CallError> {
+pub(crate) async fn say_hello(peers: &RaftPeers, node: u64) -> Result<HelloAnswer, CallError> {
     send_hello(peers, node, Bytes::new()).await
 }
 
-async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswer, CallError> {
+async fn send_hello(peers: &RaftPeers, node: u64, words: Bytes) -> Result<HelloAnswer, CallError> {
     let answer = peers
         .call(
             node,
@@ -84,7 +84,7 @@ async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswe
 
 /// Sends `Hello` requests to the other members until enough of them have recorded this node's data folder. Then admits this node to the
 /// Raft group.
-pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, tasks: Tasks, cancel: CancellationToken) {
+pub(crate) async fn run(store: Weak<Inner>, peers: RaftPeers, members: BTreeMap<u64, String>, tasks: TaskGroup, cancel: CancellationToken) {
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let mut noted = BTreeMap::new();
     let others: Vec<u64> = members.keys().copied().filter(|id| *id != peers.node_id()).collect();
@@ -119,7 +119,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64,
                     noted.insert(*id, hello.founded);
                 }
                 Err(error) => {
-                    disagree |= matches!(&error, CallError::Refused(Refusal::OtherMembers { .. }));
+                    disagree |= matches!(&error, CallError::Refused(PeerRefusal::OtherMembers { .. }));
                     tracing::debug!(peer = id, %error, "a member did not answer the hello");
                 }
             }
@@ -147,15 +147,19 @@ pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64,
 }
 
 /// Admits this node to the Raft group. If the group is being founded, `first` holds its initial members.
-async fn enter(store: &Store, peers: &Peers, first: Option<BTreeMap<u64, MemberAddress>>) -> Result<(), String> {
+async fn enter(store: &Store, peers: &RaftPeers, first: Option<BTreeMap<u64, MemberAddress>>) -> Result<(), String> {
     let inner = store.inner();
     let mut founder = false;
     if inner.config.first_start == FirstStart::Found
         && let Some(members) = first
     {
-        let is_member = inner.raft.is_initialized().await.map_err(|error| Chain(&error).to_string())?;
+        let is_member = inner.raft.is_initialized().await.map_err(|error| ErrorChain(&error).to_string())?;
         if !is_member {
-            inner.raft.initialize(members).await.map_err(|error| Chain(&error).to_string())?;
+            inner
+                .raft
+                .initialize(members)
+                .await
+                .map_err(|error| ErrorChain(&error).to_string())?;
         }
         founder = true;
     }

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use super::Refusal;
+use super::PeerRefusal;
 
 /// The purpose of a connection to another member. Each class has its own connection, which is opened on first use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,17 +52,17 @@ pub(crate) enum CallError {
     Timeout(Duration),
     /// The other side refused the call before it did anything.
     #[error(transparent)]
-    Refused(Refusal),
+    Refused(PeerRefusal),
     /// A response arrived but cannot be used: it cannot be decoded, or its sender's identity differs from the one recorded for that member.
     /// The call may have had its effect.
     #[error("invalid response: {0}")]
-    InvalidResponse(Refusal),
+    InvalidResponse(PeerRefusal),
 }
 
 /// Translates a gRPC status. tonic reports `Unavailable` when there is no connection, and other codes when a connection breaks during a
 /// call.
 pub(crate) fn call_error(status: &Status) -> CallError {
-    let text = ursa_runtime::error::Chain(status).to_string();
+    let text = ursa_runtime::error::ErrorChain(status).to_string();
     match status.code() {
         Code::Unavailable => CallError::Unreachable(text),
         Code::Unimplemented => CallError::Unimplemented,

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
-use ursa_runtime::progress::Progress;
+use ursa_runtime::progress::TransferProgress;
 
 use super::ConnectionClass;
 use super::dial::Dialer;
@@ -34,7 +34,7 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 struct Connection {
     /// The gRPC channel, created on first use. The simulation never creates one.
     channel: Option<Channel>,
-    progress: Progress,
+    progress: TransferProgress,
     /// The start time of the first call that has timed out since the last response.
     unanswered_since: Option<Instant>,
 }
@@ -60,7 +60,7 @@ impl Connections {
         let mut open = self.open.lock();
         work(open.entry((node, class)).or_insert_with(|| Connection {
             channel: None,
-            progress: Progress::default(),
+            progress: TransferProgress::default(),
             unanswered_since: None,
         }))
     }
@@ -74,7 +74,7 @@ impl Connections {
         })
     }
 
-    pub(super) fn progress(&self, node: u64, class: ConnectionClass) -> Progress {
+    pub(super) fn progress(&self, node: u64, class: ConnectionClass) -> TransferProgress {
         self.with(node, class, |connection| connection.progress.clone())
     }
 
@@ -99,7 +99,7 @@ impl Connections {
         self.open.lock().retain(|(id, _), _| *id != node);
     }
 
-    fn open(&self, node: u64, class: ConnectionClass, progress: Progress) -> Channel {
+    fn open(&self, node: u64, class: ConnectionClass, progress: TransferProgress) -> Channel {
         let dial = self.dial.clone();
         let (interval, timeout) = if is_bulk(class) { BULK_PINGS } else { PINGS };
         // The host name in this URI is a placeholder. The connector chooses the address and does TLS itself.

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use ursa_runtime::lease;
-use ursa_runtime::progress::{MeteredStream, Progress};
-use ursa_runtime::throttle::Throttle;
+use ursa_runtime::progress::{MeteredStream, TransferProgress};
+use ursa_runtime::throttle::LogThrottle;
 
-use super::Refusal;
+use super::PeerRefusal;
 use super::tls::{Identity, refusal_of};
 
 /// Timeout for the TCP connection and the TLS handshake. TCP repeats a lost SYN after 1 s. After this timeout the member counts as
@@ -29,7 +29,7 @@ const SERVER_NAME: &str = "ursa-node";
 /// Connection state of a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
-    pub(super) problem: Option<Refusal>,
+    pub(super) problem: Option<PeerRefusal>,
     /// Whether a problem was logged since the member's last response.
     told: bool,
     pub(super) unreachable: Option<String>,
@@ -46,7 +46,7 @@ pub(super) struct Dialer {
     states: Mutex<BTreeMap<u64, State>>,
     /// Rate limiter for repeated log messages about a member. The flag `State::told` alone cannot prevent them: each response resets the
     /// flag, and a member may reject some calls while it responds to others.
-    said: Throttle,
+    said: LogThrottle,
 }
 
 impl Dialer {
@@ -57,7 +57,7 @@ impl Dialer {
             addresses: RwLock::new(addresses),
             detours,
             states: Mutex::default(),
-            said: Throttle::default(),
+            said: LogThrottle::default(),
         }
     }
 
@@ -103,7 +103,7 @@ impl Dialer {
 
     /// Stores `refusal` as the reason why this node cannot communicate with member `node`. A refusal that is not transient is logged if it
     /// differs from the stored one. The same message is logged at most once a minute.
-    pub(super) fn refused(&self, node: u64, refusal: &Refusal) {
+    pub(super) fn refused(&self, node: u64, refusal: &PeerRefusal) {
         let mut states = self.states.lock();
         let state = states.entry(node).or_default();
         if refusal.is_transient() {
@@ -113,9 +113,9 @@ impl Dialer {
             match (&state.problem, refusal) {
                 // `NotMember` is normal while some members know about a new node and others do not yet. So do not log it if a similar
                 // refusal is already stored.
-                (Some(Refusal::NotMember { .. } | Refusal::HasLeft { .. }), Refusal::NotMember { .. }) => {}
+                (Some(PeerRefusal::NotMember { .. } | PeerRefusal::HasLeft { .. }), PeerRefusal::NotMember { .. }) => {}
                 _ if !may_tell() => {}
-                (_, Refusal::NotMember { .. }) => {
+                (_, PeerRefusal::NotMember { .. }) => {
                     state.told = true;
                     tracing::warn!(peer = node, %refusal, "cannot communicate with a member");
                 }
@@ -144,7 +144,7 @@ impl Dialer {
     ///
     /// # Errors
     /// The member is unreachable, or another node responded at its address.
-    pub(super) async fn connect(self: Arc<Self>, node: u64, progress: Progress) -> io::Result<TokioIo<TlsStream<MeteredStream>>> {
+    pub(super) async fn connect(self: Arc<Self>, node: u64, progress: TransferProgress) -> io::Result<TokioIo<TlsStream<MeteredStream>>> {
         let address = self.addresses.read().get(&node).cloned();
         let Some(address) = address else {
             return Err(io::Error::new(
@@ -162,7 +162,7 @@ impl Dialer {
         connected.map(TokioIo::new)
     }
 
-    async fn open(&self, node: u64, address: &str, progress: Progress) -> io::Result<TlsStream<MeteredStream>> {
+    async fn open(&self, node: u64, address: &str, progress: TransferProgress) -> io::Result<TlsStream<MeteredStream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = MeteredStream::new(stream, progress);

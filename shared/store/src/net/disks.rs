@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::log::Refused;
+use crate::log::DiskWriteRefused;
 
 /// Maximum length of a stored reason, in characters.
 const MAX_REASON: usize = 300;
@@ -15,7 +15,7 @@ const MAX_REASON: usize = 300;
 pub(crate) struct Disks {
     /// The path of this node's log, for use in messages.
     place: String,
-    own: watch::Receiver<Option<Refused>>,
+    own: watch::Receiver<Option<DiskWriteRefused>>,
     others: watch::Sender<BTreeMap<u64, String>>,
     /// The other members that currently reject all log entries because of their disks.
     closed: Mutex<BTreeSet<u64>>,
@@ -23,7 +23,7 @@ pub(crate) struct Disks {
 
 impl Disks {
     /// Creates the state. `place` is the path that identifies this node's disk in messages to the operator.
-    pub(crate) fn new(place: String, own: watch::Receiver<Option<Refused>>) -> Self {
+    pub(crate) fn new(place: String, own: watch::Receiver<Option<DiskWriteRefused>>) -> Self {
         Self {
             place,
             own,
@@ -117,7 +117,7 @@ mod tests {
         disks.note(2, "full", false);
         assert_eq!((disks.closed_of(2), disks.of(2).as_deref()), (None, Some("full")));
         let refused = |closed| {
-            Some(Refused {
+            Some(DiskWriteRefused {
                 reason: "no space".to_owned(),
                 closed,
             })

@@ -11,11 +11,11 @@ use ursa_proto::peer;
 use ursa_runtime::lease::Deadline;
 
 use super::call::Method;
-use crate::level::Levels;
+use crate::level::FeatureLevelRange;
 
 /// A network fault that a test injects on the link to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum LinkCut {
     /// Requests are lost, so there are no responses either.
     Requests,
     /// Requests arrive, but responses are lost.
@@ -31,7 +31,7 @@ pub enum Cut {
 /// The network faults that a test has injected into one node.
 #[derive(Debug)]
 pub struct LinkFaults {
-    cuts: watch::Sender<BTreeMap<u64, Cut>>,
+    cuts: watch::Sender<BTreeMap<u64, LinkCut>>,
     /// Simulates an older version, which does not report where its log ended at startup.
     pub hides_log_end: AtomicBool,
     /// If set, this node responds like an older version that does not support append streams.
@@ -39,7 +39,7 @@ pub struct LinkFaults {
     /// If set, this node responds like an older version that does not know the call `ProposeIfCurrent`.
     pub knows_no_follower_views: AtomicBool,
     /// If set, this node announces these feature levels instead of the ones that it really supports.
-    pub announces: Mutex<Option<Levels>>,
+    pub announces: Mutex<Option<FeatureLevelRange>>,
     /// If set, an injected fault interrupts outgoing snapshot transfers at a given byte offset.
     snapshot: watch::Sender<Option<SnapshotFault>>,
 }
@@ -67,7 +67,7 @@ impl Default for LinkFaults {
 
 impl LinkFaults {
     /// Injects a fault into the link to `node`. `None` restores the link.
-    pub fn set(&self, node: u64, cut: Option<Cut>) {
+    pub fn set(&self, node: u64, cut: Option<LinkCut>) {
         self.cuts.send_modify(|cuts| {
             match cut {
                 Some(cut) => cuts.insert(node, cut),
@@ -96,15 +96,15 @@ impl LinkFaults {
         }
     }
 
-    fn of(&self, node: u64) -> Option<Cut> {
+    fn of(&self, node: u64) -> Option<LinkCut> {
         self.cuts.borrow().get(&node).copied()
     }
 
     /// Applies the injected faults to an outgoing request. It returns only when the request may be sent to `node`.
     pub(crate) async fn request(&self, node: u64, method: Method) {
         match self.of(node) {
-            Some(Cut::Requests) => std::future::pending().await,
-            Some(Cut::Appends) if method == Method::TransferLeader => std::future::pending().await,
+            Some(LinkCut::Requests) => std::future::pending().await,
+            Some(LinkCut::Appends) if method == Method::TransferLeader => std::future::pending().await,
             _ => {}
         }
     }
@@ -114,10 +114,10 @@ impl LinkFaults {
     pub(crate) async fn answer(&self, node: u64, method: Method, answer: &mut Result<Response<peer::Answer>, Status>) {
         match self.of(node) {
             None => {}
-            Some(Cut::Appends) if method != Method::Append => {}
-            Some(Cut::Requests | Cut::Answers | Cut::Appends) => std::future::pending().await,
-            Some(Cut::Late(by)) => Deadline::after(by).passed().await,
-            Some(Cut::Nameless) => {
+            Some(LinkCut::Appends) if method != Method::Append => {}
+            Some(LinkCut::Requests | LinkCut::Answers | LinkCut::Appends) => std::future::pending().await,
+            Some(LinkCut::Late(by)) => Deadline::after(by).passed().await,
+            Some(LinkCut::Nameless) => {
                 if let Ok(answer) = answer {
                     answer.get_mut().from = None;
                 }

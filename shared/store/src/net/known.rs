@@ -10,7 +10,7 @@
 //!
 //! This node stores two things for each member: the member's instance id, and a list of this node's own instance ids that the member may
 //! have recorded. The list stays short, because after a restart this node introduces its new instance id in three steps:
-//! 1. The member rejects this node's call with [`Refusal::Introduce`], which contains the instance id that the member has recorded for this
+//! 1. The member rejects this node's call with [`PeerRefusal::Introduce`], which contains the instance id that the member has recorded for this
 //!    node.
 //! 2. This node durably stores the instance id that the member reported, together with its current instance id.
 //! 3. The member records this node's current instance id.
@@ -31,11 +31,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::Refusal;
+use super::PeerRefusal;
 use super::acked::AckedIndex;
-use crate::disk::{self, Disk};
+use crate::disk::{self, FileSystem};
 use crate::error::OpenError;
-use crate::folder::{self, Folder, WeakLock};
+use crate::folder::{self, DataFolder, WeakLock};
 
 /// Maximum size of `peers.json`, in bytes. The file describes only a few members.
 const MAX_FILE: u64 = 1 << 20;
@@ -219,7 +219,7 @@ pub(crate) enum IfMissing {
 pub(crate) struct KnownPeers {
     /// The id of this node.
     node: u64,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     path: PathBuf,
     lock: WeakLock,
     /// Instance ids of this node, from `node.json`.
@@ -235,7 +235,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// The file cannot be read or parsed, or it is missing and must exist.
-    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Folder, missing: IfMissing) -> Result<Self, OpenError> {
+    pub(crate) fn open(disk: Arc<dyn FileSystem>, folder: &DataFolder, missing: IfMissing) -> Result<Self, OpenError> {
         let path = folder.part("peers.json");
         let entries = match disk::read_file(&*disk, &path, MAX_FILE) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| folder::Error::Damaged {
@@ -294,9 +294,9 @@ impl KnownPeers {
     ///
     /// # Errors
     /// The presented identity does not match the recorded one.
-    pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), Refusal> {
+    pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), PeerRefusal> {
         match self.admit(node, found) {
-            Ok(_) | Err(Refusal::Introduce { .. }) => Ok(()),
+            Ok(_) | Err(PeerRefusal::Introduce { .. }) => Ok(()),
             Err(refusal) => Err(refusal),
         }
     }
@@ -305,7 +305,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// The identity does not match the one recorded for the member, or it cannot be stored.
-    pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), Refusal> {
+    pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), PeerRefusal> {
         if self.admit(node, &found)? {
             return Ok(());
         }
@@ -325,7 +325,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// `peers.json` cannot be written.
-    pub(crate) async fn introduce(&self, node: u64, known: Option<Uuid>, instance_id: Uuid) -> Result<(), Refusal> {
+    pub(crate) async fn introduce(&self, node: u64, known: Option<Uuid>, instance_id: Uuid) -> Result<(), PeerRefusal> {
         let writing = self.writing.clone().lock_owned().await;
         let before = self.possible(node);
         let after = possible(&before, known, instance_id);
@@ -345,7 +345,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// `peers.json` cannot be written.
-    pub(crate) async fn note_acked(&self, node: u64, acked: AckedIndex) -> Result<(), Refusal> {
+    pub(crate) async fn note_acked(&self, node: u64, acked: AckedIndex) -> Result<(), PeerRefusal> {
         let noted = || self.entries.lock().get(&node).and_then(|entry| entry.acked) == Some(acked);
         if noted() {
             return Ok(());
@@ -364,10 +364,10 @@ impl KnownPeers {
         writing: tokio::sync::OwnedMutexGuard<()>,
         node: u64,
         change: impl FnOnce(&mut Entry) + Send,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PeerRefusal> {
         let mut entries = self.entries.lock().clone();
         if entries.len() >= MAX_KNOWN && !entries.contains_key(&node) {
-            return Err(Refusal::Malformed {
+            return Err(PeerRefusal::Malformed {
                 reason: "too many members".to_owned(),
             });
         }
@@ -384,7 +384,7 @@ impl KnownPeers {
         .await;
         if let Err(error) = written {
             tracing::error!(path = %self.path.display(), %error, "cannot store the list of known members");
-            return Err(Refusal::DiskRefuses {
+            return Err(PeerRefusal::DiskRefuses {
                 node: self.node,
                 reason: format!("{}: {error}", self.path.display()),
             });
@@ -394,18 +394,18 @@ impl KnownPeers {
 
     /// Checks a member's identity. Returns `true` if this identity is already recorded, and `false` if it is valid but must still be
     /// recorded.
-    fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, Refusal> {
+    fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, PeerRefusal> {
         let known = self.entries.lock().get(&node).and_then(|entry| entry.met);
         match judge(known.as_ref(), found) {
             IdentityCheck::Same => Ok(true),
             IdentityCheck::Note => Ok(false),
-            IdentityCheck::Introduce => Err(Refusal::Introduce {
+            IdentityCheck::Introduce => Err(PeerRefusal::Introduce {
                 node,
                 known: known.map(|met| met.instance.instance_id),
             }),
-            IdentityCheck::OtherFolder => Err(Refusal::OtherFolder { node }),
-            IdentityCheck::OlderCopy => Err(Refusal::OlderCopy { node }),
-            IdentityCheck::Doubled => Err(Refusal::Doubled { node }),
+            IdentityCheck::OtherFolder => Err(PeerRefusal::OtherFolder { node }),
+            IdentityCheck::OlderCopy => Err(PeerRefusal::OlderCopy { node }),
+            IdentityCheck::Doubled => Err(PeerRefusal::Doubled { node }),
         }
     }
 }

@@ -42,13 +42,13 @@ pub(crate) mod wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ursa_runtime::config::Secret;
+use ursa_runtime::config::RedactedValue;
 
 pub(crate) use call::ConnectionClass;
 pub(crate) use contact::Contact;
 pub use contact::QuorumContact;
-pub use peers::{PeerStatus, Peers};
-pub use refusal::Refusal;
+pub use peers::{PeerStatus, RaftPeers};
+pub use refusal::PeerRefusal;
 pub use round_trips::lease_for;
 pub use serve::PeerNode;
 pub(crate) use serve::{identified as serve_routes, limits as serve_limits};
@@ -63,7 +63,7 @@ pub struct ClusterConfig {
     /// Addresses that only this node uses to reach a member, for example through a proxy. The default is none.
     pub dial: BTreeMap<u64, String>,
     /// Token with which this node joins a running group on its first start. Use it with [`crate::FirstStart::WaitToBeAdded`].
-    pub join: Option<Secret<String>>,
+    pub join: Option<RedactedValue<String>>,
     /// The node's certificate, its key, and the CA of the cluster. New values are used from the next connection on.
     pub tls: tokio::sync::watch::Receiver<Arc<NodeTls>>,
 }

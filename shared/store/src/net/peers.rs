@@ -33,10 +33,10 @@ use super::known::{Instance, KnownPeers, PresentedIdentity};
 use super::roster::Roster;
 use super::round_trips::RoundTrips;
 use super::tls::Identity;
-use super::{Contact, Refusal};
-use crate::level::Levels;
+use super::{Contact, PeerRefusal};
+use crate::level::FeatureLevelRange;
 use crate::log::EntryId;
-use crate::raft::{ScaledClock, Timings};
+use crate::raft::{RaftTimings, ScaledClock};
 
 /// A connection counts as dead if it has had no response and has transferred no bytes for `DEAD_AFTER` times the duration of the leader's
 /// lease.
@@ -47,7 +47,7 @@ const DEAD_AFTER: u32 = 3;
 pub struct PeerStatus {
     pub address: String,
     /// A configuration mistake that prevents communication.
-    pub problem: Option<Refusal>,
+    pub problem: Option<PeerRefusal>,
     /// Why the last connection failed, if it did.
     pub unreachable: Option<String>,
     /// Time since the member's last response.
@@ -55,7 +55,7 @@ pub struct PeerStatus {
     /// The round trip to the member, if it was measured in the last 10 s.
     pub round_trip: Option<Duration>,
     /// The feature levels that the member has announced.
-    pub levels: Option<Levels>,
+    pub levels: Option<FeatureLevelRange>,
     /// Why the member's disk refuses writes, if it does.
     pub disk_refuses: Option<String>,
 }
@@ -69,11 +69,11 @@ pub(crate) struct Shared {
     /// Last entry of this node's log when it was opened.
     log_end: Option<EntryId>,
     /// The feature levels that this node supports.
-    levels: Levels,
+    levels: FeatureLevelRange,
     /// The feature level of the Raft group, as far as this node knows.
     level: watch::Receiver<u32>,
     /// For each other member: the feature levels that it supports.
-    pub(crate) announced: watch::Sender<BTreeMap<u64, Levels>>,
+    pub(crate) announced: watch::Sender<BTreeMap<u64, FeatureLevelRange>>,
     pub(crate) acked: AckedIndexes,
     pub(crate) roster: Roster,
     /// Whether this node has been admitted, so that it may vote and accept entries.
@@ -92,7 +92,7 @@ pub(crate) struct Shared {
     /// node has not been able to record the commit in its own log yet.
     told_committed: Mutex<Option<EntryId>>,
     /// Set when the group has reported that it does not accept this node as a member. Holds the reason.
-    pub(crate) evicted: watch::Sender<Option<Refusal>>,
+    pub(crate) evicted: watch::Sender<Option<PeerRefusal>>,
     pub(crate) leader: watch::Sender<Option<u64>>,
     pub(crate) message_limit: usize,
     /// Bytes of snapshots that were sent.
@@ -108,28 +108,28 @@ pub(crate) struct Shared {
     pub(crate) faults: super::faults::LinkFaults,
     /// Replaces the network connections in a simulation.
     #[cfg(any(test, debug_assertions))]
-    pub(crate) transport: Option<Arc<dyn super::transport::Transport>>,
+    pub(crate) transport: Option<Arc<dyn super::transport::PeerTransport>>,
 }
 
 /// Handle to the other members. Clones share the connections.
 #[derive(Clone)]
-pub struct Peers {
+pub struct RaftPeers {
     pub(crate) shared: Arc<Shared>,
 }
 
-impl fmt::Debug for Peers {
+impl fmt::Debug for RaftPeers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peers").field("status", &self.status()).finish_non_exhaustive()
+        f.debug_struct("RaftPeers").field("status", &self.status()).finish_non_exhaustive()
     }
 }
 
-/// Everything that [`Peers`] is built from.
+/// Everything that [`RaftPeers`] is built from.
 pub(crate) struct Parts {
     pub(crate) me: Instance,
     pub(crate) history: Option<HistoryId>,
     pub(crate) known: KnownPeers,
     pub(crate) log_end: Option<EntryId>,
-    pub(crate) levels: Levels,
+    pub(crate) levels: FeatureLevelRange,
     pub(crate) level: watch::Receiver<u32>,
     pub(crate) roster: Roster,
     pub(crate) admitted: bool,
@@ -138,13 +138,13 @@ pub(crate) struct Parts {
     pub(crate) detours: BTreeMap<u64, String>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) message_limit: usize,
-    pub(crate) timings: Timings,
+    pub(crate) timings: RaftTimings,
     pub(crate) disks: Disks,
     #[cfg(any(test, debug_assertions))]
-    pub(crate) transport: Option<Arc<dyn super::transport::Transport>>,
+    pub(crate) transport: Option<Arc<dyn super::transport::PeerTransport>>,
 }
 
-impl Peers {
+impl RaftPeers {
     pub(crate) fn new(node: u64, parts: Parts) -> Self {
         let dial = Arc::new(Dialer::new(parts.identity, parts.addresses, parts.detours));
         Self {
@@ -238,7 +238,7 @@ impl Peers {
     }
 
     /// The reason why the group does not accept this node as a member, if the group has reported one.
-    pub fn evicted(&self) -> Option<Refusal> {
+    pub fn evicted(&self) -> Option<PeerRefusal> {
         self.shared.evicted.borrow().clone()
     }
 
@@ -384,11 +384,11 @@ impl Shared {
     }
 
     /// Records the feature levels that `node` has announced. Refuses the node if it does not support the group's level.
-    fn check_levels(&self, node: u64, theirs: Levels) -> Result<(), Refusal> {
+    fn check_levels(&self, node: u64, theirs: FeatureLevelRange) -> Result<(), PeerRefusal> {
         let level = *self.level.borrow();
         if !theirs.know(level) {
-            let Levels { min, max } = theirs;
-            let refusal = Refusal::Level { node, level, min, max };
+            let FeatureLevelRange { min, max } = theirs;
+            let refusal = PeerRefusal::Level { node, level, min, max };
             self.refused(node, &refusal);
             return Err(refusal);
         }
@@ -397,7 +397,7 @@ impl Shared {
     }
 
     /// Stores why there is no communication with `node`.
-    pub(super) fn refused(&self, node: u64, refusal: &Refusal) {
+    pub(super) fn refused(&self, node: u64, refusal: &PeerRefusal) {
         self.dial.refused(node, refusal);
     }
 
@@ -433,9 +433,9 @@ impl Shared {
     }
 
     fn says_levels(&self) -> peer::Levels {
-        let Levels { min, max } = self.levels;
+        let FeatureLevelRange { min, max } = self.levels;
         #[cfg(any(test, debug_assertions))]
-        if let Some(Levels { min, max }) = *self.faults.announces.lock() {
+        if let Some(FeatureLevelRange { min, max }) = *self.faults.announces.lock() {
             return peer::Levels { min, max };
         }
         peer::Levels { min, max }
@@ -467,7 +467,7 @@ impl Shared {
     }
 
     /// Builds a response to node `to`.
-    pub(crate) fn answer(&self, to: u64, result: Result<Bytes, Refusal>) -> peer::Answer {
+    pub(crate) fn answer(&self, to: u64, result: Result<Bytes, PeerRefusal>) -> peer::Answer {
         let result = match result {
             Ok(payload) => AnswerResult::Payload(payload),
             Err(refusal) => AnswerResult::Refusal(super::wire::encode(&refusal)),
@@ -515,10 +515,10 @@ impl Shared {
         }
     }
 
-    async fn check_answer(&self, node: u64, sender: Option<peer::Sender>) -> Result<(), Refusal> {
+    async fn check_answer(&self, node: u64, sender: Option<peer::Sender>) -> Result<(), PeerRefusal> {
         let sender = sender.ok_or_else(|| malformed("an answer without a sender"))?;
         if sender.node != node {
-            return Err(Refusal::OtherNode {
+            return Err(PeerRefusal::OtherNode {
                 asked: node,
                 is: sender.node,
             });
@@ -527,7 +527,7 @@ impl Shared {
     }
 
     /// Checks the history id and the data folder of a sender. Any new identity of the sender is stored durably before this returns.
-    pub(crate) async fn check_sender(&self, sender: &peer::Sender) -> Result<(), Refusal> {
+    pub(crate) async fn check_sender(&self, sender: &peer::Sender) -> Result<(), PeerRefusal> {
         let node = sender.node;
         let theirs = match sender.history.len() {
             0 => None,
@@ -536,7 +536,7 @@ impl Shared {
         if let (Some(ours), Some(theirs)) = (*self.history.read(), theirs)
             && ours != theirs
         {
-            return Err(Refusal::OtherHistory { node, ours, theirs });
+            return Err(PeerRefusal::OtherHistory { node, ours, theirs });
         }
         let instance = Instance {
             folder: Uuid::from_bytes(sixteen(&sender.folder)?),
@@ -564,18 +564,18 @@ impl Shared {
 }
 
 /// The feature levels that a sender has announced.
-pub(crate) fn levels_of(sender: &peer::Sender) -> Levels {
+pub(crate) fn levels_of(sender: &peer::Sender) -> FeatureLevelRange {
     let said = sender.levels.as_ref();
-    said.map_or(Levels::UNANNOUNCED, |said| Levels {
+    said.map_or(FeatureLevelRange::UNANNOUNCED, |said| FeatureLevelRange {
         min: said.min,
         max: said.max,
     })
 }
 
-pub(crate) fn malformed(reason: &str) -> Refusal {
-    Refusal::Malformed { reason: reason.to_owned() }
+pub(crate) fn malformed(reason: &str) -> PeerRefusal {
+    PeerRefusal::Malformed { reason: reason.to_owned() }
 }
 
-pub(crate) fn sixteen(bytes: &[u8]) -> Result<[u8; 16], Refusal> {
+pub(crate) fn sixteen(bytes: &[u8]) -> Result<[u8; 16], PeerRefusal> {
     bytes.try_into().map_err(|_| malformed("an id that does not have 16 bytes"))
 }

@@ -14,10 +14,10 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use http::HeaderValue;
 use http_body_util::{BodyExt, StreamBody};
-use ursa_runtime::serve::{ConnectionInfo, Limits};
+use ursa_runtime::serve::{ConnectionInfo, ListenerLimits};
 
 use super::tls::Identity;
-use super::{Peers, Refusal};
+use super::{PeerRefusal, RaftPeers};
 
 /// Maximum number of concurrent streams per connection, for appends, forwarded proposals and other services.
 const MAX_STREAMS: u32 = 4096;
@@ -33,26 +33,26 @@ pub struct PeerNode {
 }
 
 /// Connection and stream limits of the listener for the other members.
-pub(crate) fn limits() -> Limits {
-    Limits {
+pub(crate) fn limits() -> ListenerLimits {
+    ListenerLimits {
         max_concurrent_streams: MAX_STREAMS,
         max_connections: MAX_CONNECTIONS,
         keepalive_interval: Duration::from_secs(5),
         keepalive_timeout: Duration::from_secs(5),
         drain_timeout: DRAIN,
-        ..Limits::default()
+        ..ListenerLimits::default()
     }
 }
 
 /// Combines the store's routes with the routes of other services. All routes require a node certificate, and the other services also
 /// require membership.
-pub(crate) fn identified(ours: Router, others: Router, peers: &Peers) -> Router {
+pub(crate) fn identified(ours: Router, others: Router, peers: &RaftPeers) -> Router {
     let others = others.layer(middleware::from_fn_with_state(peers.clone(), members_only));
     ours.merge(others)
         .layer(middleware::from_fn_with_state(peers.identity().clone(), identify))
 }
 
-async fn members_only(State(peers): State<Peers>, request: Request, next: Next) -> Response {
+async fn members_only(State(peers): State<RaftPeers>, request: Request, next: Next) -> Response {
     // The `identify` middleware runs before this one, and inserts the `PeerNode` extension.
     let Some(PeerNode { id }) = request.extensions().get::<PeerNode>().copied() else {
         return refused(UNAUTHENTICATED, "");
@@ -64,7 +64,7 @@ async fn members_only(State(peers): State<Peers>, request: Request, next: Next) 
 }
 
 /// Wraps a response body so that it ends when member `id` leaves the group.
-fn while_member(body: Body, peers: Peers, id: u64) -> Body {
+fn while_member(body: Body, peers: RaftPeers, id: u64) -> Body {
     let open = Some((body, Box::pin(left(peers, id))));
     let frames = futures::stream::unfold(open, |open| async {
         let (mut body, mut left) = open?;
@@ -78,7 +78,7 @@ fn while_member(body: Body, peers: Peers, id: u64) -> Body {
 }
 
 /// Returns when `id` is no longer a member.
-async fn left(peers: Peers, id: u64) -> Refusal {
+async fn left(peers: RaftPeers, id: u64) -> PeerRefusal {
     let mut others = peers.watch_others();
     loop {
         others.mark_unchanged();

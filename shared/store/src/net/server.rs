@@ -20,9 +20,9 @@ use super::receiving::Receiving;
 use super::wire::{
     self, BarrierCall, Hello, HelloAnswer, IfCurrent, IfCurrentHead, ProposeHead, Proposed, SnapshotAsk, SnapshotHave, SnapshotHead,
 };
-use super::{PeerNode, Peers, Refusal};
-use crate::codec::Proposal;
-use crate::level::Levels;
+use super::{PeerNode, PeerRefusal, RaftPeers};
+use crate::codec::RaftProposal;
+use crate::level::FeatureLevelRange;
 use crate::raft::answers;
 use crate::store::members::{MemberCall, Newcomer};
 use crate::store::{Inner, Store};
@@ -36,7 +36,7 @@ const JOINING: Duration = Duration::from_secs(8);
 /// The gRPC service that handles the calls of other Raft nodes.
 #[derive(Clone)]
 pub(crate) struct Service {
-    peers: Peers,
+    peers: RaftPeers,
     /// A weak reference, so that the service does not keep the store open.
     store: Weak<Inner>,
     receiving: Receiving,
@@ -54,7 +54,7 @@ enum Needs {
 }
 
 impl Service {
-    pub(crate) fn new(peers: Peers, store: Weak<Inner>, ending: CancellationToken) -> Self {
+    pub(crate) fn new(peers: RaftPeers, store: Weak<Inner>, ending: CancellationToken) -> Self {
         Self {
             peers,
             store,
@@ -64,34 +64,34 @@ impl Service {
     }
 
     /// Checks a call. Any new identity of its sender is stored durably before this returns.
-    async fn check(&self, certified: Option<PeerNode>, call: &Call, needs: Needs) -> Result<Store, Refusal> {
+    async fn check(&self, certified: Option<PeerNode>, call: &Call, needs: Needs) -> Result<Store, PeerRefusal> {
         let shared = &self.peers.shared;
         let sender = call.from.as_ref().ok_or_else(|| malformed("a call without a sender"))?;
         // This error should not occur, because the listener's middleware has already rejected calls without a certificate.
         let is = certified.ok_or_else(|| malformed("a call without a certificate"))?.id;
         if is != sender.node {
-            return Err(Refusal::OtherCertificate { says: sender.node, is });
+            return Err(PeerRefusal::OtherCertificate { says: sender.node, is });
         }
         if needs != Needs::AdmittedOnly {
             shared.roster.check(is)?;
         }
         if call.to != shared.node {
-            return Err(Refusal::OtherNode {
+            return Err(PeerRefusal::OtherNode {
                 asked: call.to,
                 is: shared.node,
             });
         }
         if sender.node == shared.node {
-            return Err(Refusal::Doubled { node: shared.node });
+            return Err(PeerRefusal::Doubled { node: shared.node });
         }
         if needs != Needs::AdmittedOnly {
             shared.check_sender(sender).await?;
         }
         shared.check_known_as(call).await?;
         if needs != Needs::Nothing && !shared.admitted.load(Ordering::Acquire) {
-            return Err(Refusal::NotReady { node: shared.node });
+            return Err(PeerRefusal::NotReady { node: shared.node });
         }
-        let stopped = Refusal::Stopped { node: shared.node };
+        let stopped = PeerRefusal::Stopped { node: shared.node };
         let store = self.store.upgrade().map(Store::from).ok_or_else(|| stopped.clone())?;
         if store.why_stopped().is_some() {
             return Err(stopped);
@@ -102,7 +102,7 @@ impl Service {
     async fn serve<W, F>(&self, request: Request<Call>, needs: Needs, work: W) -> Result<Response<Answer>, Status>
     where
         W: FnOnce(Store, Bytes) -> F + Send,
-        F: Future<Output = Result<Bytes, Refusal>> + Send,
+        F: Future<Output = Result<Bytes, PeerRefusal>> + Send,
     {
         let certified = request.extensions().get::<PeerNode>().copied();
         Ok(Response::new(self.answer(certified, request.into_inner(), needs, work).await))
@@ -111,7 +111,7 @@ impl Service {
     async fn answer<W, F>(&self, certified: Option<PeerNode>, call: Call, needs: Needs, work: W) -> Answer
     where
         W: FnOnce(Store, Bytes) -> F + Send,
-        F: Future<Output = Result<Bytes, Refusal>> + Send,
+        F: Future<Output = Result<Bytes, PeerRefusal>> + Send,
     {
         let result = match self.check(certified, &call, needs).await {
             Ok(store) => work(store, call.payload).await,
@@ -134,7 +134,7 @@ impl Service {
         .await
     }
 
-    async fn install(&self, request: Request<Streaming<Chunk>>) -> Result<Bytes, Refusal> {
+    async fn install(&self, request: Request<Streaming<Chunk>>) -> Result<Bytes, PeerRefusal> {
         let certified = request.extensions().get::<PeerNode>().copied();
         let mut chunks = request.into_inner();
         let first = chunks.message().await.map_err(|status| malformed(status.message()))?;
@@ -143,7 +143,7 @@ impl Service {
         let store = self.check(certified, &head, Needs::AdmittedMember).await?;
         if let Some(reason) = self.peers.shared.disks.own() {
             let node = self.peers.shared.node;
-            return Err(Refusal::DiskRefuses { node, reason });
+            return Err(PeerRefusal::DiskRefuses { node, reason });
         }
         let head: SnapshotHead = wire::decode(&head.payload)?;
         let inner = store.inner();
@@ -209,7 +209,7 @@ impl RaftService for Service {
     async fn propose(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
         self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             let (head, encoded) = wire::decode_with::<ProposeHead>(&payload)?;
-            let answer = match Proposal::decode(encoded) {
+            let answer = match RaftProposal::decode(encoded) {
                 Ok(proposal) => {
                     let wait = Duration::from_millis(head.wait_ms).min(LONGEST);
                     store.submit_for(proposal, Deadline::after(wait), head.relay).await
@@ -229,7 +229,7 @@ impl RaftService for Service {
         self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             let (head, encoded) = wire::decode_with::<IfCurrentHead>(&payload)?;
             let deadline = Deadline::after(Duration::from_millis(head.wait_ms).min(LONGEST));
-            let answer = match Proposal::decode(encoded) {
+            let answer = match RaftProposal::decode(encoded) {
                 Ok(proposal) => store.submit_if_current(proposal, head.only_at, deadline).await,
                 Err(reason) => IfCurrent::Proposed(Proposed::Invalid { reason }),
             };
@@ -273,7 +273,7 @@ impl RaftService for Service {
         let joins = matches!(wire::decode(&call.payload), Ok(MemberCall::Join { .. }));
         let node = call.from.as_ref().map(|sender| sender.node).unwrap_or_default();
         let folder = call.from.as_ref().map(|sender| sixteen(&sender.folder));
-        let levels = call.from.as_ref().map_or(Levels::UNANNOUNCED, levels_of);
+        let levels = call.from.as_ref().map_or(FeatureLevelRange::UNANNOUNCED, levels_of);
         let needs = if joins { Needs::AdmittedOnly } else { Needs::AdmittedMember };
         self.serve(request, needs, |store, payload| async move {
             let answer = match wire::decode(&payload)? {

@@ -16,9 +16,9 @@ use ursa_runtime::{CancellationToken, heartbeat};
 
 use super::ConnectionClass;
 use super::call::{CallError, Method, call_error};
-use super::peers::Peers;
+use super::peers::RaftPeers;
 use super::wire::{self, SnapshotAsk, SnapshotHave};
-use crate::disk::{self, Disk, DiskFile};
+use crate::disk::{self, DiskFile, FileSystem};
 use crate::snapshot::RaftSnapshot;
 
 /// Bytes per chunk: large enough that the overhead of a message does not matter, and small compared to the window of the connection.
@@ -34,12 +34,12 @@ const TRAILER: u64 = 16;
 /// Reads a snapshot file sequentially, as a stream of messages. After a read error the stream ends early, and the receiver notices that
 /// bytes are missing.
 struct Reader {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     file: Arc<dyn DiskFile>,
     offset: u64,
     size: u64,
     head: Option<Call>,
-    peers: Peers,
+    peers: RaftPeers,
     pace: Ticker,
     /// Number of bytes that the rate limit still allows before the next tick of its timer.
     allowed: usize,
@@ -98,7 +98,7 @@ pub(crate) async fn open(snapshot: &RaftSnapshot) -> std::io::Result<(Arc<dyn Di
 }
 
 /// An id for the content of a file: its length, and the checksum at its end.
-pub(crate) async fn id(disk: &Arc<dyn Disk>, file: &Arc<dyn DiskFile>, size: u64) -> std::io::Result<String> {
+pub(crate) async fn id(disk: &Arc<dyn FileSystem>, file: &Arc<dyn DiskFile>, size: u64) -> std::io::Result<String> {
     let file = file.clone();
     disk::run(&**disk, move || {
         let mut trailer = vec![0; usize::try_from(TRAILER.min(size)).unwrap_or_default()];
@@ -114,7 +114,7 @@ pub(crate) async fn id(disk: &Arc<dyn Disk>, file: &Arc<dyn DiskFile>, size: u64
 ///
 /// # Errors
 /// See [`CallError`].
-pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Result<u64, CallError> {
+pub(crate) async fn arrived(peers: &RaftPeers, node: u64, id: &str, size: u64) -> Result<u64, CallError> {
     let ask = wire::encode(&SnapshotAsk { id: id.to_owned(), size });
     match peers.call(node, ConnectionClass::Snapshots, Method::SnapshotAt, ask, ASK).await {
         Ok(answer) => {
@@ -133,10 +133,10 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
 /// # Errors
 /// See [`CallError`].
 pub(crate) async fn send(
-    peers: &Peers,
+    peers: &RaftPeers,
     node: u64,
     payload: Bytes,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     file: Arc<dyn DiskFile>,
     (offset, size): (u64, u64),
     limit: Duration,

@@ -22,7 +22,7 @@ use rustls::{
 use tokio::sync::watch;
 use ursa_pki::node::{self, NodeIdentity};
 
-use super::Refusal;
+use super::PeerRefusal;
 use crate::error::OpenError;
 
 /// gRPC uses HTTP/2 only.
@@ -113,28 +113,28 @@ fn load(from: Arc<NodeTls>) -> Result<(NodeIdentity, Loaded), String> {
     Ok((node, loaded))
 }
 
-fn foreign(reason: impl fmt::Display) -> Refusal {
-    Refusal::ForeignCertificate {
+fn foreign(reason: impl fmt::Display) -> PeerRefusal {
+    PeerRefusal::ForeignCertificate {
         reason: reason.to_string(),
     }
 }
 
-fn refused(refusal: Refusal) -> Error {
+fn refused(refusal: PeerRefusal) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(refusal))))
 }
 
 /// Why a handshake failed, if the reason was a certificate.
-pub(crate) fn refusal_of(error: &std::io::Error) -> Option<Refusal> {
+pub(crate) fn refusal_of(error: &std::io::Error) -> Option<PeerRefusal> {
     match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(CertificateError::Other(OtherError(inner))) => {
-            Some(inner.downcast_ref::<Refusal>().cloned().unwrap_or_else(|| foreign(inner)))
+            Some(inner.downcast_ref::<PeerRefusal>().cloned().unwrap_or_else(|| foreign(inner)))
         }
-        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => Some(Refusal::Expired {
+        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => Some(PeerRefusal::Expired {
             whose: "the other side".to_owned(),
         }),
         Error::InvalidCertificate(error) => Some(foreign(format_args!("{error:?}"))),
         // The other side refused this node's certificate.
-        Error::AlertReceived(AlertDescription::CertificateExpired) => Some(Refusal::Expired {
+        Error::AlertReceived(AlertDescription::CertificateExpired) => Some(PeerRefusal::Expired {
             whose: "this node".to_owned(),
         }),
         Error::AlertReceived(alert) => Some(foreign(format_args!("the other side says {alert:?}"))),
@@ -198,7 +198,7 @@ impl Identity {
     ///
     /// # Errors
     /// The certificate names no node of this cluster.
-    pub(crate) fn member(&self, certificate: &CertificateDer<'_>) -> Result<u64, Refusal> {
+    pub(crate) fn member(&self, certificate: &CertificateDer<'_>) -> Result<u64, PeerRefusal> {
         let named = node::identity_of(certificate).map_err(foreign)?;
         if named.cluster != self.node.cluster {
             return Err(foreign(format_args!(
@@ -344,7 +344,7 @@ impl ServerCertVerifier for Server {
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.identity.current().roots, chain, now, algorithms)?;
         let is = self.identity.member(leaf).map_err(refused)?;
         if is != self.node {
-            return Err(refused(Refusal::OtherNode { asked: self.node, is }));
+            return Err(refused(PeerRefusal::OtherNode { asked: self.node, is }));
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -35,14 +35,14 @@ pub enum TransportError {
 }
 
 /// Sends the calls of one node to the others.
-pub trait Transport: Debug + Send + Sync + 'static {
+pub trait PeerTransport: Debug + Send + Sync + 'static {
     /// Sends one call with its messages, in order. If the future is dropped, the caller has given up.
     fn send(&self, to: u64, method: &'static str, messages: Vec<Bytes>) -> BoxFuture<'_, Result<Bytes, TransportError>>;
 }
 
-/// The receiving end: answers calls that were sent through a [`Transport`]. It does not keep the store open.
+/// The receiving end: answers calls that were sent through a [`PeerTransport`]. It does not keep the store open.
 #[derive(Clone, Debug)]
-pub struct Listener {
+pub struct PeerListener {
     routes: Router,
 }
 
@@ -63,13 +63,13 @@ impl Method {
     }
 }
 
-pub(super) async fn ask(transport: &dyn Transport, to: u64, method: Method, call: &impl Message) -> Result<Response<Answer>, Status> {
+pub(super) async fn ask(transport: &dyn PeerTransport, to: u64, method: Method, call: &impl Message) -> Result<Response<Answer>, Status> {
     answer(transport.send(to, method.name(), vec![call.encode_to_vec().into()]).await)
 }
 
 /// Like [`ask`], for a call with many messages. All of them are sent at once.
 pub(super) async fn stream<M: Message>(
-    transport: &dyn Transport,
+    transport: &dyn PeerTransport,
     to: u64,
     messages: impl Stream<Item = M>,
 ) -> Result<Response<Answer>, Status> {
@@ -87,15 +87,15 @@ fn answer(carried: Result<Bytes, TransportError>) -> Result<Response<Answer>, St
 }
 
 impl Store {
-    /// Returns a `Listener` with which a simulation passes calls of other nodes to this store, without a network.
-    pub fn listener(&self) -> Listener {
-        Listener {
+    /// Returns a `PeerListener` with which a simulation passes calls of other nodes to this store, without a network.
+    pub fn listener(&self) -> PeerListener {
+        PeerListener {
             routes: self.peer_routes(&CancellationToken::new()),
         }
     }
 }
 
-impl Listener {
+impl PeerListener {
     /// Answers a call of node `from`, as if its certificate had been checked.
     ///
     /// # Errors

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use ursa_state::Applied;
+use ursa_state::ApplyOutcome;
 
-use super::Refusal;
+use super::PeerRefusal;
 use super::acked::AckedIndex;
-use crate::log::{EntryId, Vote};
+use crate::log::{EntryId, PersistedVote};
 
 /// The encoding version that this program writes.
 const VERSION: u8 = 1;
@@ -23,7 +23,7 @@ const MAX_ENTRIES: u32 = 100_000;
 /// An append or heartbeat, without its entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppendHead {
-    pub(crate) vote: Vote,
+    pub(crate) vote: PersistedVote,
     pub(crate) prev: Option<EntryId>,
     pub(crate) committed: Option<EntryId>,
     /// Milliseconds since a majority last acknowledged this leader. `None` if no majority has done so yet.
@@ -38,13 +38,13 @@ pub(crate) enum Appended {
     Success,
     Partial { upto: Option<EntryId> },
     Conflict,
-    HigherVote { vote: Vote },
+    HigherVote { vote: PersistedVote },
 }
 
 /// A candidate's request for a vote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VoteCall {
-    pub(crate) vote: Vote,
+    pub(crate) vote: PersistedVote,
     pub(crate) last: Option<EntryId>,
     #[serde(default)]
     pub(crate) transfer: bool,
@@ -53,7 +53,7 @@ pub(crate) struct VoteCall {
 /// The response to a vote request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Voted {
-    pub(crate) vote: Vote,
+    pub(crate) vote: PersistedVote,
     pub(crate) granted: bool,
     pub(crate) last: Option<EntryId>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Voted {
 /// A leadership transfer request: the leader asks member `to` to take over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Transfer {
-    pub(crate) from: Vote,
+    pub(crate) from: PersistedVote,
     pub(crate) to: u64,
     pub(crate) last: Option<EntryId>,
 }
@@ -72,8 +72,8 @@ pub(crate) struct Transfer {
 pub(crate) enum Transferred {
     Accepted,
     VoteChanged {
-        expected: Vote,
-        actual: Vote,
+        expected: PersistedVote,
+        actual: PersistedVote,
     },
     NotFlushed {
         expected: Option<EntryId>,
@@ -84,7 +84,7 @@ pub(crate) enum Transferred {
 /// The first message of a snapshot transfer. The snapshot's metadata is in the file itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
-    pub(crate) vote: Vote,
+    pub(crate) vote: PersistedVote,
     /// Size of the file in bytes.
     pub(crate) size: u64,
     /// Identifies the content of the file. Empty if the transfer cannot be continued later.
@@ -111,7 +111,7 @@ pub(crate) struct SnapshotHave {
 /// The response to a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Installed {
-    pub(crate) vote: Vote,
+    pub(crate) vote: PersistedVote,
 }
 
 /// The header of a proposal that is forwarded to the leader. In the message, the proposal follows this header, in the same encoding as in
@@ -170,7 +170,7 @@ pub(crate) enum Proposed {
     /// The proposal was committed at this log index.
     Done {
         index: u64,
-        applied: Applied,
+        applied: ApplyOutcome,
     },
     /// The receiver is not the leader. Nothing was changed.
     NotLeader {
@@ -221,8 +221,8 @@ impl Hello {
     /// configuration of `node`.
     ///
     /// # Errors
-    /// [`Refusal::OtherMembers`], from the point of view of the node that sent this hello.
-    pub(crate) fn agrees(&self, node: u64, theirs: &BTreeMap<u64, String>) -> Result<(), Refusal> {
+    /// [`PeerRefusal::OtherMembers`], from the point of view of the node that sent this hello.
+    pub(crate) fn agrees(&self, node: u64, theirs: &BTreeMap<u64, String>) -> Result<(), PeerRefusal> {
         if self.members == *theirs {
             return Ok(());
         }
@@ -230,7 +230,7 @@ impl Hello {
             let list: Vec<String> = members.iter().map(|(id, address)| format!("{id}={address}")).collect();
             list.join(" ")
         };
-        Err(Refusal::OtherMembers {
+        Err(PeerRefusal::OtherMembers {
             node,
             ours: list(&self.members),
             theirs: list(theirs),
@@ -263,8 +263,8 @@ pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     bytes.into()
 }
 
-fn malformed(reason: impl std::fmt::Display) -> Refusal {
-    Refusal::Malformed {
+fn malformed(reason: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal::Malformed {
         reason: reason.to_string(),
     }
 }
@@ -272,8 +272,8 @@ fn malformed(reason: impl std::fmt::Display) -> Refusal {
 /// Reverses [`encode`].
 ///
 /// # Errors
-/// [`Refusal::Malformed`].
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
+/// [`PeerRefusal::Malformed`].
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PeerRefusal> {
     match bytes {
         [VERSION, json @ ..] => serde_json::from_slice(json).map_err(malformed),
         [version, ..] => Err(malformed(format_args!("version {version} of the encoding, known is {VERSION}"))),
@@ -295,8 +295,8 @@ pub(crate) fn encode_with(head: &impl Serialize, rest: &[u8]) -> Bytes {
 /// Reverses [`encode_with`].
 ///
 /// # Errors
-/// [`Refusal::Malformed`].
-pub(crate) fn decode_with<T: DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), Refusal> {
+/// [`PeerRefusal::Malformed`].
+pub(crate) fn decode_with<T: DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), PeerRefusal> {
     let (version, after) = bytes.split_first().ok_or_else(|| malformed("it is empty"))?;
     if *version != VERSION {
         return Err(malformed(format_args!("version {version} of the encoding, known is {VERSION}")));
@@ -325,8 +325,8 @@ pub(crate) fn encode_entries<'a>(entries: impl ExactSizeIterator<Item = (EntryId
 /// Reverses [`encode_entries`].
 ///
 /// # Errors
-/// [`Refusal::Malformed`].
-pub(crate) fn decode_entries(bytes: &[u8]) -> Result<Vec<(EntryId, &[u8])>, Refusal> {
+/// [`PeerRefusal::Malformed`].
+pub(crate) fn decode_entries(bytes: &[u8]) -> Result<Vec<(EntryId, &[u8])>, PeerRefusal> {
     let short = || malformed("the entries are cut short");
     let (count, mut rest) = bytes.split_first_chunk().ok_or_else(short)?;
     let count = u32::from_le_bytes(*count);
@@ -358,7 +358,7 @@ pub(crate) fn decode_entries(bytes: &[u8]) -> Result<Vec<(EntryId, &[u8])>, Refu
 mod tests {
     use super::*;
 
-    const VOTE: Vote = Vote {
+    const VOTE: PersistedVote = PersistedVote {
         term: 3,
         node_id: 2,
         committed: true,
@@ -446,7 +446,7 @@ mod tests {
         golden(
             Proposed::Done {
                 index: 4,
-                applied: Applied::default(),
+                applied: ApplyOutcome::default(),
             },
             r#"{"proposed":"done","index":4,"applied":{"revision":0,"results":[]}}"#,
         );
@@ -466,11 +466,11 @@ mod tests {
         let members = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         golden(Hello { members }, r#"{"members":{"1":"a:1","2":"b:1"}}"#);
         golden(
-            Refusal::OtherNode { asked: 1, is: 2 },
+            PeerRefusal::OtherNode { asked: 1, is: 2 },
             r#"{"refusal":"other_node","asked":1,"is":2}"#,
         );
         golden(
-            Refusal::Introduce { node: 1, known: None },
+            PeerRefusal::Introduce { node: 1, known: None },
             r#"{"refusal":"introduce","node":1,"known":null}"#,
         );
     }

@@ -8,21 +8,21 @@ use openraft::type_config::alias::SnapshotOf;
 
 use super::machine::to_meta;
 use super::{Entry, Raft, TypeConfig, entry_id, from_vote, log_id, to_vote};
-use crate::defects::{self, Defect};
+use crate::defects::{self, InjectedDefect};
 use crate::disk;
-use crate::log::Item;
-use crate::net::Refusal;
+use crate::log::LogItem;
+use crate::net::PeerRefusal;
 use crate::net::peers::Shared;
 use crate::net::wire::{self, AppendHead, Appended, Installed, Transfer, Transferred, VoteCall, Voted};
 use crate::snapshot::RaftSnapshot;
 use crate::store::Store;
 
-fn stopped(raft: &Raft) -> Refusal {
-    Refusal::Stopped { node: *raft.node_id() }
+fn stopped(raft: &Raft) -> PeerRefusal {
+    PeerRefusal::Stopped { node: *raft.node_id() }
 }
 
-fn malformed(reason: impl std::fmt::Display) -> Refusal {
-    Refusal::Malformed {
+fn malformed(reason: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal::Malformed {
         reason: reason.to_string(),
     }
 }
@@ -32,13 +32,13 @@ fn malformed(reason: impl std::fmt::Display) -> Refusal {
 ///
 /// If `closed` is set, the disk has no space for log entries, and this function rejects an append that carries entries. Otherwise the
 /// entries would wait for disk space inside the Raft core, and block the votes that are queued behind them.
-pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String>, payload: &Bytes) -> Result<Bytes, Refusal> {
+pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String>, payload: &Bytes) -> Result<Bytes, PeerRefusal> {
     let raft = &store.inner().raft;
     let (head, rest) = wire::decode_with::<AppendHead>(payload)?;
     let entries = wire::decode_entries(&rest)?;
     if let (Some(reason), false) = (closed, entries.is_empty()) {
         let node = *raft.node_id();
-        return Err(Refusal::DiskRefuses { node, reason });
+        return Err(PeerRefusal::DiskRefuses { node, reason });
     }
     let entries = entries
         .into_iter()
@@ -50,7 +50,7 @@ pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String
         entries: entries.map_err(malformed)?,
         leader_commit: head.committed.map(log_id),
     };
-    if defects::on(Defect::EntriesDropped) && request.entries.iter().any(|entry| entry.log_id.index % 50 == 0) {
+    if defects::on(InjectedDefect::EntriesDropped) && request.entries.iter().any(|entry| entry.log_id.index % 50 == 0) {
         return Ok(wire::encode(&Appended::Success));
     }
     let answer = match raft.append_entries(request).await.map_err(|_| stopped(raft))? {
@@ -74,7 +74,7 @@ pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String
 }
 
 /// Answers a vote request, or with `pre` a pre-vote request.
-pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Bytes, Refusal> {
+pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Bytes, PeerRefusal> {
     let call: VoteCall = wire::decode(payload)?;
     let mut request = VoteRequest::<TypeConfig>::new(to_vote(call.vote), call.last.map(log_id));
     request.leadership_transfer = call.transfer;
@@ -90,14 +90,14 @@ pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Byte
     } = answer.map_err(|_| stopped(raft))?;
     Ok(wire::encode(&Voted {
         vote: from_vote(&vote),
-        granted: vote_granted || pre && defects::on(Defect::PreVoteGranted),
+        granted: vote_granted || pre && defects::on(InjectedDefect::PreVoteGranted),
         last: last_log_id.as_ref().map(entry_id),
     }))
 }
 
 /// Handles a leadership transfer. This node takes over if it is the target. Otherwise it drops the leader's lease, so that it can vote for
 /// the target.
-pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, Refusal> {
+pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, PeerRefusal> {
     let call: Transfer = wire::decode(payload)?;
     let request = TransferLeaderRequest::new(to_vote(call.from), call.to, call.last.map(log_id));
     let answer = raft.handle_transfer_leader(request).await.map_err(|_| stopped(raft))?;
@@ -115,7 +115,7 @@ pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, Refu
 }
 
 /// Checks a received snapshot and installs it.
-pub(crate) async fn install(raft: &Raft, vote: crate::log::Vote, snapshot: RaftSnapshot) -> Result<Bytes, Refusal> {
+pub(crate) async fn install(raft: &Raft, vote: crate::log::PersistedVote, snapshot: RaftSnapshot) -> Result<Bytes, PeerRefusal> {
     let checked: Arc<RaftSnapshot> = Arc::new(snapshot.clone());
     let meta = disk::run(&*snapshot.disk, move || Ok(checked.check()?)).await.map_err(malformed)?;
     let meta = to_meta(&meta).map_err(malformed)?;

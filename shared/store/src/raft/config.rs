@@ -1,4 +1,4 @@
-//! Configuration of openraft, derived from [`Timings`], with the reason for each value that is not its default. The options are documented
+//! Configuration of openraft, derived from [`RaftTimings`], with the reason for each value that is not its default. The options are documented
 //! in `openraft::Config`. Measured values are from the pinned version.
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const MIN_HEARTBEAT: Duration = Duration::from_millis(10);
 /// half a second (a slow sync, a busy machine) has no effect. A slow disk triggers no election, because heartbeats and their responses do
 /// not wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timings {
+pub struct RaftTimings {
     /// The leader's heartbeat period. The default is 80 ms. The leader sends a member the next heartbeat only after the member has
     /// responded.
     pub heartbeat: Duration,
@@ -39,7 +39,7 @@ pub struct Timings {
     pub snapshot_every: u64,
 }
 
-impl Default for Timings {
+impl Default for RaftTimings {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(80),
@@ -51,7 +51,7 @@ impl Default for Timings {
     }
 }
 
-impl Timings {
+impl RaftTimings {
     /// Returns these timings with each invalid value replaced by the nearest valid one.
     pub(crate) fn sane(self) -> Self {
         let heartbeat = self.heartbeat.max(MIN_HEARTBEAT);
@@ -83,7 +83,7 @@ fn ms(duration: Duration) -> u64 {
 }
 
 /// Builds openraft's configuration. Invalid timings are corrected first, so the result is always valid.
-pub(crate) fn config(timings: &Timings) -> Config {
+pub(crate) fn config(timings: &RaftTimings) -> Config {
     let timings = timings.sane();
     let config = Config {
         cluster_name: "ursa".to_owned(),
@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn any_timings_give_valid_settings() {
-        config(&Timings::default());
+        config(&RaftTimings::default());
         for (heartbeat, min, max) in [(0, 0, 0), (1000, 1, 1), (50, 5000, 10), (10_000, 10_000, 10_000)] {
-            let timings = Timings {
+            let timings = RaftTimings {
                 heartbeat: Duration::from_millis(heartbeat),
                 election_min: Duration::from_millis(min),
                 election_max: Duration::from_millis(max),

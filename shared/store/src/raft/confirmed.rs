@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::disk::{self, Disk, DiskFile};
+use crate::disk::{self, DiskFile, FileSystem};
 use crate::error::OpenError;
-use crate::log::{EntryId, LogState, Vote};
+use crate::log::{EntryId, LogState, PersistedVote};
 
 const NAME: &str = "confirmed";
 const MAGIC: &[u8; 4] = b"UCF1";
@@ -38,7 +38,7 @@ struct Note {
     /// A sequence number that increases with every write of the `confirmed` file.
     number: u64,
     last: Option<EntryId>,
-    vote: Option<Vote>,
+    vote: Option<PersistedVote>,
 }
 
 impl Note {
@@ -73,7 +73,7 @@ impl Note {
             term: number(13)?,
             index: number(21)?,
         };
-        let vote = Vote {
+        let vote = PersistedVote {
             term: number(30)?,
             node_id: number(38)?,
             committed: false,
@@ -125,7 +125,7 @@ impl Confirmed {
     /// # Errors
     /// [`OpenError::Shortened`] if the log lacks entries or a vote that the `confirmed` file records. Another error if that file cannot be
     /// read or written.
-    pub(crate) fn open(disk: &dyn Disk, folder: &Path, log: &LogState) -> Result<Self, OpenError> {
+    pub(crate) fn open(disk: &dyn FileSystem, folder: &Path, log: &LogState) -> Result<Self, OpenError> {
         let path = folder.join(NAME);
         let io = |action| {
             let path = path.clone();
@@ -166,7 +166,7 @@ impl Confirmed {
     ///
     /// # Errors
     /// After an error, the file still exists, or may reappear after a power loss.
-    pub(crate) fn forget(disk: &dyn Disk, folder: &Path) -> Result<(), OpenError> {
+    pub(crate) fn forget(disk: &dyn FileSystem, folder: &Path) -> Result<(), OpenError> {
         let path = folder.join(NAME);
         let removed = disk.remove(&path).and_then(|()| disk.sync_dir(folder));
         let action = "remove";
@@ -205,7 +205,7 @@ impl Confirmed {
     }
 
     /// Records that the log durably has this vote.
-    pub(crate) fn voted(&self, vote: Vote) {
+    pub(crate) fn voted(&self, vote: PersistedVote) {
         let written = self.change(|note| note.vote = Some(vote));
         self.noted(written);
     }
@@ -256,15 +256,15 @@ mod tests {
         EntryId { term, index }
     }
 
-    fn vote(term: u64, node_id: u64) -> Vote {
-        Vote {
+    fn vote(term: u64, node_id: u64) -> PersistedVote {
+        PersistedVote {
             term,
             node_id,
             committed: false,
         }
     }
 
-    fn log(last: Option<EntryId>, vote: Option<Vote>) -> LogState {
+    fn log(last: Option<EntryId>, vote: Option<PersistedVote>) -> LogState {
         LogState {
             last,
             vote,
@@ -301,7 +301,7 @@ mod tests {
             assert!(error.to_string().contains("the vote of term 2 for node 1"), "{error}");
         }
         // The node had voted for a candidate that lost, and follows the winner.
-        let elected = |term, node_id| Vote {
+        let elected = |term, node_id| PersistedVote {
             committed: true,
             ..vote(term, node_id)
         };

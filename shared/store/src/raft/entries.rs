@@ -12,9 +12,9 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::{Confirmed, Entry, TypeConfig, entry_id, from_vote, log_id, to_vote};
-use crate::defects::{self, Defect};
-use crate::disk::{self, Disk};
-use crate::log::Log;
+use crate::defects::{self, InjectedDefect};
+use crate::disk::{self, FileSystem};
+use crate::log::WriteAheadLog;
 
 /// Minimum and maximum backoff before a truncation is retried on a full disk. This must poll, because file systems send no event when space
 /// becomes free.
@@ -25,13 +25,13 @@ const MAX_REQUEST: usize = 2 << 20;
 /// Handle to the log. openraft's readers are clones of it.
 #[derive(Clone, Debug)]
 pub(crate) struct Entries {
-    log: Log<Entry>,
+    log: WriteAheadLog<Entry>,
     confirmed: Arc<Confirmed>,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
 }
 
 impl Entries {
-    pub(crate) fn new(log: Log<Entry>, confirmed: Arc<Confirmed>, disk: Arc<dyn Disk>) -> Self {
+    pub(crate) fn new(log: WriteAheadLog<Entry>, confirmed: Arc<Confirmed>, disk: Arc<dyn FileSystem>) -> Self {
         Self { log, confirmed, disk }
     }
 }
@@ -63,7 +63,7 @@ impl RaftLogReader<TypeConfig> for Entries {
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<TypeConfig>>, io::Error> {
-        let vote = self.log.state().vote.filter(|_| !defects::on(Defect::VoteForgotten));
+        let vote = self.log.state().vote.filter(|_| !defects::on(InjectedDefect::VoteForgotten));
         Ok(vote.map(to_vote))
     }
 }
@@ -109,7 +109,7 @@ impl RaftLogStorage<TypeConfig> for Entries {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let last = entries.last().map(|entry| entry_id(&entry.log_id));
         let (confirmed, epoch) = (self.confirmed.clone(), self.confirmed.epoch());
-        let done = move |result: Result<(), crate::log::Failure>| {
+        let done = move |result: Result<(), crate::log::LogFailure>| {
             if let (Ok(()), Some(last)) = (&result, last) {
                 confirmed.has(epoch, last);
             }
@@ -141,7 +141,7 @@ impl RaftLogStorage<TypeConfig> for Entries {
 
     async fn purge(&mut self, upto: LogIdOf<TypeConfig>) -> Result<(), io::Error> {
         let mut upto = entry_id(&upto);
-        if defects::on(Defect::PurgedAhead) {
+        if defects::on(InjectedDefect::PurgedAhead) {
             upto = self.log.state().committed.map_or(upto, |committed| committed.max(upto));
         }
         Ok(self.log.purge(upto).await?)

@@ -1,6 +1,6 @@
 //! openraft's state machine on top of `ursa-state`, and the builder of its snapshots.
 //!
-//! - A proposal gets its response only after the new [`View`] (a read-only version of the state) was published. So a caller always finds
+//! - A proposal gets its response only after the new [`StoreView`] (a read-only version of the state) was published. So a caller always finds
 //!   the effect of its write in the newest view.
 //! - The state machine publishes one view for each batch of log entries. A view never contains only a part of a changeset.
 //! - A snapshot is built from a clone of the persistent maps, while the store keeps running. [`SnapshotPolicy`] decides when.
@@ -14,19 +14,19 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{Backoff, CancellationToken};
-use ursa_state::{Command, State, View};
+use ursa_state::{StoreCommand, StoreState, StoreView};
 
 use super::snapshot_policy::{SnapshotPolicy, SnapshotRequests};
 use super::{TypeConfig, entry_id, from_stored, log_id, to_stored};
 use crate::codec::StoredMembers;
 #[cfg(feature = "defects")]
-use crate::defects::{self, Defect};
+use crate::defects::{self, InjectedDefect};
 use crate::disk;
 use crate::level::{self, LevelFile};
 use crate::log::EntryId;
-use crate::snapshot::{self, Loaded, Meta, RaftSnapshot, Snapshots};
+use crate::snapshot::{self, LoadedSnapshot, RaftSnapshot, SnapshotFolder, SnapshotHeader};
 use crate::store::size::Size;
 use crate::store::watchers::Watchers;
 
@@ -39,16 +39,16 @@ const NO_SPACE: (Duration, Duration) = (Duration::from_millis(500), Duration::fr
 
 /// Ursa's implementation of openraft's state machine. It applies committed log entries to the state.
 pub(crate) struct Machine {
-    state: State,
+    state: StoreState,
     applied: Option<EntryId>,
     members: StoredMembershipOf<TypeConfig>,
-    snapshots: Arc<Snapshots>,
-    views: watch::Sender<View>,
+    snapshots: Arc<SnapshotFolder>,
+    views: watch::Sender<StoreView>,
     watchers: Arc<Watchers>,
     size: Arc<Size>,
     /// The newest log entry that has been applied and published to readers.
     seen: watch::Sender<Option<EntryId>>,
-    disk: Arc<dyn disk::Disk>,
+    disk: Arc<dyn disk::FileSystem>,
     noted: LevelFile,
     /// Feature level of the applied state.
     level: watch::Sender<u32>,
@@ -82,15 +82,15 @@ impl Machine {
     /// # Errors
     /// The members in the snapshot are invalid, or this program does not support the snapshot's feature level.
     pub(crate) fn new(
-        disk: Arc<dyn disk::Disk>,
-        snapshots: Arc<Snapshots>,
-        loaded: Option<Loaded>,
+        disk: Arc<dyn disk::FileSystem>,
+        snapshots: Arc<SnapshotFolder>,
+        loaded: Option<LoadedSnapshot>,
         noted: LevelFile,
         snapshot_every: u64,
     ) -> Result<Self, String> {
-        let views = watch::Sender::new(View::default());
+        let views = watch::Sender::new(StoreView::default());
         let mut machine = Self {
-            state: State::default(),
+            state: StoreState::default(),
             applied: None,
             members: StoredMembershipOf::<TypeConfig>::default(),
             snapshots,
@@ -113,7 +113,7 @@ impl Machine {
         Ok(machine)
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<View> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<StoreView> {
         self.views.subscribe()
     }
 
@@ -142,11 +142,11 @@ impl Machine {
         self.snapshot_requests.clone()
     }
 
-    pub(crate) fn snapshots(&self) -> Arc<Snapshots> {
+    pub(crate) fn snapshots(&self) -> Arc<SnapshotFolder> {
         self.snapshots.clone()
     }
 
-    fn load(&mut self, loaded: Loaded) -> Result<(), String> {
+    fn load(&mut self, loaded: LoadedSnapshot) -> Result<(), String> {
         self.noted.may_hold(loaded.state.feature_level())?;
         self.members = to_stored(&loaded.meta.members)?;
         self.applied = loaded.meta.last;
@@ -179,7 +179,7 @@ impl Machine {
         self.noted.rise(level).await
     }
 
-    pub(crate) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &StoreState {
         &self.state
     }
 
@@ -203,11 +203,11 @@ impl Machine {
 impl Machine {
     /// Injects the deliberate defects that test the simulation. Returns whether to skip the entry. An entry that is not skipped is added to
     /// `twice`, the list of entries that a defect may apply a second time.
-    fn wrong_from_the_start(&mut self, entry: &super::Entry, twice: &mut Vec<(u64, ursa_state::Command)>) -> bool {
+    fn wrong_from_the_start(&mut self, entry: &super::Entry, twice: &mut Vec<(u64, ursa_state::StoreCommand)>) -> bool {
         let EntryPayload::Normal(proposal) = &entry.payload else {
             return false;
         };
-        if self.fresh && defects::on(Defect::EntrySkippedAtRestart) {
+        if self.fresh && defects::on(InjectedDefect::EntrySkippedAtRestart) {
             self.fresh = false;
             self.state.skip(entry.log_id.index);
             self.applied = Some(entry_id(&entry.log_id));
@@ -221,12 +221,12 @@ impl Machine {
         false
     }
 
-    fn wrong_after(&mut self, entries: Vec<(u64, ursa_state::Command)>) {
-        if defects::on(Defect::AppliedTwice) && std::mem::take(&mut self.fresh) {
+    fn wrong_after(&mut self, entries: Vec<(u64, ursa_state::StoreCommand)>) {
+        if defects::on(InjectedDefect::AppliedTwice) && std::mem::take(&mut self.fresh) {
             self.state = defects::again(&self.state, &entries);
         }
-        let compacts = |(_, command): &(u64, ursa_state::Command)| matches!(command, ursa_state::Command::Compact { .. });
-        if defects::on(Defect::WatchSkipsAtCompaction) && entries.iter().any(compacts) {
+        let compacts = |(_, command): &(u64, ursa_state::StoreCommand)| matches!(command, ursa_state::StoreCommand::Compact { .. });
+        if defects::on(InjectedDefect::WatchSkipsAtCompaction) && entries.iter().any(compacts) {
             self.state = defects::without_oldest_change(&self.state);
         }
     }
@@ -265,7 +265,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 let reply = match &entry.payload {
                     EntryPayload::Normal(proposal) => {
                         let command = proposal.take_command()?;
-                        if let Command::RaiseFeatureLevel { level } = *command {
+                        if let StoreCommand::RaiseFeatureLevel { level } = *command {
                             self.rise(level).await?;
                         }
                         Some(self.state.apply(entry.log_id.index, &command))
@@ -307,7 +307,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let view = self.state.view();
-        let meta = Meta {
+        let meta = SnapshotHeader {
             last: self.applied,
             members: from_stored(&self.members),
             history: view.history_id(),
@@ -316,9 +316,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         #[cfg_attr(not(feature = "defects"), expect(unused_mut, reason = "for defects"))]
         let mut state = self.state.clone();
         #[cfg(feature = "defects")]
-        if defects::on(Defect::TombstonesLost) {
+        if defects::on(InjectedDefect::TombstonesLost) {
             state = defects::without_tombstones(&state);
-        } else if defects::on(Defect::RequestsLostInSnapshot) {
+        } else if defects::on(InjectedDefect::RequestsLostInSnapshot) {
             state = defects::without_requests(&state);
         }
         Builder {
@@ -353,7 +353,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-pub(super) fn to_meta(meta: &Meta) -> io::Result<SnapshotMetaOf<TypeConfig>> {
+pub(super) fn to_meta(meta: &SnapshotHeader) -> io::Result<SnapshotMetaOf<TypeConfig>> {
     let last_membership = to_stored(&meta.members).map_err(io::Error::other)?;
     Ok(SnapshotMetaOf::<TypeConfig> {
         last_log_id: meta.last.map(log_id),
@@ -370,7 +370,7 @@ enum Priority {
 }
 
 /// Stores a snapshot. Retries while the disk refuses writes, because an error would stop the Raft core.
-async fn stored<T, W>(disk: &dyn disk::Disk, ended: &CancellationToken, priority: Priority, work: impl Fn() -> W) -> io::Result<T>
+async fn stored<T, W>(disk: &dyn disk::FileSystem, ended: &CancellationToken, priority: Priority, work: impl Fn() -> W) -> io::Result<T>
 where
     T: Send + 'static,
     W: FnOnce() -> Result<T, snapshot::Error> + Send + 'static,
@@ -390,7 +390,7 @@ where
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
-        tracing::warn!(error = %Chain(&error), "a snapshot cannot be stored: it will be tried again");
+        tracing::warn!(error = %ErrorChain(&error), "a snapshot cannot be stored: it will be tried again");
         if !backoff.wait(ended).await {
             return Err(error.into());
         }
@@ -399,10 +399,10 @@ where
 
 /// Writes one snapshot.
 pub(crate) struct Builder {
-    meta: Meta,
-    state: State,
-    snapshots: Arc<Snapshots>,
-    disk: Arc<dyn disk::Disk>,
+    meta: SnapshotHeader,
+    state: StoreState,
+    snapshots: Arc<SnapshotFolder>,
+    disk: Arc<dyn disk::FileSystem>,
     /// Cancelled when the state machine was dropped.
     ended: CancellationToken,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{self, Deadline};
 
 use super::{Raft, TypeConfig};
@@ -97,7 +97,7 @@ pub(crate) async fn change(raft: &Raft, step: Step, deadline: Deadline) -> Resul
     match lease::within(deadline.remaining(), raft.change_membership(change, retain)).await {
         Err(expired) => Err(Failed::Unknown(expired.to_string())),
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(RaftError::Fatal(fatal))) => Err(Failed::Unknown(Chain(&fatal).to_string())),
+        Ok(Err(RaftError::Fatal(fatal))) => Err(Failed::Unknown(ErrorChain(&fatal).to_string())),
         Ok(Err(RaftError::APIError(error))) => Err(failed(error)),
     }
 }
@@ -108,6 +108,6 @@ fn failed(error: ClientWriteError<TypeConfig>) -> Failed {
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)) => {
             Failed::UnderWay
         }
-        error => Failed::Unknown(Chain(&error).to_string()),
+        error => Failed::Unknown(ErrorChain(&error).to_string()),
     }
 }

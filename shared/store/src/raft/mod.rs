@@ -19,33 +19,33 @@ use std::sync::Arc;
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf, WatchReceiverOf};
 use openraft::vote::RaftLeaderId;
 use ursa_runtime::CancellationToken;
-use ursa_runtime::error::Chain;
-use ursa_state::Applied;
+use ursa_runtime::error::ErrorChain;
+use ursa_state::ApplyOutcome;
 
-pub use config::Timings;
+pub use config::RaftTimings;
 pub(crate) use config::config;
 pub(crate) use confirmed::Confirmed;
 pub(crate) use entries::Entries;
 pub(crate) use machine::Machine;
-pub use runtime::Runtime;
+pub use runtime::RaftRuntime;
 pub(crate) use scaled_clock::ScaledClock;
 pub(crate) use snapshot_policy::SnapshotRequests;
 
-use crate::codec::{MemberAddress, Members, Payload, Proposal, StoredMembers};
-use crate::log::{EntryId, Item, Vote};
-use crate::net::Peers;
+use crate::codec::{EntryPayload, MemberAddress, RaftMembers, RaftProposal, StoredMembers};
+use crate::log::{EntryId, LogItem, PersistedVote};
+use crate::net::RaftPeers;
 
 openraft::declare_raft_types!(
     /// The type configuration for openraft. Leader ids have the standard form: there is one leader per term, so the term alone orders
     /// leaders. Never change this form. It is part of the stored data, and code outside of the store uses terms as fencing tokens of
     /// streams.
     pub TypeConfig:
-        D = Proposal,
-        R = Option<Applied>,
+        D = RaftProposal,
+        R = Option<ApplyOutcome>,
         NodeId = u64,
         Node = MemberAddress,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = Runtime,
+        AsyncRuntime = RaftRuntime,
 );
 
 /// The leader and the term, as the core reports them.
@@ -71,15 +71,15 @@ pub(crate) fn entry_id(id: &LogId) -> EntryId {
     }
 }
 
-fn to_vote(vote: Vote) -> VoteOf<TypeConfig> {
+fn to_vote(vote: PersistedVote) -> VoteOf<TypeConfig> {
     VoteOf::<TypeConfig> {
         leader_id: LeaderId::new(vote.term, vote.node_id),
         committed: vote.committed,
     }
 }
 
-fn from_vote(vote: &VoteOf<TypeConfig>) -> Vote {
-    Vote {
+fn from_vote(vote: &VoteOf<TypeConfig>) -> PersistedVote {
+    PersistedVote {
         term: vote.leader_id.term,
         node_id: vote.leader_id.voted_for,
         committed: vote.committed,
@@ -88,16 +88,16 @@ fn from_vote(vote: &VoteOf<TypeConfig>) -> Vote {
 
 type Membership = openraft::Membership<u64, MemberAddress>;
 
-fn to_membership(members: &Members) -> Result<Membership, String> {
+fn to_membership(members: &RaftMembers) -> Result<Membership, String> {
     if members.voters.is_empty() && members.nodes.is_empty() {
         return Ok(Membership::default());
     }
     Membership::new(members.voters.clone(), members.nodes.clone()).map_err(|error| format!("invalid group membership: {error}"))
 }
 
-fn from_membership(membership: &Membership) -> Members {
+fn from_membership(membership: &Membership) -> RaftMembers {
     let nodes: BTreeMap<u64, MemberAddress> = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
-    Members {
+    RaftMembers {
         voters: membership.get_joint_config().clone(),
         nodes,
     }
@@ -126,32 +126,32 @@ pub(crate) fn blank(id: EntryId) -> Entry {
 }
 
 /// Content of an entry.
-pub(crate) fn payload(entry: &Entry) -> Payload {
+pub(crate) fn payload(entry: &Entry) -> EntryPayload {
     match &entry.payload {
-        openraft::EntryPayload::Blank => Payload::Blank,
-        openraft::EntryPayload::Normal(proposal) => Payload::Command(proposal.clone()),
-        openraft::EntryPayload::Membership(membership) => Payload::Members(from_membership(membership)),
+        openraft::EntryPayload::Blank => EntryPayload::Blank,
+        openraft::EntryPayload::Normal(proposal) => EntryPayload::Command(proposal.clone()),
+        openraft::EntryPayload::Membership(membership) => EntryPayload::Members(from_membership(membership)),
     }
 }
 
-impl Item for Entry {
+impl LogItem for Entry {
     fn id(&self) -> EntryId {
         entry_id(&self.log_id)
     }
 
     fn encode(&self) -> bytes::Bytes {
         match &self.payload {
-            openraft::EntryPayload::Blank => Payload::Blank.encode(),
-            openraft::EntryPayload::Normal(proposal) => Payload::Command(proposal.clone()).encode(),
-            openraft::EntryPayload::Membership(membership) => Payload::Members(from_membership(membership)).encode(),
+            openraft::EntryPayload::Blank => EntryPayload::Blank.encode(),
+            openraft::EntryPayload::Normal(proposal) => EntryPayload::Command(proposal.clone()).encode(),
+            openraft::EntryPayload::Membership(membership) => EntryPayload::Members(from_membership(membership)).encode(),
         }
     }
 
     fn decode(id: EntryId, bytes: &[u8]) -> Result<Self, String> {
-        let payload = match Payload::decode(bytes)? {
-            Payload::Blank => openraft::EntryPayload::Blank,
-            Payload::Command(proposal) => openraft::EntryPayload::Normal(proposal),
-            Payload::Members(members) => openraft::EntryPayload::Membership(to_membership(&members)?),
+        let payload = match EntryPayload::decode(bytes)? {
+            EntryPayload::Blank => openraft::EntryPayload::Blank,
+            EntryPayload::Command(proposal) => openraft::EntryPayload::Normal(proposal),
+            EntryPayload::Members(members) => openraft::EntryPayload::Membership(to_membership(&members)?),
         };
         Ok(Self {
             log_id: log_id(id),
@@ -162,7 +162,7 @@ impl Item for Entry {
 
 /// The duration of the leader's lease. A leader may lead for this long after the last response of a majority, and followers reject other
 /// candidates for the same time.
-pub(crate) fn lease(timings: &Timings) -> std::time::Duration {
+pub(crate) fn lease(timings: &RaftTimings) -> std::time::Duration {
     timings.sane().election_max
 }
 
@@ -174,11 +174,11 @@ pub(crate) async fn grow(raft: &Raft, closing: &CancellationToken, members: &BTr
         for (id, address) in members.iter().filter(|(id, _)| **id != me) {
             let peer = MemberAddress::at(address);
             let added = raft.add_learner(*id, peer, true).await;
-            added.map_err(|error| Chain(&error).to_string())?;
+            added.map_err(|error| ErrorChain(&error).to_string())?;
         }
         let ids: BTreeSet<u64> = members.keys().copied().collect();
         let changed = raft.change_membership(ids, false).await;
-        changed.map(|_| ()).map_err(|error| Chain(&error).to_string())
+        changed.map(|_| ()).map_err(|error| ErrorChain(&error).to_string())
     };
     tokio::select! {
         biased;
@@ -191,10 +191,10 @@ pub(crate) async fn grow(raft: &Raft, closing: &CancellationToken, members: &BTr
 /// after it.
 pub(crate) async fn start(
     node_id: u64,
-    timings: &Timings,
+    timings: &RaftTimings,
     entries: Entries,
     machine: Machine,
-    peers: Option<Peers>,
+    peers: Option<RaftPeers>,
 ) -> Result<Raft, openraft::errors::Fatal<TypeConfig>> {
     let clock = peers.as_ref().map(|peers| peers.shared.clock.clone());
     let network = network::Factory {

@@ -19,20 +19,20 @@ use serde::de::DeserializeOwned;
 
 use super::{TypeConfig, entry_id, from_vote, log_id, to_vote};
 use crate::codec::MemberAddress;
-use crate::defects::{self, Defect};
-use crate::log::Item;
+use crate::defects::{self, InjectedDefect};
+use crate::log::LogItem;
 use crate::net::append_stream::AppendStream;
 use crate::net::call::{CallError, Method};
 use crate::net::wire::{AppendHead, Appended, Installed, SnapshotHead, Transfer, Transferred, VoteCall, Voted};
-use crate::net::{ConnectionClass, Peers, snapshot, wire};
-use crate::snapshot::{RaftSnapshot, Snapshots};
+use crate::net::{ConnectionClass, RaftPeers, snapshot, wire};
+use crate::snapshot::{RaftSnapshot, SnapshotFolder};
 
 /// openraft's network factory. It creates a separate `Connection` for each member and each kind of traffic.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Factory {
     /// The other members, or `None` in a single-node group.
-    pub(crate) peers: Option<Peers>,
-    pub(crate) snapshots: Option<Arc<Snapshots>>,
+    pub(crate) peers: Option<RaftPeers>,
+    pub(crate) snapshots: Option<Arc<SnapshotFolder>>,
 }
 
 impl Factory {
@@ -76,7 +76,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    fn peers(&self) -> Result<&Peers, Unreachable<TypeConfig>> {
+    fn peers(&self) -> Result<&RaftPeers, Unreachable<TypeConfig>> {
         let none = || Unreachable::from_string(format!("no cluster is configured, so there is no way to node {}", self.target));
         self.factory.peers.as_ref().ok_or_else(none)
     }
@@ -84,7 +84,7 @@ impl Connection {
     fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
         Timeout {
             action,
-            id: self.factory.peers.as_ref().map(Peers::node_id).unwrap_or_default(),
+            id: self.factory.peers.as_ref().map(RaftPeers::node_id).unwrap_or_default(),
             target: self.target,
             timeout,
         }
@@ -159,14 +159,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let peers = self.peers()?.clone();
         let answer = peers.append(self.target, self.class, &mut self.stream, payload).await;
         let answer = self.understood(RPCTypes::AppendEntries, answer);
-        if defects::on(Defect::StaleAppendAnswer) && matches!(answer, Err(RPCError::Timeout(_) | RPCError::Network(_))) {
+        if defects::on(InjectedDefect::StaleAppendAnswer) && matches!(answer, Err(RPCError::Timeout(_) | RPCError::Network(_))) {
             return Ok(AppendEntriesResponse::Success);
         }
         if answer.is_err() {
             shared.lost_sight(self.target, vote, committed).await;
         }
         let answer: Appended = answer?;
-        let sent = request.entries.last().map(Item::id);
+        let sent = request.entries.last().map(LogItem::id);
         let upto = match &answer {
             Appended::Success => sent.or(head.prev),
             Appended::Partial { upto } => *upto,
@@ -283,13 +283,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
 /// A guard that keeps a snapshot file from being deleted while it is being sent.
 struct Sending {
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotFolder>,
     target: u64,
     arrived: bool,
 }
 
 impl Sending {
-    fn begin(snapshots: &Arc<Snapshots>, target: u64, snapshot: &RaftSnapshot) -> Self {
+    fn begin(snapshots: &Arc<SnapshotFolder>, target: u64, snapshot: &RaftSnapshot) -> Self {
         snapshots.begin_sending(target, snapshot);
         Self {
             snapshots: snapshots.clone(),

@@ -28,7 +28,7 @@ const YIELDS: u8 = 64;
 /// The async runtime that openraft uses: tokio with a scaled clock.
 #[allow(deprecated, reason = "as above")]
 #[derive(Debug)]
-pub struct Runtime(TokioRuntime);
+pub struct RaftRuntime(TokioRuntime);
 
 #[allow(deprecated, reason = "as above")]
 type Tokio = TokioRuntime;
@@ -68,7 +68,7 @@ impl Future for SleepOrYield {
     }
 }
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = <Tokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: openraft::OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
     type Sleep = SleepOrYield;
@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn short_sleep_does_not_end_before_its_deadline() {
         let deadline = now() + RESOLUTION / 2;
-        Runtime::sleep_until(deadline).await;
+        RaftRuntime::sleep_until(deadline).await;
         assert!(now() >= deadline);
     }
 }

@@ -1,7 +1,7 @@
 //! The clock of one Raft core. It runs slower when the round-trip times between the members are long, which lengthens all of openraft's
 //! intervals by the same factor.
 //!
-//! openraft's `Config` cannot change after the start. But openraft reads the time only through [`super::Runtime`], so a slower clock has
+//! openraft's `Config` cannot change after the start. But openraft reads the time only through [`super::RaftRuntime`], so a slower clock has
 //! the same effect as longer timeouts. The Raft core and all tasks that it spawns run inside [`ScaledClock::scope`]. Other tasks see real
 //! time.
 //!
@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Timings;
+use super::RaftTimings;
 
 tokio::task_local! {
     static CLOCK: ScaledClock;
@@ -31,13 +31,13 @@ pub struct ScaledInstant {
 #[derive(Clone, Debug)]
 pub(crate) struct ScaledClock {
     /// The configured Raft timings. They apply unchanged while the clock runs at the speed of real time (scale 1).
-    base: Timings,
+    base: RaftTimings,
     /// How many times slower than real time the clock runs, and the time at which that factor was set.
     scale: Arc<Mutex<(u32, ScaledInstant)>>,
 }
 
 impl ScaledClock {
-    pub(crate) fn new(timings: &Timings) -> Self {
+    pub(crate) fn new(timings: &RaftTimings) -> Self {
         Self {
             base: timings.sane(),
             scale: Arc::new(Mutex::new((1, ScaledInstant::unscaled()))),
@@ -65,7 +65,7 @@ impl ScaledClock {
     }
 
     /// The timings that apply now, in real time.
-    pub(crate) fn timings(&self) -> Timings {
+    pub(crate) fn timings(&self) -> RaftTimings {
         self.base.times(self.scale())
     }
 
@@ -153,18 +153,18 @@ mod tests {
     use openraft::type_config::AsyncRuntime;
 
     use super::*;
-    use crate::raft::Runtime;
+    use crate::raft::RaftRuntime;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
     async fn scaled_clock_stretches_sleeps_without_jumping() {
-        let clock = ScaledClock::new(&Timings::default());
+        let clock = ScaledClock::new(&RaftTimings::default());
         let work = clock.clone().scope(async {
             let begin = ScaledInstant::now();
             for (scale, scaled, real) in [(4, 1, 4), (1, 2, 5), (2, 3, 7)] {
                 clock.set_scale(scale);
-                Runtime::spawn(async { Runtime::sleep(SECOND).await }).await.unwrap();
+                RaftRuntime::spawn(async { RaftRuntime::sleep(SECOND).await }).await.unwrap();
                 assert_eq!((begin.elapsed(), begin.real_age()), (scaled * SECOND, real * SECOND));
             }
         });

@@ -7,29 +7,36 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 use super::{Confirmed, Entries, Machine, TypeConfig};
-use crate::disk::{Disk, RealDisk, SimDisk};
-use crate::folder::Folder;
-use crate::level::{LevelFile, Levels};
-use crate::log::{Log, Options};
-use crate::snapshot::Snapshots;
+use crate::disk::{FileSystem, RealDisk, SimDisk};
+use crate::folder::DataFolder;
+use crate::level::{FeatureLevelRange, LevelFile};
+use crate::log::{LogOptions, WriteAheadLog};
+use crate::snapshot::SnapshotFolder;
 
 /// Options with small files and almost no cache, so that the suite covers file rollover and reads from disk.
-fn options() -> Options {
-    Options {
+fn options() -> LogOptions {
+    LogOptions {
         segment_bytes: 4096,
         cache_bytes: 256,
         room_bytes: 512,
-        ..Options::default()
+        ..LogOptions::default()
     }
 }
 
-fn build(disk: Arc<dyn Disk>, dir: &Path) -> (Entries, Machine) {
-    let log = Log::open(disk.clone(), &dir.join("log"), options(), &crate::seal::Keys::default(), None).unwrap();
-    let (snapshots, loaded, _) = Snapshots::open(disk.clone(), &dir.join("snapshots"), &crate::seal::Keys::default()).unwrap();
+fn build(disk: Arc<dyn FileSystem>, dir: &Path) -> (Entries, Machine) {
+    let log = WriteAheadLog::open(
+        disk.clone(),
+        &dir.join("log"),
+        options(),
+        &crate::seal::DataKeyRing::default(),
+        None,
+    )
+    .unwrap();
+    let (snapshots, loaded, _) = SnapshotFolder::open(disk.clone(), &dir.join("snapshots"), &crate::seal::DataKeyRing::default()).unwrap();
     let confirmed = Arc::new(Confirmed::open(&*disk, dir, &log.state()).unwrap());
     let entries = Entries::new(log, confirmed, disk.clone());
-    let (folder, _) = Folder::open(disk.clone(), &dir.join("folder"), 1).unwrap();
-    let noted = LevelFile::open(disk.clone(), &folder, Levels::BUILT).unwrap();
+    let (folder, _) = DataFolder::open(disk.clone(), &dir.join("folder"), 1).unwrap();
+    let noted = LevelFile::open(disk.clone(), &folder, FeatureLevelRange::BUILT).unwrap();
     (entries, Machine::new(disk, Arc::new(snapshots), loaded, noted, 20_000).unwrap())
 }
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{DataKey, Error, KeyId, Keys, Location, OVERHEAD};
+use super::{DataKey, DataKeyRing, Error, KeyId, Location, OVERHEAD};
 use crate::disk::DiskFile;
 
 const MAGIC: &[u8; 8] = b"URSASEAL";
@@ -109,7 +109,7 @@ pub(crate) fn key_of(file: &dyn DiskFile) -> io::Result<Option<KeyId>> {
 ///
 /// # Errors
 /// See [`Unopened`].
-pub(crate) fn open(file: Arc<dyn DiskFile>, keys: &Keys) -> Result<Arc<dyn DiskFile>, Unopened> {
+pub(crate) fn open(file: Arc<dyn DiskFile>, keys: &DataKeyRing) -> Result<Arc<dyn DiskFile>, Unopened> {
     let Some(header) = Header::read(&*file)? else { return Ok(file) };
     let size = file.size()?;
     let end = size

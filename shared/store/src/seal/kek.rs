@@ -20,7 +20,7 @@ pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// Why a text is not a valid key-encryption key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadKek {
+pub enum InvalidKek {
     #[error("it must be 32 random bytes as base64 or as 64 hexadecimal digits; `openssl rand -base64 32` makes one")]
     NotAKey,
     #[error("all its bytes are the same: that is not a random key; `openssl rand -base64 32` makes one")]
@@ -29,32 +29,32 @@ pub enum BadKek {
 
 /// A key-encryption key. Clones share it.
 #[derive(Clone)]
-pub struct Kek {
+pub struct KeyEncryptionKey {
     id: Arc<str>,
     cipher: Arc<Cipher>,
 }
 
-impl fmt::Debug for Kek {
+impl fmt::Debug for KeyEncryptionKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Kek({}, ***)", self.id)
+        write!(f, "KeyEncryptionKey({}, ***)", self.id)
     }
 }
 
-impl Kek {
+impl KeyEncryptionKey {
     /// Parses 32 bytes in base64 or hexadecimal. Surrounding whitespace is ignored.
     ///
     /// # Errors
-    /// See [`BadKek`].
-    pub fn parse(text: &str) -> Result<Self, BadKek> {
+    /// See [`InvalidKek`].
+    pub fn parse(text: &str) -> Result<Self, InvalidKek> {
         let text = text.trim();
         let hex = (text.len() == KEY * 2).then(|| from_hex(text)).flatten();
         let bytes = match hex {
             Some(bytes) => bytes,
-            None => Zeroizing::new(BASE64.decode(text).map_err(|_| BadKek::NotAKey)?),
+            None => Zeroizing::new(BASE64.decode(text).map_err(|_| InvalidKek::NotAKey)?),
         };
-        let key: &[u8; KEY] = bytes.as_slice().try_into().map_err(|_| BadKek::NotAKey)?;
+        let key: &[u8; KEY] = bytes.as_slice().try_into().map_err(|_| InvalidKek::NotAKey)?;
         match key.split_first() {
-            Some((first, rest)) if rest.iter().all(|byte| byte == first) => Err(BadKek::NotRandom),
+            Some((first, rest)) if rest.iter().all(|byte| byte == first) => Err(InvalidKek::NotRandom),
             _ => Ok(Self::new(key)),
         }
     }
@@ -71,7 +71,7 @@ impl Kek {
         }
     }
 
-    /// Makes a new key, and the text that [`Kek::parse`] accepts.
+    /// Makes a new key, and the text that [`KeyEncryptionKey::parse`] accepts.
     ///
     /// # Errors
     /// The operating system provides no random numbers.

@@ -33,18 +33,18 @@ pub(crate) mod tests;
 
 use std::path::PathBuf;
 
-pub use kek::{BadKek, Kek};
+pub use kek::{InvalidKek, KeyEncryptionKey};
 pub(crate) use key::{DataKey, Location, OVERHEAD};
 pub use key::{DecryptError, KeyId};
-pub use ring::Keys;
+pub use ring::DataKeyRing;
 
 /// Settings for encryption at rest: the key-encryption keys that wrap (encrypt) the data keys of a data folder.
 #[derive(Clone, Debug, Default)]
-pub struct Encryption {
+pub struct EncryptionSettings {
     /// The key-encryption key. With `None`, a key is generated at the first start and kept in the data folder as [`KEK_FILE`].
-    pub kek: Option<Kek>,
+    pub kek: Option<KeyEncryptionKey>,
     /// Earlier key-encryption keys. If one of them wraps the data keys, the store rewraps the data keys with the current key when it opens.
-    pub previous: Vec<Kek>,
+    pub previous: Vec<KeyEncryptionKey>,
 }
 
 /// File of the key-encryption key that is made when none is configured.
@@ -78,7 +78,7 @@ pub enum Error {
     WrongKek { ring: PathBuf, wanted: String, given: String },
     /// The file does not contain a key.
     #[error("{} holds no key-encryption key: {reason}", path.display())]
-    BadKek { path: PathBuf, reason: BadKek },
+    BadKek { path: PathBuf, reason: InvalidKek },
     /// The file of the data keys is missing.
     #[error(
         "{} is gone, but this node has encrypted its data with the keys in it: restore that file, or remove the folder and let the node join \

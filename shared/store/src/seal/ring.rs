@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::kek::BASE64;
-use super::{BadKek, DataKey, Encryption, Error, KEK_FILE, Kek, KeyId, RING_FILE};
-use crate::disk::{self, Disk};
-use crate::folder::{Folder, WeakLock};
+use super::{DataKey, EncryptionSettings, Error, InvalidKek, KEK_FILE, KeyEncryptionKey, KeyId, RING_FILE};
+use crate::disk::{self, FileSystem};
+use crate::folder::{DataFolder, WeakLock};
 
 /// Format of `keys.json`.
 const FORMAT: u32 = 1;
@@ -44,13 +44,13 @@ struct Wrapped {
 
 /// Handle to the data keys of a folder. Clones share them. Without encryption it is empty.
 #[derive(Clone, Default)]
-pub struct Keys(Option<Arc<Ring>>);
+pub struct DataKeyRing(Option<Arc<Ring>>);
 
 struct Ring {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     path: PathBuf,
     lock: WeakLock,
-    kek: Kek,
+    kek: KeyEncryptionKey,
     /// Held while `keys.json` is changed. Reading a key does not wait for this lock.
     writing: Mutex<()>,
     state: Mutex<State>,
@@ -62,26 +62,26 @@ struct State {
     active: Arc<DataKey>,
 }
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for DataKeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            None => f.write_str("Keys(off)"),
+            None => f.write_str("DataKeyRing(off)"),
             Some(ring) => write!(
                 f,
-                "Keys({:?})",
+                "DataKeyRing({:?})",
                 ring.state.lock().file.keys.iter().map(|k| k.id).collect::<Vec<_>>()
             ),
         }
     }
 }
 
-impl Keys {
+impl DataKeyRing {
     /// Opens the keys of this folder, and makes them on the first start. Keys that are wrapped with a previous key-encryption key are
     /// wrapped again. Blocks on the disk.
     ///
     /// # Errors
     /// See [`Error`]. Nothing was changed.
-    pub fn open(folder: &mut Folder, encryption: Option<&Encryption>) -> Result<Self, Error> {
+    pub fn open(folder: &mut DataFolder, encryption: Option<&EncryptionSettings>) -> Result<Self, Error> {
         let (disk, path) = (folder.disk().clone(), folder.part(RING_FILE));
         let found = read(&*disk, &path)?;
         let Some(encryption) = encryption else {
@@ -256,17 +256,17 @@ impl State {
 /// The available key-encryption keys.
 struct Keks {
     /// The key-encryption key that wraps the data keys from now on.
-    first: Kek,
+    first: KeyEncryptionKey,
     /// The key-encryption key that is stored in the data folder, if there is one.
-    own: Option<Kek>,
+    own: Option<KeyEncryptionKey>,
     /// The key-encryption key with which the data keys in `keys.json` are currently wrapped.
-    wraps: Option<Kek>,
+    wraps: Option<KeyEncryptionKey>,
     has_ring: bool,
     rewrapped: bool,
 }
 
 impl Keks {
-    fn find(disk: &dyn Disk, folder: &Folder, encryption: &Encryption, file: Option<&File>) -> Result<Self, Error> {
+    fn find(disk: &dyn FileSystem, folder: &DataFolder, encryption: &EncryptionSettings, file: Option<&File>) -> Result<Self, Error> {
         let (path, ring) = (folder.part(KEK_FILE), folder.part(RING_FILE));
         let own = own(disk, &path)?;
         let first = match (&encryption.kek, &own, file) {
@@ -291,7 +291,7 @@ impl Keks {
                     .ok_or_else(|| Error::WrongKek {
                         ring,
                         wanted: file.kek.clone(),
-                        given: candidates().map(Kek::id).collect::<Vec<_>>().join(" and "),
+                        given: candidates().map(KeyEncryptionKey::id).collect::<Vec<_>>().join(" and "),
                     })?,
             ),
         };
@@ -306,19 +306,21 @@ impl Keks {
 }
 
 /// Reads the key-encryption key in the folder, if there is one.
-fn own(disk: &dyn Disk, path: &Path) -> Result<Option<Kek>, Error> {
+fn own(disk: &dyn FileSystem, path: &Path) -> Result<Option<KeyEncryptionKey>, Error> {
     let Some(bytes) = read(disk, path)?.map(Zeroizing::new) else {
         return Ok(None);
     };
-    let parsed = std::str::from_utf8(&bytes).map_err(|_| BadKek::NotAKey).and_then(Kek::parse);
+    let parsed = std::str::from_utf8(&bytes)
+        .map_err(|_| InvalidKek::NotAKey)
+        .and_then(KeyEncryptionKey::parse);
     parsed.map(Some).map_err(|reason| Error::BadKek {
         path: path.to_owned(),
         reason,
     })
 }
 
-fn make_own(disk: &dyn Disk, path: &Path) -> Result<Kek, Error> {
-    let made = Kek::make().and_then(|(kek, text)| disk::write_atomic(disk, path, text.as_bytes()).map(|()| kek));
+fn make_own(disk: &dyn FileSystem, path: &Path) -> Result<KeyEncryptionKey, Error> {
+    let made = KeyEncryptionKey::make().and_then(|(kek, text)| disk::write_atomic(disk, path, text.as_bytes()).map(|()| kek));
     let kek = made.map_err(|source| Error::Io {
         action: "make",
         path: path.to_owned(),
@@ -381,7 +383,7 @@ fn parse(bytes: &[u8], path: &Path) -> Result<File, Error> {
     serde_json::from_slice(bytes).map_err(damaged)
 }
 
-fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Error> {
+fn read(disk: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, Error> {
     match disk::read_file(disk, path, MAX_FILE) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -4,26 +4,26 @@ use std::sync::Arc;
 
 use super::file::{Unopened, Writer, key_of, open as open_file};
 use super::*;
-use crate::disk::{Disk, DiskFile, SimDisk};
-use crate::folder::Folder;
+use crate::disk::{DiskFile, FileSystem, SimDisk};
+use crate::folder::DataFolder;
 use crate::log::EntryId;
 
 const DIR: &str = "/node";
 
-fn kek(n: u8) -> Kek {
-    Kek::parse(&format!("{n:02x}{}", "5a".repeat(31))).unwrap()
+fn kek(n: u8) -> KeyEncryptionKey {
+    KeyEncryptionKey::parse(&format!("{n:02x}{}", "5a".repeat(31))).unwrap()
 }
 
-fn given(kek: &Kek) -> Encryption {
-    Encryption {
+fn given(kek: &KeyEncryptionKey) -> EncryptionSettings {
+    EncryptionSettings {
         kek: Some(kek.clone()),
         previous: Vec::new(),
     }
 }
 
-fn ring(disk: &SimDisk, encryption: Option<&Encryption>) -> Result<Keys, Error> {
-    let (mut folder, _) = Folder::open(Arc::new(disk.clone()), Path::new(DIR), 1).unwrap();
-    Keys::open(&mut folder, encryption)
+fn ring(disk: &SimDisk, encryption: Option<&EncryptionSettings>) -> Result<DataKeyRing, Error> {
+    let (mut folder, _) = DataFolder::open(Arc::new(disk.clone()), Path::new(DIR), 1).unwrap();
+    DataKeyRing::open(&mut folder, encryption)
 }
 
 fn content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
@@ -83,24 +83,24 @@ fn each_message_gets_a_unique_nonce() {
 #[test]
 fn keys_parse_from_hex_or_base64_and_are_never_printed() {
     let hex = "00".repeat(31) + "ff";
-    let one = Kek::parse(&hex).unwrap();
+    let one = KeyEncryptionKey::parse(&hex).unwrap();
     for same in [
         hex.to_uppercase(),
         format!("  {hex}\n"),
         "A".repeat(41) + "P8=",
         "A".repeat(41) + "P8",
     ] {
-        assert_eq!(Kek::parse(&same).unwrap().id(), one.id(), "{same}");
+        assert_eq!(KeyEncryptionKey::parse(&same).unwrap().id(), one.id(), "{same}");
     }
     assert_ne!(kek(1).id(), kek(2).id());
     for bad in ["", "secret", &"0".repeat(63), &"g".repeat(64), &"A".repeat(42), &"A".repeat(88)] {
-        assert_eq!(Kek::parse(bad).unwrap_err(), BadKek::NotAKey, "{bad}");
+        assert_eq!(KeyEncryptionKey::parse(bad).unwrap_err(), InvalidKek::NotAKey, "{bad}");
     }
-    assert_eq!(Kek::parse(&"00".repeat(32)).unwrap_err(), BadKek::NotRandom);
+    assert_eq!(KeyEncryptionKey::parse(&"00".repeat(32)).unwrap_err(), InvalidKek::NotRandom);
     let disk = SimDisk::new(1);
     let keys = ring(
         &disk,
-        Some(&Encryption {
+        Some(&EncryptionSettings {
             kek: Some(one.clone()),
             previous: vec![],
         }),
@@ -113,12 +113,12 @@ fn keys_parse_from_hex_or_base64_and_are_never_printed() {
 #[test]
 fn key_ring_is_created_once_and_reloaded() {
     let mut disk = SimDisk::new(1);
-    let first = ring(&disk, Some(&Encryption::default())).unwrap();
+    let first = ring(&disk, Some(&EncryptionSettings::default())).unwrap();
     let sealed = first.active().unwrap().seal(&Location::Value(b"k"), b"v").unwrap();
     let (file, own) = (content(&disk, RING_FILE).unwrap(), content(&disk, KEK_FILE).unwrap());
     for _ in 0..3 {
         disk = disk.power_loss();
-        let again = ring(&disk, Some(&Encryption::default())).unwrap();
+        let again = ring(&disk, Some(&EncryptionSettings::default())).unwrap();
         assert_eq!(again.ids(), first.ids());
         assert_eq!(again.active().unwrap().open(&Location::Value(b"k"), &sealed).unwrap(), b"v");
         assert_eq!(
@@ -134,13 +134,13 @@ fn key_ring_creation_and_rotation_survive_power_loss() {
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
         disk.power_off_in(seed % 60);
-        let cut = Folder::open(Arc::new(disk.clone()), Path::new(DIR), 1).map(|(mut folder, _)| {
-            let keys = Keys::open(&mut folder, Some(&Encryption::default()))?;
+        let cut = DataFolder::open(Arc::new(disk.clone()), Path::new(DIR), 1).map(|(mut folder, _)| {
+            let keys = DataKeyRing::open(&mut folder, Some(&EncryptionSettings::default()))?;
             let made = keys.rotate().and_then(|_| keys.rotate());
             Ok::<_, Error>((keys, made))
         });
         let disk = disk.power_loss();
-        let found = ring(&disk, Some(&Encryption::default())).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        let found = ring(&disk, Some(&EncryptionSettings::default())).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         if let Ok(Ok((_, Ok(newest)))) = cut {
             assert_eq!(
                 (found.active_id(), found.ids().len()),
@@ -148,7 +148,10 @@ fn key_ring_creation_and_rotation_survive_power_loss() {
                 "seed {seed}: what was answered is there"
             );
             assert_eq!(found.keep_only(newest).unwrap(), 2);
-            assert_eq!(ring(&disk.power_loss(), Some(&Encryption::default())).unwrap().ids(), [newest]);
+            assert_eq!(
+                ring(&disk.power_loss(), Some(&EncryptionSettings::default())).unwrap().ids(),
+                [newest]
+            );
             rotated += 1;
         }
     }
@@ -158,7 +161,7 @@ fn key_ring_creation_and_rotation_survive_power_loss() {
 #[test]
 fn number_of_unfinished_rotations_is_bounded() {
     let disk = SimDisk::new(1);
-    let keys = ring(&disk, Some(&Encryption::default())).unwrap();
+    let keys = ring(&disk, Some(&EncryptionSettings::default())).unwrap();
     let first = keys.active_id().unwrap();
     let error = loop {
         if let Err(error) = keys.rotate() {
@@ -169,19 +172,19 @@ fn number_of_unfinished_rotations_is_bounded() {
     assert_eq!(keys.keep_only(first).unwrap(), 0, "it is not the active one");
     assert_eq!(keys.keep_only(keys.active_id().unwrap()).unwrap(), 7);
     assert!(matches!(keys.get(first), Err(Error::UnknownKey { id }) if id == first));
-    assert!(matches!(Keys::default().rotate(), Err(Error::Off)));
+    assert!(matches!(DataKeyRing::default().rotate(), Err(Error::Off)));
 }
 
 #[test]
 fn key_encryption_key_can_be_replaced() {
     let disk = SimDisk::new(1);
-    let ids = ring(&disk, Some(&Encryption::default())).unwrap().ids();
+    let ids = ring(&disk, Some(&EncryptionSettings::default())).unwrap().ids();
     // Switch from the key in the folder to a configured key. The key in the folder is deleted once it is not needed.
     let moved = ring(&disk, Some(&given(&kek(1)))).unwrap();
     assert_eq!((moved.ids(), moved.kek_id().unwrap()), (ids.clone(), kek(1).id().to_owned()));
     assert_eq!(content(&disk, KEK_FILE), None);
     let disk = disk.power_loss();
-    let both = Encryption {
+    let both = EncryptionSettings {
         kek: Some(kek(2)),
         previous: vec![kek(9), kek(1)],
     };
@@ -199,7 +202,7 @@ fn key_encryption_key_can_be_replaced() {
         matches!(error, Error::WrongKek { .. }) && text.contains(kek(2).id()) && text.contains("previous_key_files"),
         "{text}"
     );
-    let error = ring(&disk, Some(&Encryption::default())).unwrap_err();
+    let error = ring(&disk, Some(&EncryptionSettings::default())).unwrap_err();
     assert!(matches!(&error, Error::KekLost { wanted, .. } if wanted == kek(2).id()), "{error}");
     let after = disk.files(Path::new(DIR)).unwrap();
     assert_eq!(
@@ -212,8 +215,8 @@ fn key_encryption_key_can_be_replaced() {
 #[test]
 fn key_file_stays_if_it_equals_the_configured_key() {
     let disk = SimDisk::new(1);
-    ring(&disk, Some(&Encryption::default())).unwrap();
-    let own = Kek::parse(std::str::from_utf8(&content(&disk, KEK_FILE).unwrap()).unwrap()).unwrap();
+    ring(&disk, Some(&EncryptionSettings::default())).unwrap();
+    let own = KeyEncryptionKey::parse(std::str::from_utf8(&content(&disk, KEK_FILE).unwrap()).unwrap()).unwrap();
     ring(&disk, Some(&given(&own))).unwrap();
     assert!(content(&disk, KEK_FILE).is_some(), "it may be the very file");
 }
@@ -222,10 +225,10 @@ fn key_file_stays_if_it_equals_the_configured_key() {
 fn key_encryption_key_change_survives_power_loss() {
     for seed in 0..60 {
         let disk = SimDisk::new(seed);
-        let ids = ring(&disk, Some(&Encryption::default())).unwrap().ids();
-        let (mut folder, _) = Folder::open(Arc::new(disk.clone()), Path::new(DIR), 1).unwrap();
+        let ids = ring(&disk, Some(&EncryptionSettings::default())).unwrap().ids();
+        let (mut folder, _) = DataFolder::open(Arc::new(disk.clone()), Path::new(DIR), 1).unwrap();
         disk.power_off_in(seed % 10);
-        let _ = Keys::open(&mut folder, Some(&given(&kek(1))));
+        let _ = DataKeyRing::open(&mut folder, Some(&given(&kek(1))));
         let disk = disk.power_loss();
         assert_eq!(ring(&disk, Some(&given(&kek(1)))).unwrap().ids(), ids, "seed {seed}");
     }
@@ -235,10 +238,10 @@ fn key_encryption_key_change_survives_power_loss() {
 fn missing_or_damaged_key_files_give_errors_with_advice() {
     let made = || {
         let disk = SimDisk::new(1);
-        ring(&disk, Some(&Encryption::default())).unwrap();
+        ring(&disk, Some(&EncryptionSettings::default())).unwrap();
         disk
     };
-    let on = Encryption::default();
+    let on = EncryptionSettings::default();
     let disk = made();
     let error = ring(&disk, None).unwrap_err();
     assert!(matches!(error, Error::SwitchedOff), "{error}");
@@ -292,7 +295,7 @@ fn disabled_encryption_creates_no_key_files() {
     assert!(keys.active().is_none() && keys.ids().is_empty());
     assert!(content(&disk, RING_FILE).is_none() && content(&disk, KEK_FILE).is_none());
     assert!(
-        ring(&disk, Some(&Encryption::default())).unwrap().active().is_some(),
+        ring(&disk, Some(&EncryptionSettings::default())).unwrap().active().is_some(),
         "it can be switched on later"
     );
 }
@@ -305,7 +308,7 @@ fn bytes(len: usize) -> Vec<u8> {
     (0..len).map(|n| u8::try_from(n * 7 % 251).unwrap()).collect()
 }
 
-fn sealed_file(disk: &SimDisk, keys: &Keys, name: &str, content: &[u8], step: usize) -> Arc<dyn DiskFile> {
+fn sealed_file(disk: &SimDisk, keys: &DataKeyRing, name: &str, content: &[u8], step: usize) -> Arc<dyn DiskFile> {
     let file = disk.create(&Path::new(DIR).join(name)).unwrap();
     let writer = Writer::new(file.clone(), keys.active().unwrap()).unwrap();
     for (nth, part) in content.chunks(step).enumerate() {
@@ -326,7 +329,7 @@ fn all(file: &dyn DiskFile) -> std::io::Result<Vec<u8>> {
 #[test]
 fn sealed_file_reads_as_what_was_written() {
     let disk = SimDisk::new(1);
-    let keys = ring(&disk, Some(&Encryption::default())).unwrap();
+    let keys = ring(&disk, Some(&EncryptionSettings::default())).unwrap();
     for (nth, len) in [0, 1, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK, 5 * BLOCK + 17]
         .into_iter()
         .enumerate()
@@ -363,7 +366,7 @@ fn sealed_file_reads_as_what_was_written() {
 #[test]
 fn tampered_encrypted_file_is_reported_as_damaged() {
     let disk = SimDisk::new(1);
-    let keys = ring(&disk, Some(&Encryption::default())).unwrap();
+    let keys = ring(&disk, Some(&EncryptionSettings::default())).unwrap();
     let content = bytes(3 * BLOCK + 100);
     let path = Path::new(DIR).join("file");
     let file = sealed_file(&disk, &keys, "file", &content, BLOCK);
@@ -375,7 +378,7 @@ fn tampered_encrypted_file_is_reported_as_damaged() {
             bytes[at] ^= 1;
         })
         .unwrap();
-        for keys in [&keys, &Keys::default()] {
+        for keys in [&keys, &DataKeyRing::default()] {
             let error = open_file(file.clone(), keys).unwrap_err();
             assert!(matches!(error, Unopened::Damaged(_)), "{at}: {error:?}");
         }
@@ -389,7 +392,7 @@ fn tampered_encrypted_file_is_reported_as_damaged() {
     }
     disk.damage(&path, |bytes| *bytes = whole.clone()).unwrap();
     // The file is intact, but its key is missing.
-    let other = ring(&SimDisk::new(2), Some(&Encryption::default())).unwrap();
+    let other = ring(&SimDisk::new(2), Some(&EncryptionSettings::default())).unwrap();
     assert!(
         matches!(open_file(file.clone(), &other).unwrap_err(), Unopened::Key(Error::UnknownKey { id }) if Some(id) == keys.active_id())
     );
@@ -418,6 +421,6 @@ fn tampered_encrypted_file_is_reported_as_damaged() {
 }
 
 /// Creates data keys for a test, on a separate simulated disk.
-pub(crate) fn keys() -> Keys {
-    ring(&SimDisk::new(0), Some(&Encryption::default())).unwrap()
+pub(crate) fn keys() -> DataKeyRing {
+    ring(&SimDisk::new(0), Some(&EncryptionSettings::default())).unwrap()
 }

@@ -4,7 +4,7 @@
 //! "URSASNAP"      8
 //! format          4   a newer one is refused with an error that names it
 //! length of meta  4
-//! meta            JSON, see [`Meta`]
+//! meta            JSON, see [`SnapshotHeader`]
 //! content         the state's own document
 //! length          8   of the content
 //! crc32c          4   over everything before it
@@ -16,14 +16,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use ursa_state::{HistoryId, Revision, State};
+use ursa_state::{HistoryId, Revision, StoreState};
 
 use super::Error;
 use crate::codec::StoredMembers;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{DiskFile, FileSystem};
 use crate::entry::EntryId;
 use crate::seal::file::Unopened;
-use crate::seal::{self, Keys};
+use crate::seal::{self, DataKeyRing};
 
 const MAGIC: &[u8; 8] = b"URSASNAP";
 const END: &[u8; 4] = b"END\n";
@@ -39,7 +39,7 @@ const CHUNK: usize = 1 << 20;
 
 /// The metadata of a snapshot. It says which part of the Raft log the snapshot covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meta {
+pub struct SnapshotHeader {
     /// Newest entry that the snapshot contains.
     pub last: Option<EntryId>,
     /// Members of the Raft group as of the newest entry in the snapshot.
@@ -52,7 +52,7 @@ pub struct Meta {
 }
 
 /// Opens the content of a file, encrypted or not.
-pub(super) fn open(disk: &dyn Disk, path: &Path, keys: &Keys) -> Result<Arc<dyn DiskFile>, Error> {
+pub(super) fn open(disk: &dyn FileSystem, path: &Path, keys: &DataKeyRing) -> Result<Arc<dyn DiskFile>, Error> {
     let path = path.to_owned();
     let opened = disk.open(&path).map_err(|source| (Unopened::Io(source), "open"));
     match opened.and_then(|file| seal::file::open(file, keys).map_err(|error| (error, "read"))) {
@@ -68,7 +68,7 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, keys: &Keys) -> Result<Arc<dyn 
 }
 
 /// Writes a snapshot into an empty file. Does not sync.
-pub(super) fn write(file: &dyn DiskFile, path: &Path, meta: &Meta, state: &State) -> Result<(), Error> {
+pub(super) fn write(file: &dyn DiskFile, path: &Path, meta: &SnapshotHeader, state: &StoreState) -> Result<(), Error> {
     let io = |source| Error::Io {
         action: "write",
         path: path.to_owned(),
@@ -135,7 +135,7 @@ impl Write for Framed<'_> {
 
 /// A file whose checksum is correct.
 pub(super) struct Intact {
-    pub meta: Meta,
+    pub meta: SnapshotHeader,
     file: Arc<dyn DiskFile>,
     content: (u64, u64),
 }
@@ -204,14 +204,14 @@ impl Intact {
     }
 
     /// Reads the state.
-    pub(super) fn state(&self, path: &Path) -> Result<State, Error> {
+    pub(super) fn state(&self, path: &Path) -> Result<StoreState, Error> {
         let (offset, len) = self.content;
         let reader = At {
             file: &*self.file,
             offset,
             end: offset + len,
         };
-        State::read_snapshot(BufReader::with_capacity(CHUNK.min(usize::try_from(len).unwrap_or(CHUNK)), reader)).map_err(|source| {
+        StoreState::read_snapshot(BufReader::with_capacity(CHUNK.min(usize::try_from(len).unwrap_or(CHUNK)), reader)).map_err(|source| {
             Error::State {
                 path: path.to_owned(),
                 source,

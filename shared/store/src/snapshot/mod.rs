@@ -2,7 +2,7 @@
 //!
 //! - A file gets its final name only when its content is durable.
 //! - The previous generation is kept until the next snapshot is durable, and the log is purged only up to that generation
-//!   ([`Snapshots::purgeable`]). So one damaged file loses nothing.
+//!   ([`SnapshotFolder::purgeable`]). So one damaged file loses nothing.
 //! - A snapshot from the leader is stored twice until the next snapshot is made. If a single copy were damaged, this node would have no
 //!   earlier log to rebuild its state from.
 //! - A file that is being sent to another node is kept until the transfer is complete. The log entries that follow the snapshot are kept a
@@ -22,16 +22,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use ursa_state::{SnapshotError, State};
+use ursa_state::{SnapshotError, StoreState};
 
 use file::Intact;
-pub use file::Meta;
+pub use file::SnapshotHeader;
 use transfers::Transfers;
 
-use crate::defects::{self, Defect};
-use crate::disk::{Disk, DiskFile};
+use crate::defects::{self, InjectedDefect};
+use crate::disk::{DiskFile, FileSystem};
 use crate::entry::EntryId;
-use crate::seal::{self, DataKey, Keys};
+use crate::seal::{self, DataKey, DataKeyRing};
 
 const SUFFIX: &str = ".snap";
 /// Suffix of the second copy of a snapshot from the leader. Its name sorts before that of the first copy.
@@ -112,9 +112,9 @@ impl From<Error> for io::Error {
 /// A snapshot file.
 #[derive(Clone, Debug)]
 pub struct RaftSnapshot {
-    pub disk: Arc<dyn Disk>,
+    pub disk: Arc<dyn FileSystem>,
     pub path: PathBuf,
-    keys: Keys,
+    keys: DataKeyRing,
     /// The open temporary file of a snapshot that is received from the leader. It is `None` for a stored snapshot.
     content: Option<Arc<dyn DiskFile>>,
     /// Set for a temporary file, which is deleted when the last clone of this value is dropped.
@@ -124,7 +124,7 @@ pub struct RaftSnapshot {
 /// Deletes its file when it is dropped.
 #[derive(Debug)]
 struct Aside {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     path: PathBuf,
 }
 
@@ -138,8 +138,8 @@ impl Drop for Aside {
 }
 
 impl RaftSnapshot {
-    /// Wraps a temporary file from [`Snapshots::receiving`]. The file is deleted when the last clone is dropped.
-    pub fn aside(disk: Arc<dyn Disk>, path: PathBuf, content: Arc<dyn DiskFile>) -> Self {
+    /// Wraps a temporary file from [`SnapshotFolder::receiving`]. The file is deleted when the last clone is dropped.
+    pub fn aside(disk: Arc<dyn FileSystem>, path: PathBuf, content: Arc<dyn DiskFile>) -> Self {
         let aside = Aside {
             disk: disk.clone(),
             path: path.clone(),
@@ -147,7 +147,7 @@ impl RaftSnapshot {
         Self {
             disk,
             path,
-            keys: Keys::default(),
+            keys: DataKeyRing::default(),
             content: Some(content),
             _aside: Some(Arc::new(aside)),
         }
@@ -157,7 +157,7 @@ impl RaftSnapshot {
     ///
     /// # Errors
     /// The file is damaged or cannot be read.
-    pub fn check(&self) -> Result<Meta, Error> {
+    pub fn check(&self) -> Result<SnapshotHeader, Error> {
         Ok(Intact::check(self.open()?, &self.path)?.meta)
     }
 
@@ -175,35 +175,35 @@ impl RaftSnapshot {
 
 /// A snapshot in memory.
 #[derive(Debug)]
-pub struct Loaded {
-    pub meta: Meta,
-    pub state: State,
+pub struct LoadedSnapshot {
+    pub meta: SnapshotHeader,
+    pub state: StoreState,
     pub path: PathBuf,
 }
 
 /// The folder of snapshots. Its calls block on the disk.
 #[derive(Debug)]
-pub struct Snapshots {
-    disk: Arc<dyn Disk>,
+pub struct SnapshotFolder {
+    disk: Arc<dyn FileSystem>,
     dir: PathBuf,
-    keys: Keys,
+    keys: DataKeyRing,
     /// Held while files are added or removed.
     files: Mutex<()>,
-    /// Number of files created by [`Snapshots::receiving`].
+    /// Number of files created by [`SnapshotFolder::receiving`].
     received: AtomicU64,
     /// Known snapshots, newest first.
-    known: Mutex<Vec<(Meta, PathBuf)>>,
+    known: Mutex<Vec<(SnapshotHeader, PathBuf)>>,
     transfers: Mutex<Transfers>,
     purgeable: watch::Sender<Option<EntryId>>,
 }
 
-impl Snapshots {
+impl SnapshotFolder {
     /// Opens the folder, and creates it if it is missing. Loads the newest intact snapshot. Damaged snapshots are logged and renamed, and
     /// their errors are returned. The caller must check that the log has all entries after the loaded snapshot.
     ///
     /// # Errors
     /// See [`Error`]. A damaged snapshot is returned in the result, and is not an error.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, keys: &Keys) -> Result<(Self, Option<Loaded>, Vec<Error>), Error> {
+    pub fn open(disk: Arc<dyn FileSystem>, dir: &Path, keys: &DataKeyRing) -> Result<(Self, Option<LoadedSnapshot>, Vec<Error>), Error> {
         let io = |action| {
             move |source| Error::Io {
                 action,
@@ -228,7 +228,7 @@ impl Snapshots {
             match check_one(&*disk, &path, keys, loaded.is_none()) {
                 Ok((meta, state)) => {
                     if let Some(state) = state {
-                        loaded = Some(Loaded {
+                        loaded = Some(LoadedSnapshot {
                             meta: meta.clone(),
                             state,
                             path: path.clone(),
@@ -237,7 +237,7 @@ impl Snapshots {
                     known.push((meta, path));
                 }
                 Err(error) if error.is_damage() => {
-                    tracing::error!(error = %ursa_runtime::error::Chain(&error), "moved a damaged snapshot aside; using an older one and the log");
+                    tracing::error!(error = %ursa_runtime::error::ErrorChain(&error), "moved a damaged snapshot aside; using an older one and the log");
                     let mut aside = path.clone().into_os_string();
                     aside.push(DAMAGED);
                     disk.rename(&path, Path::new(&aside))
@@ -269,7 +269,7 @@ impl Snapshots {
     }
 
     /// The newest snapshot.
-    pub fn newest(&self) -> Option<(Meta, RaftSnapshot)> {
+    pub fn newest(&self) -> Option<(SnapshotHeader, RaftSnapshot)> {
         let known = self.known.lock();
         let (meta, path) = known.first()?;
         Some((meta.clone(), self.at(path.clone())))
@@ -294,7 +294,7 @@ impl Snapshots {
 
     /// Returns the snapshot to send to a node. It prefers a snapshot with an unfinished transfer, so that the transfer can resume.
     /// Otherwise it returns the newest.
-    pub(crate) fn to_send(&self) -> Option<(Meta, RaftSnapshot)> {
+    pub(crate) fn to_send(&self) -> Option<(SnapshotHeader, RaftSnapshot)> {
         let under_way = self.transfers.lock().under_way().map(Path::to_owned);
         let known = under_way.and_then(|path| self.known.lock().iter().find(|(_, have)| *have == path).cloned());
         match known {
@@ -324,7 +324,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// The snapshot was not saved. The earlier snapshots still exist.
-    pub fn save(&self, meta: &Meta, state: &State) -> Result<RaftSnapshot, Error> {
+    pub fn save(&self, meta: &SnapshotHeader, state: &StoreState) -> Result<RaftSnapshot, Error> {
         self.place(meta, SUFFIX, |file, path| file::write(file, path, meta, state))
     }
 
@@ -332,7 +332,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// The snapshot is damaged or cannot be copied.
-    pub fn adopt(&self, from: &RaftSnapshot) -> Result<Loaded, Error> {
+    pub fn adopt(&self, from: &RaftSnapshot) -> Result<LoadedSnapshot, Error> {
         let intact = Intact::check(from.open()?, &from.path)?;
         let state = intact.state(&from.path)?;
         let ours = self.known.lock().iter().any(|(_, path)| *path == from.path) && Arc::ptr_eq(&self.disk, &from.disk);
@@ -350,7 +350,7 @@ impl Snapshots {
             self.place(&intact.meta, AGAIN, copy)?;
             path
         };
-        Ok(Loaded {
+        Ok(LoadedSnapshot {
             meta: intact.meta,
             state,
             path,
@@ -381,7 +381,7 @@ impl Snapshots {
 
     fn place(
         &self,
-        meta: &Meta,
+        meta: &SnapshotHeader,
         suffix: &str,
         fill: impl FnOnce(&dyn crate::disk::DiskFile, &Path) -> Result<(), Error>,
     ) -> Result<RaftSnapshot, Error> {
@@ -413,7 +413,7 @@ impl Snapshots {
                 .and_then(|sealed| fill(&sealed, &aside).map(|()| sealed))
                 .and_then(|sealed| sealed.finish().map_err(io("write"))),
         };
-        let synced = filled.and_then(|()| match defects::on(Defect::SnapshotNotSynced) {
+        let synced = filled.and_then(|()| match defects::on(InjectedDefect::SnapshotNotSynced) {
             true => Ok(()),
             false => file.sync_data().map_err(io("sync")),
         });
@@ -427,7 +427,7 @@ impl Snapshots {
     }
 
     /// Adds a durable snapshot, and deletes those that are no longer needed.
-    fn register(&self, meta: Meta, path: PathBuf) {
+    fn register(&self, meta: SnapshotHeader, path: PathBuf) {
         let mut known = self.known.lock();
         known.retain(|(_, have)| *have != path);
         known.push((meta, path));
@@ -438,7 +438,7 @@ impl Snapshots {
 
     /// Keeps the two newest files and those that are being sent. If a power loss undoes a deletion, the next start repeats it.
     fn drop_old(&self) {
-        let old: Vec<(Meta, PathBuf)> = {
+        let old: Vec<(SnapshotHeader, PathBuf)> = {
             let (mut known, mut transfers) = (self.known.lock(), self.transfers.lock());
             transfers.forget();
             let keep = known.len().min(GENERATIONS);
@@ -465,8 +465,8 @@ impl Snapshots {
 }
 
 /// The last log entry that the older of the two kept snapshots covers.
-fn behind_oldest(known: &[(Meta, PathBuf)]) -> Option<EntryId> {
-    let newest = defects::on(Defect::PurgedBehindNewest);
+fn behind_oldest(known: &[(SnapshotHeader, PathBuf)]) -> Option<EntryId> {
+    let newest = defects::on(InjectedDefect::PurgedBehindNewest);
     known.get(if newest { 0 } else { GENERATIONS - 1 })?.0.last
 }
 
@@ -476,7 +476,7 @@ fn name(last: Option<EntryId>, suffix: &str) -> String {
     format!("{:020}-{:020}{suffix}", last.index, last.term)
 }
 
-fn check_one(disk: &dyn Disk, path: &Path, keys: &Keys, load: bool) -> Result<(Meta, Option<State>), Error> {
+fn check_one(disk: &dyn FileSystem, path: &Path, keys: &DataKeyRing, load: bool) -> Result<(SnapshotHeader, Option<StoreState>), Error> {
     let intact = Intact::check(file::open(disk, path, keys)?, path)?;
     let state = if load { Some(intact.state(path)?) } else { None };
     Ok((intact.meta, state))

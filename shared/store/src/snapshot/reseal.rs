@@ -2,10 +2,10 @@
 use std::path::PathBuf;
 
 use super::file::Intact;
-use super::{DAMAGED, Error, NEW, SUFFIX, Snapshots};
+use super::{DAMAGED, Error, NEW, SUFFIX, SnapshotFolder};
 use crate::seal;
 
-impl Snapshots {
+impl SnapshotFolder {
     /// Returns the snapshot files that are not encrypted with the active key. The call does blocking disk I/O, and also waits for a
     /// snapshot that is being written.
     ///

@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ursa_model::{ResourceKey, Timestamp};
-use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
+use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
 use super::*;
 use crate::codec::StoredMembers;
@@ -11,31 +11,34 @@ use crate::seal::tests::keys;
 
 const DIR: &str = "/node/snapshots";
 
-fn state(upto: u64) -> State {
-    let mut state = State::default();
-    state.apply(1, &Command::Init { history: HistoryId(7) });
+fn state(upto: u64) -> StoreState {
+    let mut state = StoreState::default();
+    state.apply(1, &StoreCommand::Init { history: HistoryId(7) });
     for index in 2..=upto {
         let key = ResourceKey::mesh_itself(&format!("m{index}")).unwrap();
-        let put = Put {
+        let put = PutOp {
             key,
             labels: Default::default(),
             spec: serde_json::json!({"n": index}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
         let id = RequestId(u128::from(index));
-        state.apply(index, &Command::Change(Changeset::atomic(id, Timestamp(index), vec![Op::Put(put)])));
+        state.apply(
+            index,
+            &StoreCommand::Change(Changeset::atomic(id, Timestamp(index), vec![WriteOp::Put(put)])),
+        );
     }
     state
 }
 
-fn meta(state: &State) -> Meta {
+fn meta(state: &StoreState) -> SnapshotHeader {
     let last = Some(EntryId {
         term: 1,
         index: state.applied_index(),
     });
-    Meta {
+    SnapshotHeader {
         last,
         members: StoredMembers::default(),
         history: state.history_id(),
@@ -43,16 +46,16 @@ fn meta(state: &State) -> Meta {
     }
 }
 
-fn open(disk: &SimDisk) -> (Snapshots, Option<Loaded>, Vec<Error>) {
-    open_with(disk, &Keys::default())
+fn open(disk: &SimDisk) -> (SnapshotFolder, Option<LoadedSnapshot>, Vec<Error>) {
+    open_with(disk, &DataKeyRing::default())
 }
 
-fn open_with(disk: &SimDisk, keys: &Keys) -> (Snapshots, Option<Loaded>, Vec<Error>) {
-    Snapshots::open(Arc::new(disk.clone()), Path::new(DIR), keys).unwrap()
+fn open_with(disk: &SimDisk, keys: &DataKeyRing) -> (SnapshotFolder, Option<LoadedSnapshot>, Vec<Error>) {
+    SnapshotFolder::open(Arc::new(disk.clone()), Path::new(DIR), keys).unwrap()
 }
 
-fn same(a: &State, b: &State) -> bool {
-    let document = |state: &State| {
+fn same(a: &StoreState, b: &StoreState) -> bool {
+    let document = |state: &StoreState| {
         let mut bytes = Vec::new();
         state.write_snapshot(&mut bytes).unwrap();
         bytes
@@ -151,7 +154,7 @@ fn cut_files_are_damaged_and_newer_ones_refused() {
         bytes[end..end + 4].copy_from_slice(&crc);
     })
     .unwrap();
-    let error = Snapshots::open(Arc::new(disk), Path::new(DIR), &Keys::default()).unwrap_err();
+    let error = SnapshotFolder::open(Arc::new(disk), Path::new(DIR), &DataKeyRing::default()).unwrap_err();
     assert!(matches!(error, Error::Newer { found: 3, known: 2, .. }), "{error}");
 }
 
@@ -159,7 +162,7 @@ fn cut_files_are_damaged_and_newer_ones_refused() {
 #[test]
 fn snapshot_file_matches_its_golden_bytes() {
     let disk = SimDisk::new(1);
-    let state = State::default();
+    let state = StoreState::default();
     let path = open(&disk).0.save(&meta(&state), &state).unwrap().path;
     assert_eq!(path.file_name().unwrap(), "00000000000000000000-00000000000000000001.snap");
     let bytes = disk
@@ -240,7 +243,7 @@ fn encrypted_snapshots_reload_and_damage_is_detected() {
     // The snapshot is intact, but encrypted with another folder's keys. It is refused and not changed.
     let (disk, _) = filled();
     let before = disk.files(Path::new(DIR)).unwrap();
-    let error = Snapshots::open(Arc::new(disk.clone()), Path::new(DIR), &Keys::default()).unwrap_err();
+    let error = SnapshotFolder::open(Arc::new(disk.clone()), Path::new(DIR), &DataKeyRing::default()).unwrap_err();
     assert!(matches!(error, Error::Key { .. }) && !error.is_damage(), "{error}");
     assert_eq!(disk.files(Path::new(DIR)).unwrap(), before);
 }

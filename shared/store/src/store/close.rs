@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease;
 
 use super::Store;
@@ -37,7 +37,7 @@ impl Store {
                     Err(_) => {
                         // The core is waiting for the log, which is waiting for the disk. Close the log to release the core.
                         if let Err(error) = self.inner.log.close().await {
-                            tracing::warn!(error = %Chain(&error), "writes that the disk refused are lost; none of them was acknowledged");
+                            tracing::warn!(error = %ErrorChain(&error), "writes that the disk refused are lost; none of them was acknowledged");
                         }
                         match lease::within(CORE_ENDS, &mut core).await {
                             Ok(ended) => ended,
@@ -68,7 +68,7 @@ impl Store {
                 .log
                 .close()
                 .await
-                .map_err(|error| Error::Stopped(Chain(&error).to_string()))
+                .map_err(|error| Error::Stopped(ErrorChain(&error).to_string()))
         })
     }
 }

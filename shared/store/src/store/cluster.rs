@@ -14,22 +14,22 @@ use tokio::sync::watch;
 use tonic::server::NamedService;
 use ursa_proto::peer::raft_server::RaftServer;
 use ursa_runtime::lease::{self, Deadline};
-use ursa_runtime::tasks::{OnExit, Tasks};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_runtime::{CancellationToken, serve};
 use ursa_state::HistoryId;
 
 use super::{FirstStart, Store, StoreConfig};
 use crate::error::{Error, OpenError};
-use crate::folder::Folder;
-use crate::log::Log;
+use crate::folder::DataFolder;
+use crate::log::WriteAheadLog;
 use crate::net::disks::Disks;
 use crate::net::known::{Instance, KnownPeers};
 use crate::net::peers::Parts;
 use crate::net::roster::Roster;
 use crate::net::server::Service;
 use crate::net::tls::Identity;
-use crate::net::{Peers, QuorumContact, admission, serve_limits, serve_routes};
-use crate::raft::{Entry, Machine, Timings};
+use crate::net::{QuorumContact, RaftPeers, admission, serve_limits, serve_routes};
+use crate::raft::{Entry, Machine, RaftTimings};
 
 /// A message between nodes may exceed the maximum size of a changeset by this many bytes. This leaves room for a batch of log entries in
 /// one request.
@@ -61,11 +61,11 @@ pub(crate) fn is_address(address: &str) -> bool {
 pub(super) fn peers(
     config: &StoreConfig,
     identity: Arc<Identity>,
-    folder: &Folder,
+    folder: &DataFolder,
     known: KnownPeers,
-    log: &Log<Entry>,
+    log: &WriteAheadLog<Entry>,
     machine: &Machine,
-) -> Peers {
+) -> RaftPeers {
     let history = machine.subscribe().borrow().history_id();
     let refused = log.refused();
     let (id, start) = folder.id();
@@ -96,12 +96,12 @@ pub(super) fn peers(
         #[cfg(any(test, debug_assertions))]
         transport: config.transport.clone(),
     };
-    Peers::new(config.node_id, parts)
+    RaftPeers::new(config.node_id, parts)
 }
 
 impl Store {
     /// Starts the background tasks that depend on other members, such as admission to the group and catching up after a restart.
-    pub(super) fn join_group(&self, peers: &Peers, tasks: &Tasks) {
+    pub(super) fn join_group(&self, peers: &RaftPeers, tasks: &TaskGroup) {
         let inner = &self.inner;
         let Some(cluster) = &inner.config.cluster else { return };
         let (weak, closing) = (Arc::downgrade(inner), inner.closing.clone());
@@ -165,13 +165,13 @@ impl Store {
     }
 
     /// The other members; `None` in a group of one.
-    pub fn peers(&self) -> Option<&Peers> {
+    pub fn peers(&self) -> Option<&RaftPeers> {
         self.inner.peers.as_ref()
     }
 
     /// Returns the Raft timeouts and intervals that apply now: the configured values, or a multiple of them if the latency between the
     /// members is high.
-    pub fn timings(&self) -> Timings {
+    pub fn timings(&self) -> RaftTimings {
         let peers = self.inner.peers.as_ref();
         peers.map_or_else(|| self.inner.config.timings.sane(), |peers| peers.shared.clock.timings())
     }
@@ -225,7 +225,7 @@ impl Store {
     /// Starts a task that serves the other nodes, over TLS 1.3 with cluster certificates on both sides. It serves the store's own calls and
     /// the routes in `others`. Only members of the group can call `others`, and those requests have a [`crate::PeerNode`] in their
     /// extensions. Does nothing in a single-node group.
-    pub fn serve_peers(&self, listener: TcpListener, others: Router, tasks: &Tasks) {
+    pub fn serve_peers(&self, listener: TcpListener, others: Router, tasks: &TaskGroup) {
         let Some(peers) = &self.inner.peers else { return };
         let routes = serve_routes(self.peer_routes(&tasks.cancel_token()), others, peers);
         let (tls, owner) = (peers.identity().server_config(), tasks.clone());

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::watch;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::{Inner, Store};
-use crate::seal::{self, KeyId, Keys};
+use crate::seal::{self, DataKeyRing, KeyId};
 use crate::{disk, local, log, snapshot};
 
 /// Minimum and maximum backoff before a failed step is retried.
@@ -63,7 +63,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Creates the initial state, which applies until the re-encryption task has checked the files for the first time.
-    pub(crate) fn new(keys: &Keys) -> Self {
+    pub(crate) fn new(keys: &DataKeyRing) -> Self {
         let key = keys.active_id();
         let told = EncryptionStatus {
             key,
@@ -130,7 +130,7 @@ pub(crate) async fn run(inner: Weak<Inner>, closing: CancellationToken) {
         loop {
             let Some(inner) = inner.upgrade() else { return };
             let done = pass(&inner).await;
-            let problem = done.as_ref().err().map(|error| Chain(error).to_string());
+            let problem = done.as_ref().err().map(|error| ErrorChain(error).to_string());
             if let Some(problem) = &problem {
                 tracing::warn!(error = problem, "the data is not re-encrypted yet: it will be tried again");
             }
@@ -176,7 +176,7 @@ async fn pass(inner: &Inner) -> Result<(), Unfinished> {
 /// Deletes the old keys, because nothing is encrypted with them any more. Deletions of files are synced first, so that a power loss cannot
 /// bring such files back.
 async fn drop_old(inner: &Inner, key: KeyId) -> io::Result<()> {
-    let (disk, keys): (_, Keys) = (inner.disk.clone(), inner.keys.clone());
+    let (disk, keys): (_, DataKeyRing) = (inner.disk.clone(), inner.keys.clone());
     let parts = ["log", "snapshots"].map(|part| inner.folder.lock().part(part));
     let dropped = disk::run(&*inner.disk, move || {
         parts.iter().try_for_each(|part| disk.sync_dir(part))?;

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use ursa_runtime::lease::{self, Deadline};
-use ursa_state::{Applied, Basis, Changeset, Command, View};
+use ursa_state::{ApplyOutcome, Changeset, CommitCondition, StoreCommand, StoreView};
 
 use super::Store;
 use super::forward::{millis, patience, upload_time};
 use super::leader_write::{LeaderWriteError, outcome};
 use super::submit::replaced;
-use crate::codec::Proposal;
-use crate::defects::{self, Defect};
+use crate::codec::RaftProposal;
+use crate::defects::{self, InjectedDefect};
 use crate::net::call::{CallError, Method};
 use crate::net::wire::{self, IfCurrent, IfCurrentHead, OnlyAt, Proposed};
-use crate::net::{ConnectionClass, Peers};
+use crate::net::{ConnectionClass, RaftPeers};
 
 /// Programs that support this feature level know the call `ProposeIfCurrent`.
 const SINCE_LEVEL: u32 = 2;
@@ -28,19 +28,19 @@ const SINCE_LEVEL: u32 = 2;
 impl Store {
     /// Returns this node's view, and the basis with which [`Store::propose_on`] commits a write that was planned on it. Returns `None` if
     /// the write needs a read barrier, as while no leader is in contact.
-    pub fn provisional(&self) -> BoxFuture<'_, Option<(Basis, View)>> {
+    pub fn provisional(&self) -> BoxFuture<'_, Option<(CommitCondition, StoreView)>> {
         Box::pin(async move {
             if let Some((term, view)) = self.lead().await {
-                return Some((Basis::Leader { term }, view));
+                return Some((CommitCondition::Leader { term }, view));
             }
             self.heard_leader()?;
             let view = self.view();
-            Some((Basis::Follower { revision: view.revision() }, view))
+            Some((CommitCondition::Follower { revision: view.revision() }, view))
         })
     }
 
     /// Returns the leader, if it is another node that has just been heard and that accepts writes planned on a follower's view.
-    fn heard_leader(&self) -> Option<(&Peers, u64)> {
+    fn heard_leader(&self) -> Option<(&RaftPeers, u64)> {
         let (peers, leader) = (self.inner.peers.as_ref()?, (*self.inner.leader.borrow())?);
         let shared = &peers.shared;
         let is_heard = shared.leader_heard.lock().is_some_and(|at| at.elapsed() <= shared.lease());
@@ -57,19 +57,19 @@ impl Store {
     ///
     /// # Errors
     /// See [`LeaderWriteError`].
-    pub fn propose_on(&self, basis: Basis, set: Changeset) -> BoxFuture<'_, Result<Applied, LeaderWriteError>> {
+    pub fn propose_on(&self, basis: CommitCondition, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, LeaderWriteError>> {
         match basis {
-            Basis::Leader { term } => self.propose_in(term, set),
-            Basis::Follower { revision } => Box::pin(self.forward_if_current(OnlyAt::Revision(revision), set)),
-            Basis::CaughtUp { term } => Box::pin(self.forward_if_current(OnlyAt::Term(term), set)),
+            CommitCondition::Leader { term } => self.propose_in(term, set),
+            CommitCondition::Follower { revision } => Box::pin(self.forward_if_current(OnlyAt::Revision(revision), set)),
+            CommitCondition::CaughtUp { term } => Box::pin(self.forward_if_current(OnlyAt::Term(term), set)),
         }
     }
 
-    async fn forward_if_current(&self, only_at: OnlyAt, set: Changeset) -> Result<Applied, LeaderWriteError> {
+    async fn forward_if_current(&self, only_at: OnlyAt, set: Changeset) -> Result<ApplyOutcome, LeaderWriteError> {
         let mut leads = self.leader();
         leads.mark_unchanged();
         let (peers, leader) = self.heard_leader().ok_or(LeaderWriteError::Deposed)?;
-        let proposal = self.proposal(&Command::Change(set)).map_err(LeaderWriteError::Failed)?;
+        let proposal = self.proposal(&StoreCommand::Change(set)).map_err(LeaderWriteError::Failed)?;
         let deadline = Deadline::after(self.outlasting_a_failover(self.inner.config.propose_timeout) + upload_time(&proposal));
         let wait = deadline.remaining().min(patience(peers) + upload_time(&proposal));
         let answer = tokio::select! {
@@ -79,7 +79,7 @@ impl Store {
         };
         match answer {
             Ok(IfCurrent::Behind { term, revision }) => Err(match self.wait_applied(revision, Deadline::after(patience(peers))).await {
-                Ok(_) => LeaderWriteError::Behind(Basis::CaughtUp { term }),
+                Ok(_) => LeaderWriteError::Behind(CommitCondition::CaughtUp { term }),
                 Err(_) => LeaderWriteError::Deposed,
             }),
             Ok(IfCurrent::Proposed(proposed)) => {
@@ -94,7 +94,7 @@ impl Store {
     }
 
     /// Handles a proposal that a follower has planned on its own view.
-    pub(crate) async fn submit_if_current(&self, proposal: Proposal, only_at: OnlyAt, deadline: Deadline) -> IfCurrent {
+    pub(crate) async fn submit_if_current(&self, proposal: RaftProposal, only_at: OnlyAt, deadline: Deadline) -> IfCurrent {
         let (bytes, limit) = (proposal.size(), self.inner.config.max_changeset_bytes);
         if bytes > limit {
             return IfCurrent::Proposed(Proposed::TooLarge { bytes, limit });
@@ -102,7 +102,7 @@ impl Store {
         let term = match only_at {
             OnlyAt::Term(term) => term,
             OnlyAt::Revision(theirs) => match lease::within(deadline.remaining(), self.lead()).await {
-                Ok(Some((term, view))) if view.revision() == theirs || defects::on(Defect::OutdatedFollowerWrites) => term,
+                Ok(Some((term, view))) if view.revision() == theirs || defects::on(InjectedDefect::OutdatedFollowerWrites) => term,
                 Ok(Some((term, view))) => {
                     let revision = view.revision();
                     return IfCurrent::Behind { term, revision };
@@ -115,7 +115,7 @@ impl Store {
     }
 }
 
-async fn ask(peers: &Peers, leader: u64, only_at: OnlyAt, proposal: &Proposal, wait: Duration) -> Result<IfCurrent, CallError> {
+async fn ask(peers: &RaftPeers, leader: u64, only_at: OnlyAt, proposal: &RaftProposal, wait: Duration) -> Result<IfCurrent, CallError> {
     let wait_ms = millis(wait);
     let payload = wire::encode_with(&IfCurrentHead { wait_ms, only_at }, proposal.encoded());
     let answer = peers.call(leader, ConnectionClass::Requests, Method::ProposeIfCurrent, payload, wait);

@@ -3,11 +3,11 @@ use std::time::Duration;
 
 use ursa_runtime::lease::Deadline;
 
-use crate::codec::Proposal;
+use crate::codec::RaftProposal;
 use crate::net::call::{CallError, Method};
 use crate::net::connections::transfer_time;
 use crate::net::wire::{self, Barrier, BarrierCall, ProposeHead, Proposed};
-use crate::net::{ConnectionClass, Peers};
+use crate::net::{ConnectionClass, RaftPeers};
 
 /// How long to wait for the leader before the request is sent through another member. A working leader responds much sooner. Resending is
 /// safe, because a duplicate request takes effect only once.
@@ -30,7 +30,7 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    pub(super) fn route(&mut self, peers: &Peers, leader: u64) -> Route {
+    pub(super) fn route(&mut self, peers: &RaftPeers, leader: u64) -> Route {
         if self.leader.replace(leader) != Some(leader) {
             self.tried = 0;
         }
@@ -48,7 +48,7 @@ pub(super) fn millis(wait: Duration) -> u64 {
     u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) async fn pass_on(peers: &Peers, route: Route, proposal: &Proposal, deadline: Deadline) -> Result<Proposed, CallError> {
+pub(super) async fn pass_on(peers: &RaftPeers, route: Route, proposal: &RaftProposal, deadline: Deadline) -> Result<Proposed, CallError> {
     let wait = deadline.remaining().min(patience(peers) + upload_time(proposal));
     let head = ProposeHead {
         wait_ms: millis(wait),
@@ -61,7 +61,7 @@ pub(super) async fn pass_on(peers: &Peers, route: Route, proposal: &Proposal, de
     wire::decode(&answer).map_err(CallError::InvalidResponse)
 }
 
-pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline) -> Barrier {
+pub(super) async fn ask_barrier(peers: &RaftPeers, route: Route, deadline: Deadline) -> Barrier {
     let wait = deadline.remaining().min(patience(peers));
     let call = BarrierCall {
         wait_ms: millis(wait),
@@ -76,7 +76,7 @@ pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline)
 
 /// Returns how long to wait for a response from the leader: [`LEADER_TIMEOUT`], or at least two leader leases if the latency between the
 /// members is high. That is enough, because a read barrier takes up to four round trips, and one lease lasts five.
-pub(super) fn patience(peers: &Peers) -> Duration {
+pub(super) fn patience(peers: &RaftPeers) -> Duration {
     match peers.shared.clock.scale() {
         1 => LEADER_TIMEOUT,
         _ => LEADER_TIMEOUT.max(peers.shared.lease() * 2),
@@ -84,6 +84,6 @@ pub(super) fn patience(peers: &Peers) -> Duration {
 }
 
 /// Returns the time that a proposal needs on slow links to reach the leader, and from there the followers.
-pub(super) fn upload_time(proposal: &Proposal) -> Duration {
+pub(super) fn upload_time(proposal: &RaftProposal) -> Duration {
     transfer_time(proposal.size()) * 2
 }

@@ -18,11 +18,11 @@
 //! that does not know that it was deposed, and `src/tests/early.rs` of `ursa-rest` tests such a node behind the REST API.
 use futures::future::BoxFuture;
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Applied, Basis, Changeset, Command, View};
+use ursa_state::{ApplyOutcome, Changeset, CommitCondition, StoreCommand, StoreView};
 
 use super::Store;
 use super::submit::replaced;
-use crate::defects::{self, Defect};
+use crate::defects::{self, InjectedDefect};
 use crate::error::Error;
 use crate::net::wire::Proposed;
 
@@ -33,7 +33,7 @@ pub enum LeaderWriteError {
     Deposed,
     /// The follower's view was outdated, and this node has caught up since. Nothing was changed. Validate the write again on
     /// [`Store::view`], and propose it with this basis.
-    Behind(Basis),
+    Behind(CommitCondition),
     /// The changeset may have been accepted, and another leader may still commit it. This is like [`Error::Unknown`], but there is still
     /// time to send the changeset again.
     OutcomeUnknown(String),
@@ -47,14 +47,14 @@ impl Store {
     ///
     /// If [`Store::propose_in`] then succeeds in that term, the view was up to date. It contained everything that was acknowledged, or
     /// returned by a linearizable read, before this call.
-    pub fn lead(&self) -> BoxFuture<'_, Option<(u64, View)>> {
+    pub fn lead(&self) -> BoxFuture<'_, Option<(u64, StoreView)>> {
         Box::pin(async move {
             let term = self.inner.raft.as_leader().ok()?.term();
             let told = self.inner.peers.as_ref().and_then(|peers| peers.shared.told_committed());
             let committed = self.inner.log.state().committed.max(told);
             let mut applied = self.inner.applied.clone();
             let applied = *applied.wait_for(|applied| *applied >= committed).await.ok()?;
-            let all = applied?.term == term || defects::on(Defect::EarlyBeforeApplied);
+            let all = applied?.term == term || defects::on(InjectedDefect::EarlyBeforeApplied);
             all.then(|| (term, self.view()))
         })
     }
@@ -73,11 +73,11 @@ impl Store {
     ///
     /// # Errors
     /// See [`LeaderWriteError`].
-    pub fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, LeaderWriteError>> {
+    pub fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, LeaderWriteError>> {
         Box::pin(async move {
-            let proposal = self.proposal(&Command::Change(set)).map_err(LeaderWriteError::Failed)?;
+            let proposal = self.proposal(&StoreCommand::Change(set)).map_err(LeaderWriteError::Failed)?;
             let deadline = Deadline::after(self.inner.config.propose_timeout);
-            let only = Some(term).filter(|_| !defects::on(Defect::EarlyInAnyTerm));
+            let only = Some(term).filter(|_| !defects::on(InjectedDefect::EarlyInAnyTerm));
             let here = self.submit_here(proposal, deadline, only);
             let proposed = match self.inner.peers.clone() {
                 None => here.await,
@@ -99,7 +99,7 @@ impl Store {
 }
 
 /// Converts the leader's response to the result of a write that was planned without a read barrier.
-pub(super) fn outcome(proposed: Proposed, deadline: Deadline) -> Result<Applied, LeaderWriteError> {
+pub(super) fn outcome(proposed: Proposed, deadline: Deadline) -> Result<ApplyOutcome, LeaderWriteError> {
     match proposed {
         Proposed::Done { applied, .. } => match applied.rejected {
             Some((op, reason)) => Err(LeaderWriteError::Failed(Error::Rejected {

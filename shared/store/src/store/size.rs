@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use ursa_model::{Kind, Resource};
-use ursa_state::{Changeset, HistoryId, Op, Revision, View, weight};
+use ursa_state::{Changeset, HistoryId, Revision, StoreView, WriteOp, weight};
 
 use super::Store;
 use crate::error::Error;
@@ -26,7 +26,7 @@ impl Size {
     }
 
     /// Updates the size to that of a newer view.
-    pub(crate) fn count(&self, view: &View) {
+    pub(crate) fn count(&self, view: &StoreView) {
         let mut counted = self.counted.lock();
         *counted = recount(view, std::mem::take(&mut counted));
         self.bytes.store(counted.bytes, Ordering::Relaxed);
@@ -57,7 +57,7 @@ impl Counted {
 }
 
 /// Returns an upper bound for the bytes that a changeset adds. Resources that are deleted with their owner are not subtracted.
-fn growth(view: &View, set: &Changeset) -> u64 {
+fn growth(view: &StoreView, set: &Changeset) -> u64 {
     // If several operations write the same key, count the key once, with the largest of its new sizes.
     let mut sizes = BTreeMap::new();
     for op in &set.ops {
@@ -65,7 +65,7 @@ fn growth(view: &View, set: &Changeset) -> u64 {
         let (_, after) = sizes
             .entry(op.key())
             .or_insert_with(|| (stored.map_or(0, |resource| weight::of(resource)), 0));
-        if let Op::Put(put) = op {
+        if let WriteOp::Put(put) = op {
             *after = weight::after(put, stored.map(AsRef::as_ref)).max(*after);
         }
     }
@@ -99,7 +99,7 @@ impl Store {
 
 /// Counts the resources of `view`. If the view still has the changes made since `counted` was computed, only those changes are applied to
 /// `counted`. Otherwise all resources are counted again.
-pub(crate) fn recount(view: &View, mut counted: Counted) -> Counted {
+pub(crate) fn recount(view: &StoreView, mut counted: Counted) -> Counted {
     let now = (view.history_id(), view.revision());
     let later = (counted.history == now.0 && counted.revision <= now.1)
         .then(|| view.changes_since(counted.revision).ok())
@@ -125,12 +125,12 @@ pub(crate) fn recount(view: &View, mut counted: Counted) -> Counted {
 mod tests {
     use serde_json::json;
     use ursa_model::{ResourceKey, Timestamp};
-    use ursa_state::{Command, Put, RequestId, State};
+    use ursa_state::{PutOp, RequestId, StoreCommand, StoreState};
 
     use super::*;
 
-    fn put(name: &str, text: usize) -> Op {
-        Op::Put(Put {
+    fn put(name: &str, text: usize) -> WriteOp {
+        WriteOp::Put(PutOp {
             key: ResourceKey::mesh_itself(name).unwrap(),
             labels: Default::default(),
             spec: json!({ "text": "x".repeat(text), "list": [1, null, true] }),
@@ -140,25 +140,25 @@ mod tests {
         })
     }
 
-    fn set(n: u64, ops: Vec<Op>) -> Changeset {
+    fn set(n: u64, ops: Vec<WriteOp>) -> Changeset {
         Changeset::atomic(RequestId(u128::from(n)), Timestamp(n), ops)
     }
 
     #[test]
     fn growth_counts_a_kept_status_and_a_repeated_key() {
-        let mut state = State::default();
-        let Op::Put(first) = put("m", 1000) else { unreachable!() };
+        let mut state = StoreState::default();
+        let WriteOp::Put(first) = put("m", 1000) else { unreachable!() };
         let status = Some(json!("s".repeat(1000)));
-        state.apply(1, &Command::Change(set(1, vec![Op::Put(Put { status, ..first })])));
+        state.apply(1, &StoreCommand::Change(set(1, vec![WriteOp::Put(PutOp { status, ..first })])));
         assert_eq!(growth(state.view(), &set(2, vec![put("m", 1500)])), 500);
         assert_eq!(growth(state.view(), &set(2, vec![put("m", 0), put("m", 1500)])), 500);
     }
 
     #[test]
     fn incremental_size_equals_a_full_recount() {
-        let mut state = State::default();
+        let mut state = StoreState::default();
         let mut counted = Counted::default();
-        let all = |state: &State| {
+        let all = |state: &StoreState| {
             recount(
                 state.view(),
                 Counted {
@@ -170,14 +170,14 @@ mod tests {
         for n in 1..200_u64 {
             let name = format!("m{}", n * 7 % 13);
             let op = if n % 5 == 0 {
-                Op::delete(ResourceKey::mesh_itself(&name).unwrap())
+                WriteOp::delete(ResourceKey::mesh_itself(&name).unwrap())
             } else {
                 put(&name, usize::try_from(n * 31 % 400).unwrap())
             };
             let view = state.view().clone();
             let grown = growth(&view, &set(n, vec![op.clone()]));
             let before = all(&state).bytes;
-            state.apply(n, &Command::Change(set(n, vec![op])));
+            state.apply(n, &StoreCommand::Change(set(n, vec![op])));
             if n % 3 == 0 {
                 counted = recount(state.view(), counted);
                 counted.kinds.retain(|_, count| *count > 0);

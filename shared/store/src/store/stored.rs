@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use super::StoreConfig;
 use crate::backup;
-use crate::disk::Disk;
+use crate::disk::FileSystem;
 use crate::error::OpenError;
-use crate::folder::Folder;
+use crate::folder::DataFolder;
 use crate::level::LevelFile;
-use crate::log::{self, Log};
+use crate::log::{self, WriteAheadLog};
 use crate::net::known::{IfMissing, KnownPeers};
 use crate::raft::{Confirmed, Entry, Machine};
-use crate::seal::Keys;
-use crate::snapshot::Snapshots;
+use crate::seal::DataKeyRing;
+use crate::snapshot::SnapshotFolder;
 
 /// Size of the cache of the newest log entries in a single-node group, in encoded bytes. Decoded entries take ten times as much memory. The cache
 /// is small, because there are no followers that read from it.
@@ -23,12 +23,12 @@ pub(crate) struct Stored {
     /// Describes log entries that this node has acknowledged to other nodes, but that are missing from its log. It is set only with
     /// [`Opening::Alone`].
     pub(crate) lacking: Option<String>,
-    pub(crate) folder: Folder,
-    pub(super) keys: Keys,
+    pub(crate) folder: DataFolder,
+    pub(super) keys: DataKeyRing,
     pub(super) known: KnownPeers,
-    pub(crate) log: Log<Entry>,
+    pub(crate) log: WriteAheadLog<Entry>,
     pub(super) confirmed: Arc<Confirmed>,
-    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) snapshots: Arc<SnapshotFolder>,
     pub(crate) machine: Machine,
 }
 
@@ -46,11 +46,11 @@ pub(crate) enum Opening {
 ///
 /// # Errors
 /// See [`OpenError`]. Each message tells the operator what to do.
-pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: Opening) -> Result<Stored, OpenError> {
-    let (mut folder, lock) = Folder::open(disk.clone(), &config.data_dir, config.node_id)?;
-    let keys = Keys::open(&mut folder, config.encryption.as_ref())?;
+pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn FileSystem>, opening: Opening) -> Result<Stored, OpenError> {
+    let (mut folder, lock) = DataFolder::open(disk.clone(), &config.data_dir, config.node_id)?;
+    let keys = DataKeyRing::open(&mut folder, config.encryption.as_ref())?;
     let noted = LevelFile::open(disk.clone(), &folder, config.levels())?;
-    let (snapshots, loaded, mut damaged) = Snapshots::open(disk.clone(), &folder.part("snapshots"), &keys)?;
+    let (snapshots, loaded, mut damaged) = SnapshotFolder::open(disk.clone(), &folder.part("snapshots"), &keys)?;
     backup::settle(&**disk, &mut folder, loaded.as_ref().map(|loaded| &loaded.state))?;
     let missing = match (&config.cluster, opening) {
         (None, _) | (_, Opening::Alone) => IfMissing::Ignore,
@@ -67,15 +67,15 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
             source,
         })?;
     }
-    let guard = lock.map(|lock| Box::new(lock) as log::Guard);
-    let sizes = log::Options {
+    let guard = lock.map(|lock| Box::new(lock) as log::LogWriterGuard);
+    let sizes = log::LogOptions {
         cache_bytes: match config.cluster {
             Some(_) => config.log.cache_bytes,
             None => config.log.cache_bytes.min(CACHE_ALONE),
         },
         ..config.log
     };
-    let log: Log<Entry> = Log::open(disk.clone(), &folder.part("log"), sizes, &keys, guard)?;
+    let log: WriteAheadLog<Entry> = WriteAheadLog::open(disk.clone(), &folder.part("log"), sizes, &keys, guard)?;
     let state = log.state();
     // Detect a lost log. A node that has stored data before must have a Raft vote in its log. A node that created the group must have the
     // initial membership entry.

@@ -16,17 +16,17 @@ use openraft::impls::ProgressResponder;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::sync::watch;
 use ursa_runtime::Backoff;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{self, Deadline};
-use ursa_state::{Applied, Changeset, Command, HistoryId, RequestId, Revision, View};
+use ursa_state::{ApplyOutcome, Changeset, HistoryId, RequestId, Revision, StoreCommand, StoreView};
 
 use super::Store;
 use super::disk_space::WriteCapacity;
 use super::forward::{Route, Routes, ask_barrier, pass_on, patience, upload_time};
-use crate::codec::Proposal;
-use crate::defects::{self, Defect};
+use crate::codec::RaftProposal;
+use crate::defects::{self, InjectedDefect};
 use crate::error::Error;
-use crate::net::Peers;
+use crate::net::RaftPeers;
 use crate::net::call::CallError;
 use crate::net::wire::{Barrier, Proposed};
 use crate::raft::TypeConfig;
@@ -54,12 +54,12 @@ impl Store {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn propose(&self, mut set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
+    pub fn propose(&self, mut set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
         Box::pin(async move {
             if set.id == RequestId::default() {
                 set.id = RequestId(uuid::Uuid::new_v4().as_u128());
             }
-            let applied = self.submit(&Command::Change(set)).await?;
+            let applied = self.submit(&StoreCommand::Change(set)).await?;
             match applied.rejected {
                 Some((op, reason)) => Err(Error::Rejected {
                     op,
@@ -75,11 +75,11 @@ impl Store {
     ///
     /// # Errors
     /// The same errors as for [`Store::propose`].
-    pub fn compact(&self, floor: Revision) -> BoxFuture<'_, Result<Applied, Error>> {
-        Box::pin(async move { self.submit(&Command::Compact { floor }).await })
+    pub fn compact(&self, floor: Revision) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
+        Box::pin(async move { self.submit(&StoreCommand::Compact { floor }).await })
     }
 
-    pub(crate) fn submit<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Applied, Error>> {
+    pub(crate) fn submit<'a>(&'a self, command: &'a StoreCommand) -> BoxFuture<'a, Result<ApplyOutcome, Error>> {
         Box::pin(async move {
             let proposal = self.proposal(command)?;
             let timeout = self.outlasting_a_failover(self.inner.config.propose_timeout);
@@ -94,8 +94,8 @@ impl Store {
     }
 
     /// Encodes a command as a proposal. Fails if the command is invalid or too large, if this node has stopped, or if there is no space.
-    pub(super) fn proposal(&self, command: &Command) -> Result<Proposal, Error> {
-        let proposal = Proposal::at(command, self.feature_level()).map_err(|error| Error::Invalid(error.to_string()))?;
+    pub(super) fn proposal(&self, command: &StoreCommand) -> Result<RaftProposal, Error> {
+        let proposal = RaftProposal::at(command, self.feature_level()).map_err(|error| Error::Invalid(error.to_string()))?;
         let (bytes, limit) = (proposal.size(), self.inner.config.max_changeset_bytes);
         if bytes > limit {
             return Err(Error::TooLarge { bytes, limit });
@@ -106,14 +106,14 @@ impl Store {
         if let Some(why) = self.refusing() {
             return Err(Error::NoSpace(why));
         }
-        if let Command::Change(set) = command {
+        if let StoreCommand::Change(set) = command {
             self.may_grow(set)?;
         }
         Ok(proposal)
     }
 
     /// Commits a proposal in a Raft group that has only this node.
-    async fn submit_alone(&self, proposal: Proposal, deadline: Deadline) -> Result<Applied, Error> {
+    async fn submit_alone(&self, proposal: RaftProposal, deadline: Deadline) -> Result<ApplyOutcome, Error> {
         match self.submit_here(proposal, deadline, None).await {
             Ok(Proposed::Done { applied, .. }) => Ok(applied),
             Ok(Proposed::NotLeader { leader }) => Err(self.not_leader(leader)),
@@ -126,7 +126,7 @@ impl Store {
         }
     }
 
-    async fn submit_to_group(&self, peers: &Peers, proposal: Proposal, deadline: Deadline) -> Result<Applied, Error> {
+    async fn submit_to_group(&self, peers: &RaftPeers, proposal: RaftProposal, deadline: Deadline) -> Result<ApplyOutcome, Error> {
         let mut leads = peers.leader();
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let (mut doubt, mut hint, mut not_now) = (None, None, None);
@@ -147,7 +147,7 @@ impl Store {
                     // Abandon the attempt when the leader changes, because a deposed leader would not answer before the deadline.
                     let route = routes.route(peers, leader);
                     #[cfg(feature = "defects")]
-                    let proposal = match (&doubt, defects::on(Defect::ResentUnderNewId)) {
+                    let proposal = match (&doubt, defects::on(InjectedDefect::ResentUnderNewId)) {
                         (Some(_), true) => proposal.under_new_id(),
                         _ => proposal.clone(),
                     };
@@ -188,11 +188,11 @@ impl Store {
     /// is final.
     async fn attempt(
         &self,
-        peers: &Peers,
+        peers: &RaftPeers,
         route: Route,
-        proposal: Proposal,
+        proposal: RaftProposal,
         deadline: Deadline,
-    ) -> Result<(u64, Applied), Result<Retry, Error>> {
+    ) -> Result<(u64, ApplyOutcome), Result<Retry, Error>> {
         let proposed = if route.via == peers.node_id() {
             let here = self.submit_here(proposal, deadline, None).await;
             here.map_err(|fatal| Ok(Retry::OutcomeUnknown(self.died(&fatal))))?
@@ -211,7 +211,7 @@ impl Store {
 
     /// Handles a proposal that another node has forwarded. If `relay` is set, that node cannot reach the leader, and this node passes the
     /// proposal on.
-    pub(crate) async fn submit_for(&self, proposal: Proposal, deadline: Deadline, relay: bool) -> Proposed {
+    pub(crate) async fn submit_for(&self, proposal: RaftProposal, deadline: Deadline, relay: bool) -> Proposed {
         let (bytes, limit) = (proposal.size(), self.inner.config.max_changeset_bytes);
         if bytes > limit {
             return Proposed::TooLarge { bytes, limit };
@@ -245,7 +245,7 @@ impl Store {
 
     /// Returns the route on which to relay another node's request to the leader. Returns `None` if this node should handle the request
     /// itself.
-    fn onward(&self, relay: bool) -> Option<(Peers, Route)> {
+    fn onward(&self, relay: bool) -> Option<(RaftPeers, Route)> {
         let peers = self.inner.peers.clone().filter(|_| relay)?;
         let leader = *self.inner.leader.borrow();
         let leader = leader.filter(|leader| *leader != peers.node_id())?;
@@ -255,7 +255,7 @@ impl Store {
     /// Proposes to the Raft core of this node. If `term` is given, the proposal is accepted only if this node leads in that term.
     pub(super) async fn submit_here(
         &self,
-        proposal: Proposal,
+        proposal: RaftProposal,
         deadline: Deadline,
         term: Option<u64>,
     ) -> Result<Proposed, Fatal<TypeConfig>> {
@@ -318,9 +318,9 @@ impl Store {
 
     /// Waits until the id of the store's revision history is committed, which must happen before any other write. Returns `false` if the
     /// deadline passes first, or if another node becomes the leader.
-    async fn is_named(&self, proposal: &Proposal, deadline: Deadline) -> bool {
-        let named = |view: &View| view.history_id() != HistoryId::default();
-        if named(&self.inner.views.borrow()) || matches!(proposal.command().as_deref(), Ok(Command::Init { .. })) {
+    async fn is_named(&self, proposal: &RaftProposal, deadline: Deadline) -> bool {
+        let named = |view: &StoreView| view.history_id() != HistoryId::default();
+        if named(&self.inner.views.borrow()) || matches!(proposal.command().as_deref(), Ok(StoreCommand::Init { .. })) {
             return true;
         }
         let (mut views, mut leads) = (self.inner.views.clone(), self.leader());
@@ -380,7 +380,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::NotLeader`], [`Error::Unavailable`] without a quorum, [`Error::Stopped`].
-    pub fn read(&self) -> BoxFuture<'_, Result<View, Error>> {
+    pub fn read(&self) -> BoxFuture<'_, Result<StoreView, Error>> {
         Box::pin(async move {
             let deadline = Deadline::after(self.outlasting_a_failover(self.inner.config.read_timeout));
             let Some(peers) = self.inner.peers.clone() else {
@@ -412,7 +412,7 @@ impl Store {
                     };
                     match barrier {
                         Barrier::At { index } => {
-                            if !defects::on(Defect::FollowerReadsEarly) {
+                            if !defects::on(InjectedDefect::FollowerReadsEarly) {
                                 self.applied_here(index, deadline).await?;
                             }
                             return Ok(self.view());
@@ -436,7 +436,7 @@ impl Store {
     }
 
     /// Returns a read barrier that was requested after this call began. Concurrent callers share one request.
-    async fn barrier_by(&self, peers: &Peers, route: Route, deadline: Deadline) -> Barrier {
+    async fn barrier_by(&self, peers: &RaftPeers, route: Route, deadline: Deadline) -> Barrier {
         let share = self.inner.barriers.lock().entry((route.leader, route.via)).or_default().clone();
         let shared = share.join(|| {
             let (inner, peers) = (Arc::downgrade(&self.inner), peers.clone());
@@ -458,7 +458,7 @@ impl Store {
     /// Returns the index that a node must have applied to read everything acknowledged so far. This node must be the leader. It uses Raft's
     /// read index instead of the leader's lease, because a lease depends on clocks. In a single-node group it costs nothing.
     pub(crate) async fn barrier(&self) -> Barrier {
-        if defects::on(Defect::DeposedLeaderReads) && self.inner.raft.is_leader() {
+        if defects::on(InjectedDefect::DeposedLeaderReads) && self.inner.raft.is_leader() {
             let index = self.inner.applied.borrow().map_or(0, |applied| applied.index);
             return Barrier::At { index };
         }
@@ -481,14 +481,14 @@ impl Store {
     }
 
     fn not_leader(&self, leader: Option<u64>) -> Error {
-        let addresses = self.inner.peers.as_ref().map(Peers::members).unwrap_or_default();
+        let addresses = self.inner.peers.as_ref().map(RaftPeers::members).unwrap_or_default();
         let address = leader.and_then(|id| addresses.get(&id).cloned()).unwrap_or_default();
         Error::NotLeader { leader, address }
     }
 
     pub(crate) fn died(&self, fatal: &Fatal<TypeConfig>) -> String {
         self.inner.fatal.notify_one();
-        self.why_stopped().unwrap_or_else(|| Chain(fatal).to_string())
+        self.why_stopped().unwrap_or_else(|| ErrorChain(fatal).to_string())
     }
 }
 
@@ -530,13 +530,13 @@ fn retry(error: CallError) -> Retry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Refusal;
+    use crate::PeerRefusal;
 
     /// A failed call counts as "nothing was changed" only if the other node explicitly refused it. After any other error, the outcome is
     /// unknown.
     #[test]
     fn invalid_response_makes_the_outcome_unknown() {
-        let refusal = Refusal::NotReady { node: 2 };
+        let refusal = PeerRefusal::NotReady { node: 2 };
         assert!(matches!(retry(CallError::Refused(refusal.clone())), Retry::NotNow(_)));
         let doubtful = [
             CallError::InvalidResponse(refusal),

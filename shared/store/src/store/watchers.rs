@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use ursa_model::Kind;
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::{OnExit, Tasks};
-use ursa_state::{Revision, View};
+use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_state::{Revision, StoreView};
 
 use super::Store;
 
@@ -16,17 +16,17 @@ use super::Store;
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Decides whether a view has news for a subscriber that has seen the given revision.
-type Filter = Box<dyn Fn(&View, Revision) -> bool + Send>;
+type Filter = Box<dyn Fn(&StoreView, Revision) -> bool + Send>;
 
 /// The subscribers that want only some changes.
 pub(crate) struct Watchers {
-    filtered: Mutex<Vec<(Filter, watch::Sender<View>)>>,
+    filtered: Mutex<Vec<(Filter, watch::Sender<StoreView>)>>,
     /// Keeps the watch of all changes open as long as the filtered ones.
-    _unfiltered: watch::Sender<View>,
+    _unfiltered: watch::Sender<StoreView>,
 }
 
 impl Watchers {
-    pub(crate) fn new(unfiltered: watch::Sender<View>) -> Self {
+    pub(crate) fn new(unfiltered: watch::Sender<StoreView>) -> Self {
         Self {
             filtered: Mutex::default(),
             _unfiltered: unfiltered,
@@ -34,7 +34,7 @@ impl Watchers {
     }
 
     /// Gives every subscriber the view, and wakes those for which it has news.
-    pub(crate) fn publish(&self, view: &View) {
+    pub(crate) fn publish(&self, view: &StoreView) {
         self.filtered.lock().retain(|(has_news, sender)| {
             sender.send_if_modified(|known| {
                 let before = std::mem::replace(known, view.clone());
@@ -48,7 +48,7 @@ impl Watchers {
 impl Store {
     /// Keeps the watches of views open after a failure of the store, until `tasks` are cancelled. A task that sees its watch close ends, and
     /// the process would otherwise blame that task.
-    pub fn hold_watches(&self, tasks: &Tasks) {
+    pub fn hold_watches(&self, tasks: &TaskGroup) {
         let (watchers, mut level) = (self.inner.watchers.upgrade(), self.inner.level.clone());
         let hold = async move {
             // This watch closes with the state machine.
@@ -66,7 +66,7 @@ impl Store {
     /// The watch always holds the newest view. `has_news` runs for every write, so it must be quick and must not call the store.
     ///
     /// Drop your copy of a view before you wait: it keeps all resources and the whole history of its revision in memory.
-    pub fn subscribe_if(&self, has_news: impl Fn(&View, Revision) -> bool + Send + 'static) -> watch::Receiver<View> {
+    pub fn subscribe_if(&self, has_news: impl Fn(&StoreView, Revision) -> bool + Send + 'static) -> watch::Receiver<StoreView> {
         // Without a state machine, the ordinary watch is closed too.
         let Some(watchers) = self.inner.watchers.upgrade() else {
             return self.subscribe();
@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Like [`Store::subscribe_if`], for the changes of resources of these kinds.
-    pub fn subscribe_to(&self, kinds: &'static [Kind]) -> watch::Receiver<View> {
+    pub fn subscribe_to(&self, kinds: &'static [Kind]) -> watch::Receiver<StoreView> {
         self.subscribe_if(move |view, seen| {
             let Ok(later) = view.changes_since(seen) else { return true };
             later

@@ -6,12 +6,12 @@ pub mod scanner;
 use std::sync::Arc;
 
 use ursa_model::Timestamp;
-use ursa_runtime::tasks::Tasks;
-use ursa_state::{Changeset, Op, RequestId, SnapshotError, State};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::{Changeset, RequestId, SnapshotError, StoreState, WriteOp};
 
 pub use crate::disk::SimDisk;
-pub use crate::net::faults::{Cut, LinkFaults, SnapshotFault};
-pub use crate::net::transport::{Listener, Transport, TransportError};
+pub use crate::net::faults::{LinkCut, LinkFaults, SnapshotFault};
+pub use crate::net::transport::{PeerListener, PeerTransport, TransportError};
 use crate::{OpenError, Store, StoreConfig};
 pub use probe::StoreProbe;
 
@@ -22,7 +22,7 @@ pub const EXAMPLE_LEVEL: u32 = crate::codec::EXAMPLE;
 ///
 /// # Panics
 /// If it does not open.
-pub async fn in_memory(tasks: &Tasks) -> Store {
+pub async fn in_memory(tasks: &TaskGroup) -> Store {
     on_disk(&SimDisk::new(0), tasks)
         .await
         .expect("an empty disk in memory can always be used")
@@ -32,12 +32,12 @@ pub async fn in_memory(tasks: &Tasks) -> Store {
 ///
 /// # Errors
 /// See [`OpenError`].
-pub async fn on_disk(disk: &SimDisk, tasks: &Tasks) -> Result<Store, OpenError> {
+pub async fn on_disk(disk: &SimDisk, tasks: &TaskGroup) -> Result<Store, OpenError> {
     Store::open(StoreConfig::new("/node", 1), Arc::new(disk.clone()), tasks).await
 }
 
 /// An atomic changeset with its own request id, at the given time (milliseconds since 1970).
-pub fn changeset(at: u64, ops: Vec<Op>) -> Changeset {
+pub fn changeset(at: u64, ops: Vec<WriteOp>) -> Changeset {
     Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp(at), ops)
 }
 
@@ -46,7 +46,7 @@ pub fn changeset(at: u64, ops: Vec<Op>) -> Changeset {
 ///
 /// # Errors
 /// The document is not a valid state any more.
-pub fn edited(state: &State, edit: impl FnOnce(&mut serde_json::Value)) -> Result<State, SnapshotError> {
+pub fn edited(state: &StoreState, edit: impl FnOnce(&mut serde_json::Value)) -> Result<StoreState, SnapshotError> {
     /// Length in bytes of the snapshot's magic number and format version. They are followed by the length of the JSON document, the
     /// document, and the packed history.
     const HEAD: usize = 12;
@@ -61,5 +61,5 @@ pub fn edited(state: &State, edit: impl FnOnce(&mut serde_json::Value)) -> Resul
     edit(&mut document);
     let document = serde_json::to_vec(&document).map_err(SnapshotError::Json)?;
     let length = (document.len() as u64).to_le_bytes();
-    State::read_snapshot(&[head, &length, &document, packed].concat()[..])
+    StoreState::read_snapshot(&[head, &length, &document, packed].concat()[..])
 }

@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 use ursa_runtime::lease::Deadline;
 
-use crate::codec::Proposal;
+use crate::codec::RaftProposal;
 use crate::net::faults::LinkFaults;
 use crate::net::peers::Shared;
 use crate::store::members::Newcomer;
-use crate::{Levels, Store};
+use crate::{FeatureLevelRange, Store};
 
 /// Reads the private state of a store, and injects faults into its links. The methods about other members panic if the store has none.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ impl<'a> StoreProbe<'a> {
     }
 
     /// The commands in this node's log, in order.
-    pub fn logged_commands(self) -> BoxFuture<'a, Vec<Proposal>> {
+    pub fn logged_commands(self) -> BoxFuture<'a, Vec<RaftProposal>> {
         Box::pin(async move {
             let entries = self.0.inner().log.read(0..u64::MAX, usize::MAX).await.expect("the log is readable");
             let commands = entries.iter().filter_map(|entry| match &entry.payload {
@@ -76,7 +76,7 @@ impl<'a> StoreProbe<'a> {
         let newcomer = Newcomer {
             node,
             folder: uuid::Uuid::new_v4(),
-            levels: Levels::BUILT,
+            levels: FeatureLevelRange::BUILT,
         };
         Box::pin(async move { format!("{:?}", self.0.let_in(newcomer, token, deadline).await) })
     }

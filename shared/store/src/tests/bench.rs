@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use ursa_runtime::tasks::Tasks;
+use ursa_runtime::tasks::TaskGroup;
 use ursa_test_kit::patience;
 
 use super::{set, write};
-use crate::codec::Proposal;
+use crate::codec::RaftProposal;
 use crate::disk::RealDisk;
 use crate::{Store, StoreConfig};
 
@@ -59,10 +59,10 @@ fn report(what: &str, seconds: f64, times: Vec<Duration>) {
 #[ignore = "a measurement"]
 async fn measure_write_latency_against_raw_disk_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(StoreConfig::new(dir.path().join("store"), 1), Arc::new(RealDisk), &Tasks::new())
+    let store = Store::open(StoreConfig::new(dir.path().join("store"), 1), Arc::new(RealDisk), &TaskGroup::new())
         .await
         .unwrap();
-    let bytes = vec![b'x'; Proposal::new(&ursa_state::Command::Change(set("m1", 1))).unwrap().size() + 40];
+    let bytes = vec![b'x'; RaftProposal::new(&ursa_state::StoreCommand::Change(set("m1", 1))).unwrap().size() + 40];
     println!("{} bytes per entry", bytes.len());
     let mut probe = Probe::new(dir.path(), bytes);
     // Alternate between a raw write and a store write, because the speed of a virtual machine's disk changes within seconds.
@@ -139,7 +139,7 @@ async fn measure_writes_reads_and_failover_in_a_group_of_three() {
         let leader = group.leader().await;
         let follower = group.store(leader % 3 + 1).clone();
         write(&follower, "a", round).await.unwrap();
-        group.isolate(leader, Some(crate::net::faults::Cut::Requests));
+        group.isolate(leader, Some(crate::net::faults::LinkCut::Requests));
         let start = Instant::now();
         write(&follower, "b", round).await.unwrap();
         gaps.push(start.elapsed());

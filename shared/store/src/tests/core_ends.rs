@@ -3,17 +3,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ursa_runtime::tasks::{OnExit, StopReason, Tasks};
+use ursa_runtime::tasks::{OnExit, StopReason, TaskGroup};
 use ursa_test_kit::wait;
 
 use super::hooked::{Doing, Hooked};
 use super::nodes::Group;
 use super::{value, write};
 use crate::disk::{RealDisk, SimDisk};
-use crate::log::Vote;
+use crate::log::PersistedVote;
 use crate::raft::answers;
 use crate::snapshot::RaftSnapshot;
-use crate::{FirstStart, Role, Store, StoreConfig};
+use crate::{FirstStart, RaftRole, Store, StoreConfig};
 
 /// openraft reports fatal errors, but not panics. The store must detect a panic by itself.
 #[tokio::test(flavor = "multi_thread")]
@@ -26,7 +26,7 @@ async fn raft_core_panic_stops_an_idle_node() {
     // The core panics while no store call is waiting for it.
     raft.external_request(|_| panic!("a defect, made by a test")).await.unwrap();
     wait::until("the store knows", async || store.why_stopped()).await;
-    assert_eq!((store.status().role, store.status().leader), (Role::Stopped, None));
+    assert_eq!((store.status().role, store.status().leader), (RaftRole::Stopped, None));
     let reason = wait::until("the node stops", async || match group.nodes[&leader].tasks().stop_reason() {
         Some(StopReason::Failed { error, .. }) => Some(error),
         _ => None,
@@ -42,7 +42,7 @@ async fn raft_core_panic_stops_an_idle_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_store_names_the_cause_before_its_watches_close() {
     for seed in 0..50 {
-        let (disk, tasks) = (Arc::new(SimDisk::new(seed)), Tasks::new());
+        let (disk, tasks) = (Arc::new(SimDisk::new(seed)), TaskGroup::new());
         let store = Store::open(StoreConfig::new("/node", 1), disk, &tasks).await.unwrap();
         store.hold_watches(&tasks);
         for mut views in [store.subscribe(), store.subscribe_to(&[])] {
@@ -63,7 +63,7 @@ async fn failed_store_names_the_cause_before_its_watches_close() {
 /// A snapshot is still installed if the leader's call times out or disconnects while the snapshot is queued in the core.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_is_installed_even_if_its_sender_disconnects() {
-    let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), TaskGroup::new());
     let first = Store::open(StoreConfig::new(dir.path().join("1"), 1), Arc::new(RealDisk), &tasks)
         .await
         .unwrap();
@@ -91,7 +91,7 @@ async fn snapshot_is_installed_even_if_its_sender_disconnects() {
     let (file, path) = store.inner().snapshots.receiving().unwrap();
     file.write_at(0, &bytes).unwrap();
     let received = RaftSnapshot::aside(disk, path.clone(), file.clone());
-    let by = Vote {
+    let by = PersistedVote {
         term: 9,
         node_id: 1,
         committed: true,

@@ -2,11 +2,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ursa_runtime::tasks::Tasks;
+use ursa_runtime::tasks::TaskGroup;
 use ursa_test_kit::wait;
 
 use super::{picture, value, write};
-use crate::disk::Disk;
+use crate::disk::FileSystem;
 use crate::testing::{SimDisk, on_disk};
 use crate::{FirstStart, OpenError, Store, StoreConfig};
 
@@ -24,11 +24,11 @@ async fn play(seed: u64) -> u64 {
         if seed % 3 == life % 3 {
             disk.power_off_in(seed % 40);
         }
-        let store = match on_disk(&disk, &Tasks::new()).await {
+        let store = match on_disk(&disk, &TaskGroup::new()).await {
             Ok(store) => store,
             Err(_) => {
                 disk = disk.power_loss();
-                on_disk(&disk, &Tasks::new())
+                on_disk(&disk, &TaskGroup::new())
                     .await
                     .unwrap_or_else(|error| panic!("seed {seed}, life {life}: {error}"))
             }
@@ -96,7 +96,7 @@ async fn acknowledged_writes_survive_power_loss_at_any_point() {
 #[tokio::test]
 async fn missing_log_fails_startup_instead_of_starting_empty() {
     let disk = SimDisk::new(1);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     write(&store, "a", 1).await.unwrap();
     let before = picture(&store.view());
     store.shutdown().await.unwrap();
@@ -106,13 +106,13 @@ async fn missing_log_fails_startup_instead_of_starting_empty() {
     let path = dir.join(name);
     let content = disk.files(&dir).unwrap()[name].clone();
     disk.damage(&path, Vec::clear).unwrap();
-    let error = on_disk(&disk, &Tasks::new()).await.unwrap_err();
+    let error = on_disk(&disk, &TaskGroup::new()).await.unwrap_err();
     assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
     for name in disk.list(&dir).unwrap() {
         disk.remove(&dir.join(name)).unwrap();
     }
     disk.create(&path).unwrap().write_at(0, &content).unwrap();
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     assert_eq!(picture(&store.view()), before);
 }
 
@@ -123,7 +123,7 @@ async fn node_restarts_after_a_snapshot_of_an_empty_log() {
     for _ in 0..2 {
         let mut config = StoreConfig::new("/node", 1);
         config.first_start = FirstStart::WaitToBeAdded;
-        let store = Store::open(config, Arc::new(disk.clone()), &Tasks::new()).await.unwrap();
+        let store = Store::open(config, Arc::new(disk.clone()), &TaskGroup::new()).await.unwrap();
         store.snapshot().await.unwrap();
         let (meta, _) = wait::until("there is a snapshot", async || store.inner().snapshots.newest()).await;
         assert_eq!(meta.last, None);

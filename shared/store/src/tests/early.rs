@@ -3,17 +3,17 @@ use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Applied, Basis, View};
+use ursa_state::{ApplyOutcome, CommitCondition, StoreView};
 use ursa_test_kit::{patience, wait};
 
 use super::nodes::{Group, patient};
 use super::{set, value, write};
 use crate::log::EntryId;
-use crate::net::faults::Cut;
+use crate::net::faults::LinkCut;
 use crate::{LeaderWriteError, Store};
 
 /// Increments a number as a REST request would: reads it from the leader's local view, and proposes the new value in the same Raft term.
-async fn add_one(store: &Store) -> Option<Result<Applied, LeaderWriteError>> {
+async fn add_one(store: &Store) -> Option<Result<ApplyOutcome, LeaderWriteError>> {
     let (term, view) = store.lead().await?;
     let n = value(&view, "n").unwrap_or_default() + 1;
     Some(store.propose_in(term, set("n", n)).await)
@@ -59,7 +59,7 @@ async fn deposed_leader_that_does_not_know_it_commits_nothing() {
     let old = group.store(leader).clone();
     write(&old, "n", 1).await.unwrap();
     let (term, stale) = old.lead().await.unwrap();
-    group.isolate(leader, Some(Cut::Requests));
+    group.isolate(leader, Some(LinkCut::Requests));
     let new = group.leader_other_than(leader).await;
     write(group.store(new), "n", 7).await.unwrap();
     // The old leader computes a write from its outdated view, and proposes it before the partition heals.
@@ -108,10 +108,10 @@ async fn leader_applies_committed_entries_before_planning_a_write() {
 }
 
 /// Waits until a follower offers a view in which `n` has this value.
-async fn follower_view(store: &Store, n: u64) -> (Basis, View) {
+async fn follower_view(store: &Store, n: u64) -> (CommitCondition, StoreView) {
     wait::until("the follower offers its view", async || {
         let offered = store.provisional().await;
-        offered.filter(|(basis, view)| matches!(basis, Basis::Follower { .. }) && value(view, "n") == Some(n))
+        offered.filter(|(basis, view)| matches!(basis, CommitCondition::Follower { .. }) && value(view, "n") == Some(n))
     })
     .await
 }
@@ -162,7 +162,7 @@ async fn older_leader_sends_a_follower_back_to_the_read_barrier() {
     let refused = follower.propose_on(basis, set("n", 100)).await;
     assert!(matches!(refused, Err(LeaderWriteError::Deposed)), "{refused:?}");
     // Once the leader has announced the levels of version 0.4, the follower does not even try.
-    *faults.announces.lock() = Some(crate::level::Levels::UNANNOUNCED);
+    *faults.announces.lock() = Some(crate::level::FeatureLevelRange::UNANNOUNCED);
     wait::until("the follower offers no view", async || {
         follower.provisional().await.is_none().then_some(())
     })

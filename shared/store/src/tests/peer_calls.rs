@@ -5,9 +5,9 @@ use super::nodes::{Group, patient};
 use super::{value, write};
 use crate::net::append_stream::AppendStream;
 use crate::net::call::CallError;
-use crate::net::faults::Cut;
+use crate::net::faults::LinkCut;
 use crate::net::{ConnectionClass, admission, wire};
-use crate::{Error, Refusal};
+use crate::{Error, PeerRefusal};
 
 /// A caller may cancel a call on an append stream. The next call must not mistake the late response for its own.
 #[tokio::test(flavor = "multi_thread")]
@@ -41,8 +41,8 @@ async fn late_append_response_is_not_matched_to_the_next_call() {
         let Some(ursa_proto::peer::answer::Result::Refusal(refusal)) = answer.result else {
             panic!("{answer:?}")
         };
-        let refusal: Refusal = wire::decode(&refusal).unwrap();
-        assert_eq!(refusal, Refusal::OtherNode { asked: 5_000 + n, is: 2 });
+        let refusal: PeerRefusal = wire::decode(&refusal).unwrap();
+        assert_eq!(refusal, PeerRefusal::OtherNode { asked: 5_000 + n, is: 2 });
     }
     assert!(given_up > 20, "{given_up}");
 }
@@ -59,7 +59,7 @@ async fn invalid_response_to_a_forwarded_write_gives_unknown_outcome() {
     let leader = group.leader().await;
     let asking = leader % 3 + 1;
     for id in (1..=3).filter(|id| *id != asking) {
-        group.cut(asking, id, Some(Cut::Nameless));
+        group.cut(asking, id, Some(LinkCut::Nameless));
     }
     let peers = group.store(asking).peers().unwrap().clone();
     let answered = admission::say_hello(&peers, leader).await;

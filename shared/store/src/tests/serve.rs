@@ -3,29 +3,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::{StopReason, Tasks};
-use ursa_state::{Expect, HistoryId, OpError};
+use ursa_runtime::tasks::{StopReason, TaskGroup};
+use ursa_state::{HistoryId, OpError, WritePrecondition};
 use ursa_test_kit::patience;
 
 use super::{key, picture, put, put_expecting, set, value, write};
-use crate::disk::Disk;
+use crate::disk::FileSystem;
 use crate::testing::{SimDisk, changeset, in_memory, on_disk};
-use crate::{Error, Role, Store, StoreConfig, Timings};
+use crate::{Error, RaftRole, RaftTimings, Store, StoreConfig};
 
 #[tokio::test]
 async fn first_start_becomes_leader_of_a_new_history() {
-    let store = in_memory(&Tasks::new()).await;
+    let store = in_memory(&TaskGroup::new()).await;
     let status = store.status();
-    assert_eq!((status.role, status.leader, status.recovered), (Role::Leader, Some(1), true));
+    assert_eq!((status.role, status.leader, status.recovered), (RaftRole::Leader, Some(1), true));
     assert_ne!(status.history, HistoryId::default());
-    let other = in_memory(&Tasks::new()).await;
+    let other = in_memory(&TaskGroup::new()).await;
     assert_ne!(status.history, other.status().history);
 }
 
 #[tokio::test(start_paused = true)]
 async fn write_is_visible_at_once_without_any_timer() {
     let start = tokio::time::Instant::now();
-    let store = in_memory(&Tasks::new()).await;
+    let store = in_memory(&TaskGroup::new()).await;
     let mut views = store.subscribe();
     views.mark_unchanged();
     let revision = write(&store, "a", 1).await.unwrap();
@@ -40,7 +40,7 @@ async fn write_is_visible_at_once_without_any_timer() {
 
 #[tokio::test]
 async fn revisions_can_be_waited_for() {
-    let store = in_memory(&Tasks::new()).await;
+    let store = in_memory(&TaskGroup::new()).await;
     let first = write(&store, "a", 1).await.unwrap();
     let view = store.wait_applied(first, Deadline::after(Duration::ZERO)).await.unwrap();
     assert_eq!(view.revision(), first);
@@ -59,10 +59,10 @@ async fn revisions_can_be_waited_for() {
 
 #[tokio::test]
 async fn refusals_say_why_and_change_nothing() {
-    let store = in_memory(&Tasks::new()).await;
+    let store = in_memory(&TaskGroup::new()).await;
     let revision = write(&store, "a", 1).await.unwrap();
     let before = picture(&store.view());
-    let set = changeset(1, vec![put("b", 1), put_expecting("a", 2, Expect::Absent)]);
+    let set = changeset(1, vec![put("b", 1), put_expecting("a", 2, WritePrecondition::Absent)]);
     match store.propose(set.clone()).await.unwrap_err() {
         Error::Rejected {
             op: 1,
@@ -80,7 +80,7 @@ async fn refusals_say_why_and_change_nothing() {
     let mut deep = serde_json::json!(1);
     (0..200).for_each(|_| deep = serde_json::json!([deep]));
     let mut op = put("deep", 1);
-    if let ursa_state::Op::Put(put) = &mut op {
+    if let ursa_state::WriteOp::Put(put) = &mut op {
         put.spec = deep;
     }
     let error = store.propose(changeset(1, vec![op])).await.unwrap_err();
@@ -91,20 +91,20 @@ async fn refusals_say_why_and_change_nothing() {
 #[tokio::test]
 async fn retry_gets_the_first_result() {
     let disk = SimDisk::new(1);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     let set = set("a", 1);
     let first = store.propose(set.clone()).await.unwrap();
     write(&store, "a", 2).await.unwrap();
     assert_eq!(store.propose(set.clone()).await.unwrap(), first);
     assert_eq!(value(&store.view(), "a"), Some(2));
-    let store = on_disk(&disk.power_loss(), &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk.power_loss(), &TaskGroup::new()).await.unwrap();
     assert_eq!(store.propose(set).await.unwrap(), first, "also after a restart");
 }
 
 #[tokio::test]
 async fn concurrent_proposals_share_syncs() {
     let disk = SimDisk::new(1);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     let before = disk.syncs();
     let writers: Vec<_> = (0..500)
         .map(|n| {
@@ -125,7 +125,7 @@ async fn concurrent_proposals_share_syncs() {
 
 #[tokio::test]
 async fn disk_that_fails_stops_the_process() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let store = on_disk(&disk, &tasks).await.unwrap();
     let acknowledged = write(&store, "a", 1).await.unwrap();
     disk.fail_sync_in(0);
@@ -139,15 +139,15 @@ async fn disk_that_fails_stops_the_process() {
     );
     let error = write(&store, "a", 3).await.unwrap_err();
     assert!(matches!(error, Error::Stopped(_)) && !error.is_retryable(), "{error}");
-    assert_eq!(store.status().role, Role::Stopped);
-    let store = on_disk(&disk.power_loss(), &Tasks::new()).await.unwrap();
+    assert_eq!(store.status().role, RaftRole::Stopped);
+    let store = on_disk(&disk.power_loss(), &TaskGroup::new()).await.unwrap();
     assert!(store.view().revision() >= acknowledged);
     assert_ne!(value(&store.view(), "a"), Some(3));
 }
 
 #[tokio::test]
 async fn after_a_shutdown_the_store_is_closed_and_can_be_opened_again() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let store = on_disk(&disk, &tasks).await.unwrap();
     write(&store, "a", 1).await.unwrap();
     let before = picture(&store.view());
@@ -157,7 +157,7 @@ async fn after_a_shutdown_the_store_is_closed_and_can_be_opened_again() {
     assert!(matches!(store.read().await.unwrap_err(), Error::Stopped(_)));
     tasks.idle().await;
     assert_eq!(tasks.stop_reason(), None, "a store that was closed stops nothing");
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     assert_eq!(picture(&store.view()), before);
 }
 
@@ -167,8 +167,8 @@ async fn node_waiting_to_join_does_not_bootstrap_a_group() {
         first_start: crate::FirstStart::WaitToBeAdded,
         ..StoreConfig::new("/node", 2)
     };
-    let store = Store::open(config, Arc::new(SimDisk::new(1)), &Tasks::new()).await.unwrap();
-    assert_eq!((store.status().role, store.status().recovered), (Role::Learner, false));
+    let store = Store::open(config, Arc::new(SimDisk::new(1)), &TaskGroup::new()).await.unwrap();
+    assert_eq!((store.status().role, store.status().recovered), (RaftRole::Learner, false));
     assert!(matches!(
         write(&store, "a", 1).await.unwrap_err(),
         Error::NotLeader { leader: None, .. }
@@ -180,7 +180,7 @@ async fn node_waiting_to_join_does_not_bootstrap_a_group() {
 #[tokio::test]
 async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
     let disk = SimDisk::new(1);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     let numbers = [
         0.1 + 0.2,
         5e-324,
@@ -196,7 +196,7 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
     let spec = serde_json::json!({ "n": 1, "floats": numbers });
     let text = spec.to_string();
     let mut op = put("a", 1);
-    if let ursa_state::Op::Put(put) = &mut op {
+    if let ursa_state::WriteOp::Put(put) = &mut op {
         put.spec = spec;
     }
     store.propose(changeset(1, vec![op.clone()])).await.unwrap();
@@ -205,7 +205,7 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
     assert_eq!(spec_of(&store), text);
     // Restart after a power loss, so that the values are read from the log.
     let mut disk = disk.power_loss();
-    let mut store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let mut store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     assert_eq!((spec_of(&store), picture(&store.view()) == before), (text.clone(), true));
     // Restart twice from a snapshot. The second snapshot is made from a state that was itself loaded from a snapshot.
     for n in 2..4 {
@@ -218,7 +218,7 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
             .await
             .unwrap();
         disk = disk.power_loss();
-        store = on_disk(&disk, &Tasks::new()).await.unwrap();
+        store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
         assert_eq!((spec_of(&store), picture(&store.view()) == before), (text.clone(), true));
         let same = store.propose(changeset(n, vec![op.clone()])).await.unwrap();
         assert_eq!(same.results, [ursa_state::OpResult::Unchanged]);
@@ -229,13 +229,15 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
 async fn snapshots_are_taken_and_the_log_is_purged_behind_the_older() {
     let disk = SimDisk::new(1);
     let config = StoreConfig {
-        timings: Timings {
+        timings: RaftTimings {
             snapshot_every: 20,
-            ..Timings::default()
+            ..RaftTimings::default()
         },
         ..StoreConfig::new("/node", 1)
     };
-    let store = Store::open(config.clone(), Arc::new(disk.clone()), &Tasks::new()).await.unwrap();
+    let store = Store::open(config.clone(), Arc::new(disk.clone()), &TaskGroup::new())
+        .await
+        .unwrap();
     for n in 0..100 {
         write(&store, &format!("m{}", n % 7), n).await.unwrap();
     }
@@ -255,14 +257,18 @@ async fn snapshots_are_taken_and_the_log_is_purged_behind_the_older() {
         .into_iter()
         .rfind(|name| name.ends_with(".snap"))
         .unwrap();
-    let store = Store::open(config.clone(), Arc::new(disk.clone()), &Tasks::new()).await.unwrap();
+    let store = Store::open(config.clone(), Arc::new(disk.clone()), &TaskGroup::new())
+        .await
+        .unwrap();
     assert_eq!(picture(&store.view()), before);
     drop(store);
     // The newest snapshot is damaged. The older one and the log give the same state.
     let disk = disk.power_loss();
     let path = std::path::Path::new("/node/snapshots").join(newest);
     disk.damage(&path, |bytes| bytes[200] ^= 1).unwrap();
-    let store = Store::open(config.clone(), Arc::new(disk.clone()), &Tasks::new()).await.unwrap();
+    let store = Store::open(config.clone(), Arc::new(disk.clone()), &TaskGroup::new())
+        .await
+        .unwrap();
     assert_eq!(picture(&store.view()), before);
     drop(store);
     // Without any snapshot, the entries before the start of the log are missing. Opening the store reports this gap.
@@ -270,6 +276,6 @@ async fn snapshots_are_taken_and_the_log_is_purged_behind_the_older() {
     for name in disk.list(std::path::Path::new("/node/snapshots")).unwrap() {
         disk.remove(&std::path::Path::new("/node/snapshots").join(name)).unwrap();
     }
-    let error = Store::open(config, Arc::new(disk), &Tasks::new()).await.unwrap_err();
+    let error = Store::open(config, Arc::new(disk), &TaskGroup::new()).await.unwrap_err();
     assert!(matches!(error, crate::OpenError::Gap { .. }), "{error}");
 }

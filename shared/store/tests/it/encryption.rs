@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ursa_runtime::lease::{Deadline, within};
-use ursa_runtime::tasks::Tasks;
-use ursa_store::disk::{Disk, RealDisk};
-use ursa_store::local::{Batch, Table};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_store::disk::{FileSystem, RealDisk};
+use ursa_store::local::{LocalTable, LocalWriteBatch};
 use ursa_store::testing::{SimDisk, on_disk};
 use ursa_store::{EncryptionStatus, KeyId, OpenError, Store, StoreConfig, seal};
 use ursa_test_kit::patience;
@@ -65,7 +65,7 @@ async fn filled(store: &Store) {
 #[tokio::test]
 async fn disk_has_no_plaintext_and_rotation_removes_the_old_key() {
     let disk = SimDisk::new(1);
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     filled(&store).await;
     let first = settled(&store).await;
     assert_eq!((first.old_keys.len(), first.log_files, first.snapshots), (0, 0, 0));
@@ -87,7 +87,7 @@ async fn disk_has_no_plaintext_and_rotation_removes_the_old_key() {
     write(&store, "later", 99).await.unwrap();
     store.shutdown().await.unwrap();
     let disk = disk.power_loss();
-    let store = on_disk(&disk, &Tasks::new()).await.unwrap();
+    let store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
     assert_eq!((value(&store.view(), "m1"), value(&store.view(), "later")), (Some(11), Some(99)));
     store.shutdown().await.unwrap();
 
@@ -103,7 +103,7 @@ async fn disk_has_no_plaintext_and_rotation_removes_the_old_key() {
         disk.create(Path::new(path)).unwrap().write_at(0, bytes).unwrap();
     }
     let before = files(&disk);
-    let error = on_disk(&disk, &Tasks::new()).await.unwrap_err();
+    let error = on_disk(&disk, &TaskGroup::new()).await.unwrap_err();
     assert!(
         matches!(&error, OpenError::Snapshot(ursa_store::snapshot::Error::Key { .. })),
         "{error}"
@@ -126,7 +126,7 @@ async fn plaintext_store_gets_encrypted_and_stays_encrypted() {
             ..StoreConfig::new("/node", 1)
         };
         let disk = disk.clone();
-        async move { Store::open(config, Arc::new(disk), &Tasks::new()).await }
+        async move { Store::open(config, Arc::new(disk), &TaskGroup::new()).await }
     };
     let store = open(None).await.unwrap();
     filled(&store).await;
@@ -159,7 +159,7 @@ async fn play(seed: u64) -> u32 {
     let (mut acknowledged, mut n, mut rotations) = (BTreeMap::new(), 0, 0);
     let mut keys = Vec::new();
     for life in 0..3_u64 {
-        let Ok(store) = on_disk(&disk, &Tasks::new()).await else {
+        let Ok(store) = on_disk(&disk, &TaskGroup::new()).await else {
             disk = disk.power_loss();
             continue;
         };
@@ -185,7 +185,7 @@ async fn play(seed: u64) -> u32 {
         }
         disk = disk.power_loss();
     }
-    let store = on_disk(&disk, &Tasks::new())
+    let store = on_disk(&disk, &TaskGroup::new())
         .await
         .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     for (name, newest) in &acknowledged {
@@ -200,7 +200,7 @@ async fn play(seed: u64) -> u32 {
         assert_eq!(naming(&disk, key), Vec::<String>::new(), "seed {seed}");
     }
     assert_eq!(holding(&disk, b"xxxxxxxx"), Vec::<String>::new(), "seed {seed}");
-    let again = on_disk(&disk.power_loss(), &Tasks::new()).await;
+    let again = on_disk(&disk.power_loss(), &TaskGroup::new()).await;
     let again = again.unwrap_or_else(|error| panic!("seed {seed}, settled: {error}"));
     assert_eq!(again.view().revision(), store.view().revision(), "seed {seed}");
     rotations
@@ -233,15 +233,15 @@ fn every_file(dir: &Path) -> Vec<(String, Vec<u8>)> {
 async fn local_database_has_no_plaintext_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let open = async || {
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let opened = Store::open(StoreConfig::new(dir.path(), 1), Arc::new(RealDisk), &tasks).await;
         opened.unwrap()
     };
     let store = open().await;
-    let mut batch = Batch::default();
-    batch.put(Table::Events, b"key", b"xxxxxxxxxxxxxxxx".to_vec());
+    let mut batch = LocalWriteBatch::default();
+    batch.put(LocalTable::Events, b"key", b"xxxxxxxxxxxxxxxx".to_vec());
     store.local().unwrap().apply(batch).await.unwrap();
-    let read = async |store: &Store| store.local().unwrap().get(Table::Events, b"key".to_vec()).await.unwrap();
+    let read = async |store: &Store| store.local().unwrap().get(LocalTable::Events, b"key".to_vec()).await.unwrap();
     assert_eq!(read(&store).await.unwrap(), b"xxxxxxxxxxxxxxxx");
     let old = settled(&store).await.key.unwrap();
     store.shutdown().await.unwrap();

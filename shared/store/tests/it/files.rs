@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use ursa_runtime::tasks::Tasks;
+use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::RealDisk;
 use ursa_store::{OpenError, Store, StoreConfig, folder};
 use ursa_test_kit::patience;
@@ -15,7 +15,7 @@ use crate::support::{picture, value, write};
 const CHILD: &str = "URSA_STORE_TEST_DIR";
 
 async fn open(dir: &Path) -> Result<Store, OpenError> {
-    Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &Tasks::new()).await
+    Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &TaskGroup::new()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,7 +29,7 @@ async fn folder_is_locked_and_stays_with_its_node() {
         OpenError::Folder(folder::Error::Locked(_))
     ));
     store.shutdown().await.unwrap();
-    let other = Store::open(StoreConfig::new(dir.path(), 2), Arc::new(RealDisk), &Tasks::new())
+    let other = Store::open(StoreConfig::new(dir.path(), 2), Arc::new(RealDisk), &TaskGroup::new())
         .await
         .unwrap_err();
     assert!(

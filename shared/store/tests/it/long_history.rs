@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::Tasks;
+use ursa_runtime::tasks::TaskGroup;
 use ursa_state::Changeset;
 use ursa_store::disk::RealDisk;
 use ursa_store::{OpenError, Store, StoreConfig, folder};
@@ -55,19 +55,19 @@ fn resource(number: u64, n: u64) -> Changeset {
             format!("{seed:016x}")
         })
         .collect();
-    let put = ursa_state::Put {
+    let put = ursa_state::PutOp {
         key: crate::support::key(&format!("resource-{number}")),
         labels: Default::default(),
         spec: serde_json::json!({ "data": text }),
         status: None,
         owner: None,
-        expect: ursa_state::Expect::Any,
+        expect: ursa_state::WritePrecondition::Any,
     };
-    ursa_store::testing::changeset(1_700_000_000_000 + n, vec![ursa_state::Op::Put(put)])
+    ursa_store::testing::changeset(1_700_000_000_000 + n, vec![ursa_state::WriteOp::Put(put)])
 }
 
-async fn open(dir: &Path) -> (Store, Tasks) {
-    let tasks = Tasks::new();
+async fn open(dir: &Path) -> (Store, TaskGroup) {
+    let tasks = TaskGroup::new();
     let deadline = Deadline::after(patience::deadline());
     let (store, begin) = loop {
         let begin = Instant::now();

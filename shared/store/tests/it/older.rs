@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ursa_runtime::tasks::Tasks;
-use ursa_state::Op;
+use ursa_runtime::tasks::TaskGroup;
+use ursa_state::WriteOp;
 use ursa_store::disk::RealDisk;
 use ursa_store::testing::changeset;
 use ursa_store::{Store, StoreConfig};
@@ -18,7 +18,7 @@ fn fixture() -> PathBuf {
 }
 
 async fn open(dir: &Path) -> Store {
-    Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &Tasks::new())
+    Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &TaskGroup::new())
         .await
         .unwrap()
 }
@@ -43,7 +43,7 @@ async fn write_fixture_folder_for_later_versions() {
         }
     }
     store
-        .propose(changeset(1_700_000_001_000, vec![Op::delete(key("m0"))]))
+        .propose(changeset(1_700_000_001_000, vec![WriteOp::delete(key("m0"))]))
         .await
         .unwrap();
     store.shutdown().await.unwrap();

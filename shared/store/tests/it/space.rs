@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use ursa_runtime::tasks::Tasks;
+use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::SimDisk;
 use ursa_store::testing::{StoreProbe, changeset};
 use ursa_store::{Error, Store, StoreConfig};
@@ -12,7 +12,7 @@ use ursa_test_kit::wait;
 use crate::support::{value, write};
 
 /// Opens a store with small log files, so that little space is preallocated.
-async fn open(disk: &SimDisk, tasks: &Tasks) -> Store {
+async fn open(disk: &SimDisk, tasks: &TaskGroup) -> Store {
     let mut config = StoreConfig::new("/node", 1);
     (config.log.segment_bytes, config.log.room_bytes) = (16 << 10, 2 << 10);
     Store::open(config, Arc::new(disk.clone()), tasks).await.unwrap()
@@ -28,7 +28,7 @@ fn no_space(error: &Error) {
 
 #[tokio::test]
 async fn full_disk_is_detected_before_any_outcome_is_unknown() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let store = open(&disk, &tasks).await;
     write(&store, "a", 0).await.unwrap();
     disk.refuse(Some(ErrorKind::StorageFull));
@@ -57,7 +57,7 @@ async fn full_disk_is_detected_before_any_outcome_is_unknown() {
 
 #[tokio::test]
 async fn pending_write_completes_when_the_disk_becomes_writable() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let store = open(&disk, &tasks).await;
     write(&store, "a", 1).await.unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));
@@ -86,7 +86,7 @@ async fn pending_write_completes_when_the_disk_becomes_writable() {
 
 #[tokio::test]
 async fn store_at_its_size_limit_accepts_deletes_but_no_growth() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let mut config = StoreConfig::new("/node", 1);
     config.max_bytes = 1000;
     let store = Store::open(config, Arc::new(disk.clone()), &tasks).await.unwrap();
@@ -109,7 +109,7 @@ async fn store_at_its_size_limit_accepts_deletes_but_no_growth() {
     write(&store, "m1", 9).await.expect("what does not grow is taken");
     assert_eq!(value(&store.read().await.unwrap(), "m1"), Some(9));
     store
-        .propose(changeset(1, vec![ursa_state::Op::delete(crate::support::key("m1"))]))
+        .propose(changeset(1, vec![ursa_state::WriteOp::delete(crate::support::key("m1"))]))
         .await
         .expect("and so are deletes");
     wait::until("there is room", async || (store.status().bytes < bytes).then_some(())).await;
@@ -119,9 +119,9 @@ async fn store_at_its_size_limit_accepts_deletes_but_no_growth() {
 
 #[tokio::test]
 async fn changeset_may_be_as_long_as_its_limit_and_no_longer() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let set = crate::support::set("a", 1);
-    let exact = ursa_store::codec::Proposal::new(&ursa_state::Command::Change(set.clone()))
+    let exact = ursa_store::codec::RaftProposal::new(&ursa_state::StoreCommand::Change(set.clone()))
         .unwrap()
         .size();
     for (limit, fits) in [(exact, true), (exact - 1, false)] {
@@ -139,7 +139,7 @@ async fn changeset_may_be_as_long_as_its_limit_and_no_longer() {
 
 #[tokio::test]
 async fn store_with_a_read_only_disk_can_be_closed() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let store = open(&disk, &tasks).await;
     write(&store, "a", 1).await.unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));
@@ -157,7 +157,7 @@ async fn store_with_a_read_only_disk_can_be_closed() {
 
 #[tokio::test]
 async fn log_size_triggers_a_snapshot_before_the_entry_count_does() {
-    let (disk, tasks) = (SimDisk::new(1), Tasks::new());
+    let (disk, tasks) = (SimDisk::new(1), TaskGroup::new());
     let store = Store::open(StoreConfig::new("/node", 1), Arc::new(disk.clone()), &tasks)
         .await
         .unwrap();
@@ -169,7 +169,7 @@ async fn log_size_triggers_a_snapshot_before_the_entry_count_does() {
         let text = serde_json::json!({ "text": format!("{n} {}", "x".repeat(2_000_000)) });
         let mut set = crate::support::set("a", n);
         match &mut set.ops[0] {
-            ursa_state::Op::Put(put) => put.spec = text,
+            ursa_state::WriteOp::Put(put) => put.spec = text,
             other => panic!("{other:?}"),
         }
         store.propose(set).await.unwrap();

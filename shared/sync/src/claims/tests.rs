@@ -6,13 +6,13 @@ fn zone() -> ZoneName {
 }
 
 /// Sends the current claims of one node to another.
-fn replicate(from: &Claims, to: &Claims) {
+fn replicate(from: &StreamClaims, to: &StreamClaims) {
     to.learn(from.node(), from.own().borrow().to_vec());
 }
 
 #[tokio::test(start_paused = true)]
 async fn newer_claim_wins_unless_two_processes_keep_competing() {
-    let claims = Claims::new("n1");
+    let claims = StreamClaims::new("n1");
     let up = |instance| claims.claim(&zone(), StreamKind::ZoneToGlobal, instance, 1);
     let first = up("a").unwrap();
     let again = up("a").unwrap();
@@ -40,16 +40,16 @@ async fn newer_claim_wins_unless_two_processes_keep_competing() {
 
 #[tokio::test(start_paused = true)]
 async fn late_session_of_the_same_process_is_refused() {
-    let claims = Claims::new("n1");
+    let claims = StreamClaims::new("n1");
     let held = claims.claim(&zone(), StreamKind::GlobalToZone, "a", 7).unwrap();
     let refused = claims.claim(&zone(), StreamKind::GlobalToZone, "a", 6).unwrap_err();
-    assert!(matches!(refused, Refused::Late { session: 6, .. }) && !held.lost.is_cancelled());
+    assert!(matches!(refused, ClaimRefused::Late { session: 6, .. }) && !held.lost.is_cancelled());
     assert!(claims.claim(&zone(), StreamKind::GlobalToZone, "a", 8).is_ok() && held.lost.is_cancelled());
 }
 
 #[tokio::test(start_paused = true)]
 async fn older_stream_is_cancelled_when_its_node_learns_of_the_newer() {
-    let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
+    let (n1, n2) = (StreamClaims::new("n1"), StreamClaims::new("n2"));
     let old = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
     replicate(&n1, &n2);
     let new = n2.claim(&zone(), StreamKind::ZoneToGlobal, "a", 2).unwrap();
@@ -72,7 +72,7 @@ async fn older_stream_is_cancelled_when_its_node_learns_of_the_newer() {
 
 #[tokio::test(start_paused = true)]
 async fn incumbent_stays_after_three_takeovers_across_nodes() {
-    let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
+    let (n1, n2) = (StreamClaims::new("n1"), StreamClaims::new("n2"));
     let mut held = Vec::new();
     let mut refused = None;
     for round in 0..4 {
@@ -86,14 +86,14 @@ async fn incumbent_stays_after_three_takeovers_across_nodes() {
     }
     assert_eq!(refused, None, "three swaps are allowed");
     let err = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 9).unwrap_err();
-    assert!(matches!(err, Refused::Contested { .. }));
+    assert!(matches!(err, ClaimRefused::Contested { .. }));
     let alive: Vec<_> = held.iter().filter(|h| !h.lost.is_cancelled()).collect();
     assert_eq!((alive.len(), alive[0].claim().instance.as_ref()), (1, "b"));
 }
 
 #[tokio::test]
 async fn forged_or_oversized_claims_are_ignored() {
-    let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
+    let (n1, n2) = (StreamClaims::new("n1"), StreamClaims::new("n2"));
     let held = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
     let mut forged = held.claim().clone();
     forged.epoch = u64::MAX;
@@ -129,7 +129,7 @@ proptest! {
     ], 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let _enter = runtime.enter();
-        let nodes = [Claims::new("n0"), Claims::new("n1"), Claims::new("n2")];
+        let nodes = [StreamClaims::new("n0"), StreamClaims::new("n1"), StreamClaims::new("n2")];
         let mut held: Vec<ClaimGuard> = Vec::new();
         for (session, step) in steps.into_iter().enumerate() {
             match step {

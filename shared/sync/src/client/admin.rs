@@ -14,8 +14,8 @@ use ursa_model::{Kind, ResourceKey};
 use ursa_proto::kds::{
     AdminOutputFormat, ClustersResponse, StatsResponse, XdsConfigResponse, clusters_response, stats_response, xds_config_response,
 };
-use ursa_questions::question::{MAX_ANSWER, MAX_QUESTIONS, Question, Reply};
-use ursa_traffic::Window;
+use ursa_questions::question::{DiagnosticQuery, MAX_ANSWER, MAX_QUESTIONS, QueryReply};
+use ursa_traffic::TrafficWindow;
 
 use super::session::{Session, failure};
 use crate::MAX_MESSAGE_BYTES;
@@ -34,7 +34,7 @@ struct Asked {
     mesh: String,
     name: String,
     /// The requested information, or an error if this version does not support the request.
-    question: Result<Question, String>,
+    question: Result<DiagnosticQuery, String>,
 }
 
 /// Runs all three streams until one fails, and returns the reason. It is not an error if the global does not offer these streams.
@@ -50,7 +50,7 @@ pub(super) async fn run(session: &Session<'_>) -> String {
                         mesh: q.resource_mesh,
                         name: q.resource_name,
                         question: match q.ursa_question.as_str() {
-                            "" => Ok(Question::ConfigDump {
+                            "" => Ok(DiagnosticQuery::ConfigDump {
                                 include_endpoints: q.include_eds,
                             }),
                             other => serde_json::from_str(other).map_err(|_| {
@@ -75,7 +75,7 @@ pub(super) async fn run(session: &Session<'_>) -> String {
             Ok(questions) => {
                 let questions = questions.into_inner().map(|question| {
                     question.map(|q| Asked {
-                        question: Ok(Question::Stats {
+                        question: Ok(DiagnosticQuery::Stats {
                             json: q.format() == AdminOutputFormat::Json,
                             used_only: q.used_only,
                         }),
@@ -100,7 +100,7 @@ pub(super) async fn run(session: &Session<'_>) -> String {
             Ok(questions) => {
                 let questions = questions.into_inner().map(|question| {
                     question.map(|q| Asked {
-                        question: Ok(Question::Clusters {
+                        question: Ok(DiagnosticQuery::Clusters {
                             json: q.format() == AdminOutputFormat::Json,
                         }),
                         id: q.request_id,
@@ -160,9 +160,9 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
         let question = question?;
         let respondent = client.respondent.get();
         let respondent = respondent.ok_or_else(|| "the control plane of the zone answers no questions about proxies".to_owned())?;
-        if let Question::Traffic(query) = question {
+        if let DiagnosticQuery::Traffic(query) = question {
             let windows = respondent.traffic(query.clone()).await;
-            let window = windows.into_iter().next().unwrap_or_else(|| Ok(Window::default()));
+            let window = windows.into_iter().next().unwrap_or_else(|| Ok(TrafficWindow::default()));
             let window = window.map_err(|missing| missing.reason)?;
             return window.reply_to(&query).map_err(|why| why.to_string());
         }

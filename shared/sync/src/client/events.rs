@@ -15,9 +15,9 @@ const RETRY: Duration = Duration::from_secs(10);
 
 /// Sends this zone's events to the global.
 #[derive(Clone)]
-pub struct EventsToGlobal(pub(super) watch::Receiver<Option<ActiveSession>>);
+pub struct EventUploader(pub(super) watch::Receiver<Option<ActiveSession>>);
 
-impl EventsToGlobal {
+impl EventUploader {
     /// Waits for a connection to the global and sends `reports`. After a failure, it retries after a delay or on the next connection. Drops
     /// the reports if the global does not store zone events, for example a Kuma global. Returns `false` if the client has stopped.
     pub async fn send(&mut self, reports: Vec<EventReport>) -> bool {

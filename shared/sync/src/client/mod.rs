@@ -23,27 +23,27 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tracing::{info, warn};
 use ursa_model::{Timestamp, ZoneName};
-use ursa_questions::question::Respondent;
+use ursa_questions::question::QueryHandler;
 use ursa_runtime::{
-    Secret, Stages,
-    address::Server,
+    PropagationLog, RedactedValue,
+    address::ServerKind,
     lease::{Deadline, within},
-    outbound::Connector,
-    progress::Progress,
+    outbound::TcpConnector,
+    progress::TransferProgress,
     text,
-    tls::{self, Cause},
+    tls::{self, TlsFailureCause},
 };
 use ursa_state::GlobalRevision;
 
 use crate::{
-    deletions::Deletions,
+    deletions::DeletionRegistry,
     digest::StoredDigests,
-    distribution::Distributor,
-    mapping::Class,
-    metrics::Metrics,
-    peer::{Features, INSTANCE_HEADER, Identity, SESSION_HEADER},
-    ports::{Sink, Source},
-    scope::Site,
+    distribution::KdsSnapshotBuilder,
+    mapping::PeerClass,
+    metrics::SyncMetrics,
+    peer::{INSTANCE_HEADER, LocalNodeInfo, PeerFeatures, SESSION_HEADER},
+    ports::{ChangesetSink, ResourceSource},
+    scope::ReceiverRole,
 };
 
 mod admin;
@@ -54,11 +54,11 @@ mod rotation;
 mod session;
 mod zone_acks;
 
-pub use events::EventsToGlobal;
+pub use events::EventUploader;
 pub use quotas::SharedQuotas;
-pub use recovery::{KitToGlobal, Recovery};
+pub use recovery::{RecoveryKitHandler, RecoveryKitUploader};
 use rotation::Rotation;
-pub use zone_acks::{Unknown, ZoneAcks};
+pub use zone_acks::{ZoneAckError, ZoneAcks};
 
 /// Minimum interval between HTTP/2 PINGs. A Kuma global answers more frequent PINGs with GOAWAY `too_many_pings`.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(20);
@@ -77,11 +77,11 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
 /// Where the zone's token comes from.
 #[derive(Clone, Debug, Default)]
-pub enum Token {
+pub enum ZoneTokenSource {
     /// The zone sends no token. Only an unmodified Kuma global accepts that.
     #[default]
     None,
-    Text(Secret<String>),
+    Text(RedactedValue<String>),
     /// A file with the token. It is read again for each connection, so that it can be replaced.
     File(PathBuf),
 }
@@ -98,7 +98,7 @@ pub struct ClientConfig {
     pub addresses: Vec<String>,
     /// PEM of the CAs that the global's certificate is checked with; required for `grpcs`.
     pub ca_pem: Option<String>,
-    pub token: Token,
+    pub token: ZoneTokenSource,
     /// The zone's configuration for display, as JSON with secrets masked. It must contain at least `{"store":{"type":".."}}`.
     pub display_config: String,
     /// PING interval, at least 20 s.
@@ -110,10 +110,10 @@ pub struct ClientConfig {
 /// The parts of the zone control plane that the client uses.
 #[derive(Clone)]
 pub struct ClientParts {
-    pub source: Source,
-    pub sink: Arc<dyn Sink>,
-    pub stages: Stages,
-    pub metrics: Metrics,
+    pub source: ResourceSource,
+    pub sink: Arc<dyn ChangesetSink>,
+    pub stages: PropagationLog,
+    pub metrics: SyncMetrics,
 }
 
 /// An invalid configuration.
@@ -155,17 +155,17 @@ pub struct KdsClient {
     endpoints: Vec<(String, Endpoint)>,
     status: watch::Sender<ClientStatus>,
     /// Keeps the resources that this zone sends to the global, in encoded form. It is reused across connections.
-    distributor: Mutex<Distributor>,
+    distributor: Mutex<KdsSnapshotBuilder>,
     /// Digests of the resources that this zone has stored from the global. They are reused across connections.
     tally: Mutex<StoredDigests>,
     /// The time at which the current connection will have synced for long enough (`HEALTHY`) to count as healthy. It is `None` until the
     /// connection has received resources.
     flowing: Mutex<Option<Deadline>>,
-    deletions: Deletions,
+    deletions: DeletionRegistry,
     live: zone_acks::Sessions,
     /// The handler for the global's requests about this zone's proxies.
-    respondent: OnceLock<Arc<dyn Respondent>>,
-    recovery: OnceLock<Arc<dyn Recovery>>,
+    respondent: OnceLock<Arc<dyn QueryHandler>>,
+    recovery: OnceLock<Arc<dyn RecoveryKitHandler>>,
     /// Counts this client's connections. The number is sent to the global, so that the global can recognise a delayed request from an older
     /// connection.
     sessions: AtomicU64,
@@ -197,7 +197,7 @@ impl KdsClient {
             ..ClientStatus::default()
         };
         let (status, watch) = watch::channel(status);
-        let distributor = Mutex::new(Distributor::new(Class::ToGlobal { zone: config.zone.clone() }));
+        let distributor = Mutex::new(KdsSnapshotBuilder::new(PeerClass::ToGlobal { zone: config.zone.clone() }));
         Ok((
             Self {
                 config,
@@ -205,9 +205,9 @@ impl KdsClient {
                 endpoints,
                 status,
                 distributor,
-                tally: Mutex::new(StoredDigests::new(Site::Zone)),
+                tally: Mutex::new(StoredDigests::new(ReceiverRole::Zone)),
                 flowing: Mutex::new(None),
-                deletions: Deletions::default(),
+                deletions: DeletionRegistry::default(),
                 live: zone_acks::Sessions::default(),
                 respondent: OnceLock::new(),
                 recovery: OnceLock::new(),
@@ -218,19 +218,19 @@ impl KdsClient {
     }
 
     /// Sets the handler for the global's requests about this zone's proxies. Only the first call has an effect.
-    pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
+    pub fn answer_questions(&self, respondent: Arc<dyn QueryHandler>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
 
     /// Sets the part of the zone that takes its recovery kit, and returns a handle that saves the kit. Only the first call sets it.
-    pub fn recover_with(&self, recovery: Arc<dyn Recovery>) -> KitToGlobal {
+    pub fn recover_with(&self, recovery: Arc<dyn RecoveryKitHandler>) -> RecoveryKitUploader {
         let _is_first = self.recovery.set(recovery).is_ok();
-        KitToGlobal(self.live.subscribe())
+        RecoveryKitUploader(self.live.subscribe())
     }
 
     /// Returns the pending deletions: resources that were missing from the global's initial sync (metric `kds_held_removals`). They are
     /// listed under the peer name [`crate::deletions::GLOBAL`].
-    pub fn deletions(&self) -> Deletions {
+    pub fn deletions(&self) -> DeletionRegistry {
         self.deletions.clone()
     }
 
@@ -245,15 +245,20 @@ impl KdsClient {
     }
 
     /// Returns a handle that sends this zone's events to the global. Valid while this client runs.
-    pub fn events(&self) -> EventsToGlobal {
-        EventsToGlobal(self.live.subscribe())
+    pub fn events(&self) -> EventUploader {
+        EventUploader(self.live.subscribe())
     }
 
     /// Keeps the zone connected until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             // Create the metric now, so that an alert can fire even if the zone never connects.
-            drop(self.parts.metrics.active.get_or_create(&Metrics::zone(self.config.zone.as_str())));
+            drop(
+                self.parts
+                    .metrics
+                    .active
+                    .get_or_create(&SyncMetrics::zone(self.config.zone.as_str())),
+            );
             let mut rotation = Rotation::new(self.endpoints.len(), self.config.zone.as_str());
             let mut next_warning = Deadline::after(WARN_AGAIN);
             while let Some((address, endpoint)) = self.endpoints.get(rotation.current()) {
@@ -286,7 +291,7 @@ impl KdsClient {
 
     /// Runs one connection until any of its streams ends. Returns the reason.
     async fn session(&self, address: &str, endpoint: &Endpoint, cancel: &CancellationToken) -> String {
-        let progress = Progress::default();
+        let progress = TransferProgress::default();
         let connected = tokio::select! {
             biased;
             () = cancel.cancelled() => return String::new(),
@@ -299,31 +304,31 @@ impl KdsClient {
         }
     }
 
-    async fn connect(&self, address: &str, endpoint: &Endpoint, progress: Progress) -> Result<(Channel, Option<String>), String> {
+    async fn connect(&self, address: &str, endpoint: &Endpoint, progress: TransferProgress) -> Result<(Channel, Option<String>), String> {
         let token = match &self.config.token {
-            Token::None => None,
-            Token::Text(text) => Some(text.expose().trim().to_owned()),
-            Token::File(path) => {
+            ZoneTokenSource::None => None,
+            ZoneTokenSource::Text(text) => Some(text.expose().trim().to_owned()),
+            ZoneTokenSource::File(path) => {
                 let bytes = tokio::fs::read(path).await.map_err(|err| err.to_string());
                 let text = bytes.and_then(|bytes| text::decode(&bytes).map_err(|err| err.to_string()));
                 let token = text.and_then(|text| text::jwt(&text).map_err(|err| err.to_string()));
                 Some(token.map_err(|why| format!("zone token {} (`global.token_file`): {why}", path.display()))?)
             }
         };
-        let connecting = endpoint.connect_with_connector(Connector::from_environment().metered(progress));
+        let connecting = endpoint.connect_with_connector(TcpConnector::from_environment().metered(progress));
         let channel = connecting.await.map_err(|err| match tls::cause(&err) {
-            Cause::Protocol => Server::ZoneSync.is_not_at(address),
-            Cause::Certificate => format!(
+            TlsFailureCause::Protocol => ServerKind::ZoneSync.is_not_at(address),
+            TlsFailureCause::Certificate => format!(
                 "{}; `global.ca_file` names the CA, and `global.addresses` the name or address",
                 tls::reason(&err)
             ),
-            Cause::Other => tls::reason(&err),
+            TlsFailureCause::Other => tls::reason(&err),
         })?;
         Ok((channel, token))
     }
 
-    fn identity(&self) -> Identity {
-        Identity {
+    fn identity(&self) -> LocalNodeInfo {
+        LocalNodeInfo {
             zone: self.config.zone.to_string(),
             instance: self.config.instance_id.clone(),
             version: self.config.version.clone(),
@@ -400,7 +405,7 @@ fn metadata(config: &ClientConfig, session: u64, token: Option<&str>, out: &mut 
         }
     };
     add("client-id", config.zone.as_str());
-    for feature in Features::OURS_IN_METADATA.names() {
+    for feature in PeerFeatures::OURS_IN_METADATA.names() {
         add("features", feature);
     }
     add("version", &config.version);

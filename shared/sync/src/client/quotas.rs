@@ -6,13 +6,13 @@ use tonic::{Request, Status};
 use ursa_proto::peer::{QuotaAnswer, QuotaRequest, quotas_client::QuotasClient};
 
 use super::zone_acks::ActiveSession;
-use crate::quotas::Quotas;
+use crate::quotas::QuotaGrantor;
 
 /// Requests quota from the connected global. Fails at once while the zone is disconnected.
 #[derive(Clone)]
 pub struct SharedQuotas(pub(super) watch::Receiver<Option<ActiveSession>>);
 
-impl Quotas for SharedQuotas {
+impl QuotaGrantor for SharedQuotas {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>> {
         let live = self.0.borrow().clone();
         Box::pin(async move {

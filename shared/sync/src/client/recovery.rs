@@ -18,7 +18,7 @@ use super::{
 const CALL: Duration = Duration::from_secs(30);
 
 /// The part of a zone that uses the recovery kit.
-pub trait Recovery: Send + Sync + 'static {
+pub trait RecoveryKitHandler: Send + Sync + 'static {
     /// Whether the zone must see its kit before it syncs. Otherwise its first sync could replace what the kit has.
     fn needs_kit(&self) -> bool;
 
@@ -68,9 +68,9 @@ pub(super) async fn load(session: &Session<'_>) -> Result<(), String> {
 
 /// Saves this zone's recovery kit at the global control plane.
 #[derive(Clone)]
-pub struct KitToGlobal(pub(super) watch::Receiver<Option<ActiveSession>>);
+pub struct RecoveryKitUploader(pub(super) watch::Receiver<Option<ActiveSession>>);
 
-impl KitToGlobal {
+impl RecoveryKitUploader {
     /// Sends the kit over the current connection. Does nothing while the zone is not connected.
     ///
     /// # Errors

@@ -21,29 +21,29 @@ use ursa_proto::kds::{
     ZoneHealthCheckRequest, global_kds_service_client::GlobalKdsServiceClient, kds_sync_service_client::KdsSyncServiceClient,
 };
 use ursa_runtime::{
-    Stages,
-    address::Server,
+    PropagationLog,
+    address::ServerKind,
     clock::{self, ClockError},
     lease::Deadline,
-    progress::Progress,
+    progress::TransferProgress,
     stages::STORED,
 };
-use ursa_state::Catalog;
+use ursa_state::ResourceCatalog;
 
 use super::{ClientStatus, KdsClient, admin, metadata, recovery, zone_acks::ActiveSession};
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES, deletions,
     digest::{self, StoredDigests},
-    distribution::{Distribution, Distributor},
+    distribution::{KdsSnapshot, KdsSnapshotBuilder},
     driver::{self, Applier, Contents, Outcome, Wire},
-    mapping::Recipient,
-    metrics::Metrics,
-    peer::{FEATURES_HEADER, Features, RESUME_HEADER, ROUND_TRIP_HEADER, heartbeat},
-    ports::{Sink, Source},
-    receiver::{self, Batch, PendingDeletions, Receiver},
+    mapping::SyncRecipient,
+    metrics::SyncMetrics,
+    peer::{FEATURES_HEADER, PeerFeatures, RESUME_HEADER, ROUND_TRIP_HEADER, heartbeat},
+    ports::{ChangesetSink, ResourceSource},
+    receiver::{self, KdsReceiver, PendingDeletions, ReceivedBatch},
     revision,
-    scope::Site,
-    sender::{self, Sender},
+    scope::ReceiverRole,
+    sender::{self, KdsSender},
     storing,
 };
 
@@ -67,7 +67,7 @@ pub(super) struct Session<'a> {
     pub(super) address: &'a str,
     pub(super) channel: Channel,
     /// Tracks when the connection last transferred part of a large message.
-    progress: Progress,
+    progress: TransferProgress,
     token: Option<String>,
     number: u64,
     /// Becomes `true` once the global is known to run Ursa, and not Kuma.
@@ -116,7 +116,7 @@ pub(super) async fn run(
     client: &KdsClient,
     address: &str,
     channel: Channel,
-    progress: Progress,
+    progress: TransferProgress,
     token: Option<String>,
     cancel: &CancellationToken,
 ) -> String {
@@ -164,7 +164,7 @@ pub(super) async fn run(
 /// Describes why a call or stream failed. Recognises a wrong server by unimplemented calls, or by a response that is not gRPC.
 pub(super) fn failure(address: &str, status: &Status) -> String {
     if status.message().contains(NO_GRPC) || status.code() == Code::Unimplemented {
-        return Server::ZoneSync.is_not_at(address);
+        return ServerKind::ZoneSync.is_not_at(address);
     }
     // The global's error message explains how to create a token. Add the name of the zone's setting for the token, which the global does
     // not know.
@@ -196,8 +196,8 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         .filter(|k| k.descriptor().flags.requested_by_zone())
         .collect();
     let (tally, resume) = resume_point(client, &asked);
-    let mut receiver = Receiver::new(receiver::Config {
-        site: Site::Zone,
+    let mut receiver = KdsReceiver::new(receiver::KdsReceiverConfig {
+        site: ReceiverRole::Zone,
         identity: client.identity(),
         kinds: asked,
         progress: false,
@@ -206,8 +206,8 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
     .with_tally(tally);
     let (tx, rx) = mpsc::channel(REQUEST_QUEUE);
     // Send the requests before waiting for the response headers, because a Kuma global sends no headers before its first response.
-    for action in receiver.handle(receiver::Event::Start, &source.peek()) {
-        if let receiver::Action::Send(message) = action
+    for action in receiver.handle(receiver::ReceiverEvent::Start, &source.peek()) {
+        if let receiver::ReceiverAction::Send(message) = action
             && tx.try_send(message).is_err()
         {
             return "more kinds than fit the queue".to_owned();
@@ -232,7 +232,7 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         .iter()
         .filter_map(|v| v.to_str().ok())
         .flat_map(|v| v.split(','));
-    let progress = Features::from_names(features).contains(Features::PROGRESS);
+    let progress = PeerFeatures::from_names(features).contains(PeerFeatures::PROGRESS);
     session.ours.send_if_modified(|ours| std::mem::replace(ours, progress) != progress);
     let opening = if progress { receiver.peer_reports_progress() } else { Vec::new() };
     let applier = ToStore {
@@ -243,9 +243,12 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         zone: client.config.zone.clone(),
         cancel: stop.clone(),
     };
-    let observe = |report: receiver::Report| {
+    let observe = |report: receiver::ReceiverReport| {
         observe_down(client, &report);
-        if matches!(report, receiver::Report::Received { .. } | receiver::Report::UpTo(_)) {
+        if matches!(
+            report,
+            receiver::ReceiverReport::Received { .. } | receiver::ReceiverReport::UpTo(_)
+        ) {
             session.heard.fetch_add(1, Ordering::Relaxed);
             client.flows(session.address, progress);
         }
@@ -259,7 +262,7 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         wire,
         observe,
         driver::Signals {
-            deletions: &client.deletions.open(deletions::GLOBAL, Site::Zone.grace()),
+            deletions: &client.deletions.open(deletions::GLOBAL, ReceiverRole::Zone.grace()),
             // Use an empty process id for the global, because a zone does not need one. A Kuma global sends none, and an Ursa global is
             // identified by the history id of its store.
             process: &String::new,
@@ -271,20 +274,20 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
     failure(session.address, &end.status())
 }
 
-fn observe_down(client: &KdsClient, report: &receiver::Report) {
+fn observe_down(client: &KdsClient, report: &receiver::ReceiverReport) {
     let (zone, metrics) = (client.config.zone.as_str(), &client.parts.metrics);
     match report {
-        receiver::Report::Received { kind, resources } => {
+        receiver::ReceiverReport::Received { kind, resources } => {
             metrics
                 .resources_received
-                .get_or_create(&Metrics::kind(zone, *kind))
+                .get_or_create(&SyncMetrics::kind(zone, *kind))
                 .inc_by(*resources as u64);
         }
-        receiver::Report::Refused { kind, names, text } => {
+        receiver::ReceiverReport::Refused { kind, names, text } => {
             warn!(zone, type_url = %kind, resources = ?names, error = text, "resources of the global were refused");
-            metrics.nacks.get_or_create(&Metrics::kind(zone, *kind)).inc();
+            metrics.nacks.get_or_create(&SyncMetrics::kind(zone, *kind)).inc();
         }
-        receiver::Report::PendingDeletions {
+        receiver::ReceiverReport::PendingDeletions {
             kind,
             deletions: PendingDeletions { keys, wait, .. },
         } => {
@@ -293,11 +296,11 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
             }
             metrics
                 .deletions
-                .get_or_create(&Metrics::kind(zone, *kind))
+                .get_or_create(&SyncMetrics::kind(zone, *kind))
                 .set(i64::try_from(keys.len()).unwrap_or(i64::MAX));
         }
-        receiver::Report::Rewritten(_) | receiver::Report::UpTo(_) => {}
-        receiver::Report::Resumed(at) => {
+        receiver::ReceiverReport::Rewritten(_) | receiver::ReceiverReport::UpTo(_) => {}
+        receiver::ReceiverReport::Resumed(at) => {
             tracing::info!(
                 zone,
                 revision = at.revision,
@@ -305,9 +308,9 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
             );
             metrics.resumed.inc();
         }
-        receiver::Report::Differs { kind, repair } => {
+        receiver::ReceiverReport::Differs { kind, repair } => {
             warn!(zone, type_url = %kind, repair, "the content of this zone differs from what the global sent");
-            metrics.differences.get_or_create(&Metrics::kind(zone, *kind)).inc();
+            metrics.differences.get_or_create(&SyncMetrics::kind(zone, *kind)).inc();
         }
     }
 }
@@ -316,20 +319,20 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
 /// split, and its last part carries the revision.
 #[derive(Clone)]
 struct ToStore {
-    sink: Arc<dyn Sink>,
-    source: Source,
-    stages: Stages,
+    sink: Arc<dyn ChangesetSink>,
+    source: ResourceSource,
+    stages: PropagationLog,
     status: watch::Sender<ClientStatus>,
     zone: ZoneName,
     cancel: CancellationToken,
 }
 
 impl Applier for ToStore {
-    fn catalog(&self) -> Catalog {
+    fn catalog(&self) -> ResourceCatalog {
         self.source.peek()
     }
 
-    fn apply(&self, batch: Box<Batch>) -> BoxFuture<'static, Outcome> {
+    fn apply(&self, batch: Box<ReceivedBatch>) -> BoxFuture<'static, Outcome> {
         let this = self.clone();
         Box::pin(async move {
             let refused = storing::store(
@@ -351,16 +354,16 @@ impl Applier for ToStore {
     }
 }
 
-/// Provides the encoded resources that this zone sends to the global, and their updates. The `Distributor` is borrowed, because it is
+/// Provides the encoded resources that this zone sends to the global, and their updates. The `KdsSnapshotBuilder` is borrowed, because it is
 /// reused across connections.
 struct OwnContent<'a> {
-    source: Source,
-    distributor: &'a parking_lot::Mutex<Distributor>,
+    source: ResourceSource,
+    distributor: &'a parking_lot::Mutex<KdsSnapshotBuilder>,
     started: bool,
 }
 
 impl Contents for OwnContent<'_> {
-    async fn next(&mut self) -> Option<Distribution> {
+    async fn next(&mut self) -> Option<KdsSnapshot> {
         if self.started && !self.source.changed().await {
             return None;
         }
@@ -379,9 +382,9 @@ async fn up(session: &Session<'_>) -> String {
         Err(status) => return failure(session.address, &status),
     };
     let zone = client.config.zone.as_str();
-    let sender = Sender::new(sender::Config {
+    let sender = KdsSender::new(sender::KdsSenderConfig {
         identifier: zone.to_owned(),
-        recipient: Recipient::default(),
+        recipient: SyncRecipient::default(),
         kinds: kinds::ALL
             .iter()
             .copied()
@@ -394,29 +397,29 @@ async fn up(session: &Session<'_>) -> String {
     });
     let metrics = &client.parts.metrics;
     let (stored, stored_seen) = watch::channel(None);
-    let observe = |report: sender::Report| match report {
-        sender::Report::Sent { kind, resources } => {
+    let observe = |report: sender::SenderReport| match report {
+        sender::SenderReport::Sent { kind, resources } => {
             metrics
                 .resources_sent
-                .get_or_create(&Metrics::kind(zone, kind))
+                .get_or_create(&SyncMetrics::kind(zone, kind))
                 .inc_by(resources as u64);
         }
-        sender::Report::Nacked { kind, names, text } => {
+        sender::SenderReport::Nacked { kind, names, text } => {
             warn!(zone, type_url = %kind, resources = ?names, error = text, "the global refused resources");
-            metrics.nacks.get_or_create(&Metrics::kind(zone, kind)).inc();
+            metrics.nacks.get_or_create(&SyncMetrics::kind(zone, kind)).inc();
         }
-        sender::Report::StoredUpTo(at) => {
+        sender::SenderReport::StoredUpTo(at) => {
             stored.send_replace(Some(at));
         }
-        sender::Report::Acked { .. } | sender::Report::Refusing { .. } | sender::Report::SentUpTo(_) => {}
-        sender::Report::AskedAgain { kind } => {
+        sender::SenderReport::Acked { .. } | sender::SenderReport::Refusing { .. } | sender::SenderReport::SentUpTo(_) => {}
+        sender::SenderReport::AskedAgain { kind } => {
             warn!(zone, type_url = %kind, "the global's copy of this type differs: sending a full sync");
-            metrics.differences.get_or_create(&Metrics::kind(zone, kind)).inc();
+            metrics.differences.get_or_create(&SyncMetrics::kind(zone, kind)).inc();
         }
-        sender::Report::Unknown { type_url } => tracing::debug!(type_url, "the global asks for a type that is not synced here"),
-        sender::Report::TooLarge { kind, bytes } => {
+        sender::SenderReport::Unknown { type_url } => tracing::debug!(type_url, "the global asks for a type that is not synced here"),
+        sender::SenderReport::TooLarge { kind, bytes } => {
             tracing::error!(zone, type_url = %kind, bytes, limit = sender::STOCK_BYTES, "cannot sync this type to the global: the initial response exceeds Kuma's message limit");
-            metrics.too_large.get_or_create(&Metrics::kind(zone, kind)).inc();
+            metrics.too_large.get_or_create(&SyncMetrics::kind(zone, kind)).inc();
         }
     };
     let contents = OwnContent {
@@ -438,18 +441,18 @@ async fn up(session: &Session<'_>) -> String {
 }
 
 /// A guard that counts one open stream in the `active` metric until it is dropped.
-struct Active<'a>(&'a Metrics, &'a str);
+struct Active<'a>(&'a SyncMetrics, &'a str);
 
 impl<'a> Active<'a> {
-    fn new(metrics: &'a Metrics, zone: &'a str) -> Self {
-        metrics.active.get_or_create(&Metrics::zone(zone)).inc();
+    fn new(metrics: &'a SyncMetrics, zone: &'a str) -> Self {
+        metrics.active.get_or_create(&SyncMetrics::zone(zone)).inc();
         Self(metrics, zone)
     }
 }
 
 impl Drop for Active<'_> {
     fn drop(&mut self) {
-        self.0.active.get_or_create(&Metrics::zone(self.1)).dec();
+        self.0.active.get_or_create(&SyncMetrics::zone(self.1)).dec();
     }
 }
 

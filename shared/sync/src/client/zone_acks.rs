@@ -12,7 +12,7 @@ use ursa_proto::kds::{ZoneHealthCheckRequest, global_kds_service_client::GlobalK
 use ursa_runtime::lease::{Deadline, within};
 use ursa_state::GlobalRevision;
 
-use crate::peer::{WAIT_HEADER, Zones};
+use crate::peer::{UnconfirmedZones, WAIT_HEADER};
 
 /// This much is subtracted from the time that the global may wait for other zones, so that its response reaches this zone before the
 /// caller's timeout.
@@ -20,7 +20,7 @@ const MARGIN: Duration = Duration::from_millis(250);
 
 /// Why this zone could not find out whether the other zones have stored a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unknown {
+pub enum ZoneAckError {
     #[error("the global control plane cannot be reached")]
     NotConnected,
     #[error("the global control plane did not say that it has stored the change (a stock one never does)")]
@@ -79,45 +79,45 @@ impl ZoneAcks {
     /// connected and report their progress. If the connection breaks, it continues on the next one. Cancel-safe.
     ///
     /// # Errors
-    /// [`Unknown`] if the global gives no answer in time.
-    pub async fn stored(&self, own: GlobalRevision, limit: Duration) -> Result<Zones, Unknown> {
-        let mut so_far = Unknown::NotConnected;
+    /// [`ZoneAckError`] if the global gives no answer in time.
+    pub async fn stored(&self, own: GlobalRevision, limit: Duration) -> Result<UnconfirmedZones, ZoneAckError> {
+        let mut so_far = ZoneAckError::NotConnected;
         let asked = within(limit, self.ask(own, Deadline::after(limit), &mut so_far)).await;
         asked.unwrap_or(Err(so_far))
     }
 
-    async fn ask(&self, own: GlobalRevision, time: Deadline, so_far: &mut Unknown) -> Result<Zones, Unknown> {
+    async fn ask(&self, own: GlobalRevision, time: Deadline, so_far: &mut ZoneAckError) -> Result<UnconfirmedZones, ZoneAckError> {
         let mut sessions = self.0.clone();
         let mut asked = None;
         let other = |asked: Option<u64>| move |live: &Option<ActiveSession>| live.as_ref().is_some_and(|l| asked != Some(l.number));
         while let Ok(live) = sessions.wait_for(other(asked)).await.map(|live| live.clone()) {
             let Some(mut live) = live else { continue };
             asked = Some(live.number);
-            *so_far = Unknown::NotStored;
+            *so_far = ZoneAckError::NotStored;
             let is_stored = |at: &Option<GlobalRevision>| at.is_some_and(|at| at.history == own.history && at.revision >= own.revision);
             if live.stored.wait_for(is_stored).await.is_err() {
-                *so_far = Unknown::NotConnected;
+                *so_far = ZoneAckError::NotConnected;
                 continue;
             }
             match live.others(time.remaining().saturating_sub(MARGIN)).await {
-                Ok(zones) => return zones.ok_or(Unknown::Unsupported),
+                Ok(zones) => return zones.ok_or(ZoneAckError::Unsupported),
                 // Remember the error and retry, because the call may succeed on the next connection to the global.
-                Err(status) => *so_far = Unknown::NoAnswer(format!("{:?}: {}", status.code(), status.message())),
+                Err(status) => *so_far = ZoneAckError::NoAnswer(format!("{:?}: {}", status.code(), status.message())),
             }
         }
-        Err(Unknown::NotConnected)
+        Err(ZoneAckError::NotConnected)
     }
 }
 
 impl ActiveSession {
     /// Asks the global which zones have not stored the changes yet. Returns `None` if the global does not support this.
-    async fn others(&self, wait: Duration) -> Result<Option<Zones>, Status> {
+    async fn others(&self, wait: Duration) -> Result<Option<UnconfirmedZones>, Status> {
         let mut request = Request::new(ZoneHealthCheckRequest {});
         *request.metadata_mut() = self.metadata.clone();
         if let Ok(wait) = wait.as_millis().to_string().parse() {
             request.metadata_mut().insert(WAIT_HEADER, wait);
         }
         let answer = GlobalKdsServiceClient::new(self.channel.clone()).health_check(request).await?;
-        Ok(Zones::read(answer.metadata()))
+        Ok(UnconfirmedZones::read(answer.metadata()))
     }
 }

@@ -10,25 +10,25 @@ use prost::Message;
 use serde_json::Value;
 use ursa_backend::{keys, proxy_key};
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey, capabilities, hash,
+    Kind, Labels, Resource, ResourceKey, ResourceOrigin, capabilities, hash,
     kind::{
         config,
         secret::{self, Secret},
         zone::Zone,
     },
     labels::{ORIGIN, POLICY_ROLE},
-    request_rules::Fallback,
+    request_rules::OldZoneFallback,
     role,
-    share::{self, Share},
+    share::{self, RolloutShare},
 };
 use ursa_pki::token::VerifyingKey;
 use ursa_proto::kds::KumaResource;
-use ursa_state::{Catalog, records::RecordKind};
+use ursa_state::{ResourceCatalog, records::RecordKind};
 
-use super::{Context, Draft, Entry, Problem, Provenance, hashed_name, provenance_of, trust::Verdict};
+use super::{Draft, EncodedKdsResource, MappingContext, MappingProblem, Provenance, hashed_name, provenance_of, trust::TrustSyncDecision};
 use crate::{
     auth::SIGNING_KEY_PREFIX,
-    peer::{Features, ReleaseLine},
+    peer::{PeerFeatures, ReleaseLine},
     restored,
 };
 
@@ -41,14 +41,19 @@ const PRIVATE_SECRET_PREFIXES: [&str; 2] = ["user-token-signing-key", keys::RECO
 /// nested message, and `Exclusive` is the enum value 3.
 const MESH_SERVICES_EXCLUSIVE: [u8; 4] = [9 << 3 | 2, 2, 1 << 3, 3];
 
-pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool, line: ReleaseLine) -> Result<Option<Entry>, Problem> {
+pub(super) fn map(
+    context: &MappingContext<'_>,
+    resource: &Resource,
+    hash_suffix: bool,
+    line: ReleaseLine,
+) -> Result<Option<EncodedKdsResource>, MappingProblem> {
     let provenance = provenance_of(resource);
     let Some(needs) = required_features(context, resource, provenance)? else {
         return Ok(None);
     };
     let kind = resource.kind();
     let mut labels: Labels = resource.labels.clone();
-    labels.insert(ORIGIN.into(), Origin::Global.as_str().into());
+    labels.insert(ORIGIN.into(), ResourceOrigin::Global.as_str().into());
     let mut name = resource.name().to_owned();
     let mut public_key = Value::Null;
     if kind == Kind::GlobalSecret
@@ -70,7 +75,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     }
     // During a rollout to some of the proxies, both versions of a policy are sent. The new version has the usual name, so the old version
     // needs another name.
-    if matches!(Share::of(resource), Some(Share::Out(_))) {
+    if matches!(RolloutShare::of(resource), Some(RolloutShare::Out(_))) {
         name = hash::hashed(resource.mesh(), resource.display_name(), &[share::LABEL, &name]);
     }
     let from: Option<Arc<str>> = if provenance == Provenance::Zone {
@@ -80,9 +85,9 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     };
     let mut spec = resource.spec.value();
     match capabilities::fallback(line.release(), kind, &spec) {
-        Fallback::Unchanged => {}
-        Fallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
-        Fallback::Withheld => return Ok(None),
+        OldZoneFallback::Unchanged => {}
+        OldZoneFallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
+        OldZoneFallback::Withheld => return Ok(None),
     }
     let draft = Draft {
         source: resource,
@@ -104,15 +109,20 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
 }
 
 /// Returns the features that a zone must support to receive the resource, or `None` if the resource is not sent to any zone.
-fn required_features(context: &Context<'_>, resource: &Resource, provenance: Provenance) -> Result<Option<Features>, Problem> {
+fn required_features(
+    context: &MappingContext<'_>,
+    resource: &Resource,
+    provenance: Provenance,
+) -> Result<Option<PeerFeatures>, MappingProblem> {
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
     match resource.kind() {
         // Every zone that supports drains accepts Configs of any name.
         Kind::Config
-            if resource.origin() == Some(Origin::Global) && RecordKind::of(&resource.key).is_some_and(|kind| kind.rules().synced) =>
+            if resource.origin() == Some(ResourceOrigin::Global)
+                && RecordKind::of(&resource.key).is_some_and(|kind| kind.rules().synced) =>
         {
-            return Ok(Some(Features::ZONE_DRAINS));
+            return Ok(Some(PeerFeatures::ZONE_DRAINS));
         }
         Kind::Config if name != config::CLUSTER_ID => return Ok(None),
         Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || PRIVATE_SECRET_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
@@ -124,11 +134,11 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     }
     match provenance {
         Provenance::Unknown => Ok(None),
-        Provenance::Global => Ok(flags.global_to_zones().then(Features::default)),
+        Provenance::Global => Ok(flags.global_to_zones().then(PeerFeatures::default)),
         // Send a zone's MeshTrust even while that zone is disabled, so that connections that are verified with its CAs keep working.
         Provenance::Zone if resource.kind() == Kind::MeshTrust => match context.trust.verdict(resource) {
-            Verdict::Passes => Ok(Some(Features::default())),
-            Verdict::Belongs { trust_domain, owner } => Err(Problem::Quarantined {
+            TrustSyncDecision::Passes => Ok(Some(PeerFeatures::default())),
+            TrustSyncDecision::Belongs { trust_domain, owner } => Err(MappingProblem::Quarantined {
                 key: resource.key.clone(),
                 trust_domain,
                 owner,
@@ -138,9 +148,9 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
         Provenance::Zone if !source_zone(resource).is_some_and(|zone| is_enabled(context.catalog, zone)) => Ok(None),
         Provenance::Zone if resource.kind().descriptor().policy.is_some() => {
             let producer = resource.label(POLICY_ROLE) == Some(role::PRODUCER) && role::is_producer(resource);
-            Ok(producer.then_some(Features::PRODUCER_POLICY_FLOW))
+            Ok(producer.then_some(PeerFeatures::PRODUCER_POLICY_FLOW))
         }
-        Provenance::Zone => Ok(Some(Features::default())),
+        Provenance::Zone => Ok(Some(PeerFeatures::default())),
     }
 }
 
@@ -151,7 +161,7 @@ fn source_zone(resource: &Resource) -> Option<&str> {
 }
 
 /// Whether a zone is enabled. A Zone that is missing or cannot be read counts as enabled, as in Kuma.
-pub(crate) fn is_enabled(catalog: &Catalog, zone: &str) -> bool {
+pub(crate) fn is_enabled(catalog: &ResourceCatalog, zone: &str) -> bool {
     ResourceKey::new(Kind::Zone, "", zone)
         .ok()
         .and_then(|key| catalog.get(&key)?.spec::<Zone>().ok())
@@ -160,7 +170,7 @@ pub(crate) fn is_enabled(catalog: &Catalog, zone: &str) -> bool {
 
 /// Returns the public key of a signing key, to send in place of the secret. A secret from which
 /// no public key can be derived is not sent.
-fn public_half(resource: &Resource) -> Result<Value, Problem> {
+fn public_half(resource: &Resource) -> Result<Value, MappingProblem> {
     let key = || {
         resource
             .spec::<Secret>()
@@ -170,7 +180,7 @@ fn public_half(resource: &Resource) -> Result<Value, Problem> {
     };
     key()
         .and_then(|key| serde_json::to_value(Secret::of(key.to_pem().as_bytes())).ok())
-        .ok_or_else(|| Problem::SigningKey { key: resource.key.clone() })
+        .ok_or_else(|| MappingProblem::SigningKey { key: resource.key.clone() })
 }
 
 /// Appends `meshServices {mode: Exclusive}` (field 9) to an encoded Mesh. Appending is valid because protobuf fields may come in any order.

@@ -1,7 +1,7 @@
 //! How a resource is sent to a peer, and whether it is sent at all.
 //!
 //! Mapping does no I/O. For a class of peers, it returns the encoded resource, nothing, or the reason why the resource cannot be sent. All peers of
-//! a class get the same bytes. The resource's [`Entry`] states which of them may see it.
+//! a class get the same bytes. The resource's [`EncodedKdsResource`] states which of them may see it.
 //!
 //! Source: Kuma, `pkg/kds/context/context.go`. What a receiver does with the resource is in [`crate::receiver`].
 
@@ -15,12 +15,12 @@ use ursa_model::{
     labels::{DISPLAY_NAME, K8S_NAMESPACE, KDS_SYNC, ORIGIN, ZONE},
     wire,
 };
-use ursa_questions::question::Planned;
-use ursa_state::{Catalog, GlobalRevision};
+use ursa_questions::question::PlannedResource;
+use ursa_state::{GlobalRevision, ResourceCatalog};
 
 use crate::{
     digest,
-    peer::{Features, ReleaseLine},
+    peer::{PeerFeatures, ReleaseLine},
     restored,
 };
 
@@ -30,7 +30,7 @@ mod up;
 
 /// A group of peers that all receive a resource in the same encoding, so that the resource is encoded only once for them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Class {
+pub enum PeerClass {
     /// The global sends to zones.
     ToZones {
         /// Whether the zone announced the feature `hash-suffix` in its node metadata. Without it, names are not hashed.
@@ -41,7 +41,7 @@ pub enum Class {
     ToGlobal { zone: ZoneName },
 }
 
-impl Class {
+impl PeerClass {
     /// Whether peers of this class receive resources of this kind.
     pub fn sends(&self, kind: Kind) -> bool {
         let flags = kind.descriptor().flags;
@@ -60,9 +60,9 @@ impl Class {
 /// A resource's kind and its name on the wire. The kind comes first, so that sorted keys are grouped by kind.
 pub type WireKey = (Kind, Arc<str>);
 
-/// One resource, encoded and ready to be sent to a `Class` of peers.
+/// One resource, encoded and ready to be sent to a `PeerClass` of peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct EncodedKdsResource {
     /// The resource's key in the sender's store.
     pub source: ResourceKey,
     /// The resource's name on the wire, as `<name>.<mesh>`. It may differ from the stored name, for example by a hash suffix.
@@ -76,21 +76,21 @@ pub struct Entry {
     /// The only zones that get the resource, if it is a secret with the label `ursa.io/zones`.
     pub only: Option<Box<[Arc<str>]>>,
     /// Features that a peer must have to get the resource.
-    pub needs: Features,
+    pub needs: PeerFeatures,
     /// Hash of what a receiver stores for the resource. Zero for kinds without a digest.
-    pub hash: digest::Stored,
+    pub hash: digest::ReceiveDecision,
 }
 
 /// The peer that a stream sends to. Its zone and features decide which resources it may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recipient {
+pub struct SyncRecipient {
     /// The peer's zone; `None` for the global.
     pub zone: Option<Arc<str>>,
-    pub features: Features,
+    pub features: PeerFeatures,
 }
 
-impl Recipient {
-    pub fn sees(&self, entry: &Entry) -> bool {
+impl SyncRecipient {
+    pub fn sees(&self, entry: &EncodedKdsResource) -> bool {
         let is_named = |only: &[Arc<str>]| self.zone.as_ref().is_some_and(|zone| only.contains(zone));
         self.features.contains(entry.needs)
             && entry.only.as_deref().is_none_or(is_named)
@@ -100,7 +100,7 @@ impl Recipient {
 
 /// Why a resource that should be sent cannot be sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum MappingProblem {
     #[error("{key} cannot be encoded: {why}")]
     Encode { key: ResourceKey, why: String },
     #[error("{key} holds no RSA key: its public half cannot be sent")]
@@ -114,37 +114,37 @@ pub enum Problem {
 }
 
 /// What mapping needs besides the resource itself.
-pub struct Context<'a> {
-    pub catalog: &'a Catalog,
-    pub trust: &'a trust::Bindings,
+pub struct MappingContext<'a> {
+    pub catalog: &'a ResourceCatalog,
+    pub trust: &'a trust::TrustDomainOwners,
 }
 
 /// Converts a resource to the form in which it is sent to the peers of `class`. Returns `Ok(None)` if those peers do not receive it.
 ///
 /// # Errors
-/// [`Problem`] if the resource should be sent but cannot be.
-pub fn map(context: &Context<'_>, class: &Class, resource: &Resource) -> Result<Option<Entry>, Problem> {
+/// [`MappingProblem`] if the resource should be sent but cannot be.
+pub fn map(context: &MappingContext<'_>, class: &PeerClass, resource: &Resource) -> Result<Option<EncodedKdsResource>, MappingProblem> {
     if !class.sends(resource.kind()) || !sync_enabled(resource) {
         return Ok(None);
     }
     match class {
-        Class::ToZones { hash_suffix, line } => down::map(context, resource, *hash_suffix, *line),
-        Class::ToGlobal { zone } => up::map(resource, zone),
+        PeerClass::ToZones { hash_suffix, line } => down::map(context, resource, *hash_suffix, *line),
+        PeerClass::ToGlobal { zone } => up::map(resource, zone),
     }
 }
 
 /// Converts planned changes of the global to the form in which Ursa zones would store them. Changes that zones do not get are left out.
-pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
-    let class = Class::ToZones {
+pub fn for_zones(catalog: &ResourceCatalog, changes: &[PlannedResource]) -> Vec<PlannedResource> {
+    let class = PeerClass::ToZones {
         hash_suffix: true,
         line: ReleaseLine::OURS,
     };
-    let trust = &trust::Bindings::of(catalog);
+    let trust = &trust::TrustDomainOwners::of(catalog);
     let stored = |resource: &Resource| {
-        let entry = map(&Context { catalog, trust }, &class, resource).ok()??;
+        let entry = map(&MappingContext { catalog, trust }, &class, resource).ok()??;
         wire::decode(resource.kind(), wire::RESOURCE_TYPE_URL, &entry.bytes).ok()
     };
-    let one = |change: &Planned| {
+    let one = |change: &PlannedResource| {
         let new = change
             .spec
             .clone()
@@ -153,7 +153,7 @@ pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
             Some(new) => (new, true),
             None => (stored(catalog.get(&change.key)?)?, false),
         };
-        Some(Planned {
+        Some(PlannedResource {
             key: incoming.key,
             labels: incoming.labels,
             spec: stays.then_some(incoming.spec),
@@ -163,7 +163,7 @@ pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
 }
 
 /// Turns each planned secret that `zone` must not get into a deletion. `changes` come from [`for_zones`].
-pub fn withhold_from(zone: &str, changes: &mut [Planned]) {
+pub fn withhold_from(zone: &str, changes: &mut [PlannedResource]) {
     for change in changes {
         if only_zones(&change.key, &change.labels).is_some_and(|zones| !zones.contains(zone)) {
             (change.labels, change.spec) = (Labels::new(), None);
@@ -228,32 +228,32 @@ struct Draft<'a> {
     spec: &'a Value,
     status: Option<&'a Value>,
     from: Option<Arc<str>>,
-    needs: Features,
+    needs: PeerFeatures,
     /// The revision of the backup from which the resource was restored, if it has not changed since.
     backup: Option<GlobalRevision>,
 }
 
 impl Draft<'_> {
     /// Computes the hash of the resource as a receiver would store it.
-    fn as_stored(&self, bytes: &[u8]) -> digest::Stored {
+    fn as_stored(&self, bytes: &[u8]) -> digest::ReceiveDecision {
         let key = &self.source.key;
         // Skip decoding for kinds that have no digest, because their hashes are never compared. These kinds change most often, and decoding
         // costs as much as encoding.
         if !digest::is_covered(key.kind()) {
-            return digest::Stored::Taken(0);
+            return digest::ReceiveDecision::Taken(0);
         }
         match wire::decode(key.kind(), wire::RESOURCE_TYPE_URL, bytes) {
-            Ok(stored) => digest::Stored::Taken(digest::hash(&stored.key, &stored.labels, &stored.spec)),
+            Ok(stored) => digest::ReceiveDecision::Taken(digest::hash(&stored.key, &stored.labels, &stored.spec)),
             Err(_) => {
                 let named = key.renamed(&self.name).unwrap_or_else(|_| key.clone());
-                digest::Stored::Refused(digest::hash(&named, &self.labels, self.spec))
+                digest::ReceiveDecision::Refused(digest::hash(&named, &self.labels, self.spec))
             }
         }
     }
 
-    fn finish(self, amend: impl FnOnce(Bytes) -> Result<Bytes, String>) -> Result<Option<Entry>, Problem> {
+    fn finish(self, amend: impl FnOnce(Bytes) -> Result<Bytes, String>) -> Result<Option<EncodedKdsResource>, MappingProblem> {
         let key = &self.source.key;
-        let failed = |why: String| Problem::Encode { key: key.clone(), why };
+        let failed = |why: String| MappingProblem::Encode { key: key.clone(), why };
         let bytes =
             wire::encode(key.kind(), key.mesh(), &self.name, &self.labels, self.spec, self.status).map_err(|e| failed(e.to_string()))?;
         let hash = self.as_stored(&bytes);
@@ -262,7 +262,7 @@ impl Draft<'_> {
             serde_json::to_vec(&(&self.name, key.mesh(), &self.labels, self.spec, self.status)).map_err(|e| failed(e.to_string()))?;
         let digest = Sha256::digest(&content);
         let version: String = digest.iter().take(16).map(|b| format!("{b:02x}")).collect();
-        Ok(Some(Entry {
+        Ok(Some(EncodedKdsResource {
             source: key.clone(),
             name: wire::kds_name(key.mesh(), &self.name).into(),
             version: restored::version(version, self.backup).into(),
@@ -270,7 +270,7 @@ impl Draft<'_> {
             from: self.from,
             only: only_zones(key, &self.source.labels).map(|zones| zones.into_iter().map(Arc::from).collect()),
             needs: match kinds::mesh_gateway::is_gateway_route(key.kind(), self.spec) {
-                true => self.needs.with(Features::GATEWAY_ROUTES),
+                true => self.needs.with(PeerFeatures::GATEWAY_ROUTES),
                 false => self.needs,
             },
             hash,

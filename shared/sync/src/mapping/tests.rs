@@ -1,34 +1,34 @@
 use super::*;
 use crate::{
-    distribution::Distributor,
+    distribution::KdsSnapshotBuilder,
     testing::{Memory, key, labels_of, made_at},
 };
 use serde_json::json;
 use ursa_model::{
     kind::{mesh_trust, secret::Secret},
-    labels::Site,
+    labels::WritingControlPlane,
 };
 use ursa_pki::token::{SigningKey, VerifyingKey};
 use ursa_proto::kds::KumaResource;
-use ursa_state::Role;
+use ursa_state::ControlPlaneRole;
 
 use prost::Message as _;
 
-const TO_V3: Class = Class::ToZones {
+const TO_V3: PeerClass = PeerClass::ToZones {
     hash_suffix: true,
     line: ReleaseLine::V3,
 };
 
-fn ours() -> Features {
-    Features::OURS_IN_NODE
+fn ours() -> PeerFeatures {
+    PeerFeatures::OURS_IN_NODE
 }
 
 fn global() -> Memory {
-    let memory = Memory::new(Role::Global, 1);
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
     for zone in ["east", "west"] {
-        memory.put(Site::Global, Kind::Zone, "", zone, json!({"enabled": true}));
+        memory.put(WritingControlPlane::Global, Kind::Zone, "", zone, json!({"enabled": true}));
     }
-    memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
+    memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     memory
 }
 
@@ -43,9 +43,9 @@ fn from_zone(memory: &Memory, zone: &str, kind: Kind, display: &str, extra: &[(&
 }
 
 /// Wire names of a kind that `zone` sees.
-fn seen(memory: &Memory, class: &Class, zone: &str, kind: Kind) -> Vec<String> {
-    let distribution = Distributor::new(class.clone()).update(memory.catalog());
-    let recipient = Recipient {
+fn seen(memory: &Memory, class: &PeerClass, zone: &str, kind: Kind) -> Vec<String> {
+    let distribution = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
+    let recipient = SyncRecipient {
         zone: Some(zone.into()),
         features: ours(),
     };
@@ -56,8 +56,8 @@ fn seen(memory: &Memory, class: &Class, zone: &str, kind: Kind) -> Vec<String> {
         .collect()
 }
 
-fn decoded(memory: &Memory, class: &Class, kind: Kind, name: &str) -> KumaResource {
-    let distribution = Distributor::new(class.clone()).update(memory.catalog());
+fn decoded(memory: &Memory, class: &PeerClass, kind: Kind, name: &str) -> KumaResource {
+    let distribution = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
     let entry = distribution
         .get(&(kind, name.into()))
         .unwrap_or_else(|| panic!("{name} is not sent"))
@@ -72,7 +72,13 @@ fn allow() -> Value {
 #[test]
 fn global_policy_is_synced_with_a_hashed_name_and_origin_labels() {
     let memory = global();
-    memory.put(Site::Global, Kind::MeshTrafficPermission, "default", "allow-frontend", allow());
+    memory.put(
+        WritingControlPlane::Global,
+        Kind::MeshTrafficPermission,
+        "default",
+        "allow-frontend",
+        allow(),
+    );
     let name = "allow-frontend-9586fw9x6wd94z46.default";
     assert_eq!(seen(&memory, &TO_V3, "east", Kind::MeshTrafficPermission), [name]);
     let meta = decoded(&memory, &TO_V3, Kind::MeshTrafficPermission, name).meta.unwrap();
@@ -82,7 +88,7 @@ fn global_policy_is_synced_with_a_hashed_name_and_origin_labels() {
     );
     assert_eq!(meta.labels[ORIGIN], "global");
     assert_eq!(meta.labels[DISPLAY_NAME], "allow-frontend");
-    let old = Class::ToZones {
+    let old = PeerClass::ToZones {
         hash_suffix: false,
         line: ReleaseLine::V2,
     };
@@ -95,7 +101,7 @@ fn service_goes_to_the_other_zones_without_status() {
     let memory = global();
     let spec = json!({"selector": {}, "ports": [{"port": 8080}]});
     let stored = from_zone(&memory, "west", Kind::MeshService, "backend", &[], spec);
-    memory.ops(vec![ursa_state::Op::Put(ursa_state::Put {
+    memory.ops(vec![ursa_state::WriteOp::Put(ursa_state::PutOp {
         key: stored.clone(),
         labels: memory.catalog().get(&stored).unwrap().labels.clone(),
         spec: json!({"selector": {}, "ports": [{"port": 8080}]}),
@@ -123,15 +129,15 @@ fn service_goes_to_the_other_zones_without_status() {
 fn disabled_zone_is_withdrawn_and_comes_back() {
     let memory = global();
     from_zone(&memory, "west", Kind::MeshService, "backend", &[], json!({"ports": []}));
-    let mut distributor = Distributor::new(TO_V3);
-    let of = |d: &crate::distribution::Distribution| d.of_kind(Kind::MeshService).count();
+    let mut distributor = KdsSnapshotBuilder::new(TO_V3);
+    let of = |d: &crate::distribution::KdsSnapshot| d.of_kind(Kind::MeshService).count();
     let first = distributor.update(memory.catalog());
     assert_eq!(of(&first), 1);
-    memory.put(Site::Global, Kind::Zone, "", "west", json!({"enabled": false}));
+    memory.put(WritingControlPlane::Global, Kind::Zone, "", "west", json!({"enabled": false}));
     let second = distributor.update(memory.catalog());
     assert_eq!(of(&second), 0);
     assert_eq!(second.changed_since(&first, Kind::MeshService).len(), 1);
-    memory.put(Site::Global, Kind::Zone, "", "west", json!({"enabled": true}));
+    memory.put(WritingControlPlane::Global, Kind::Zone, "", "west", json!({"enabled": true}));
     assert_eq!(of(&distributor.update(memory.catalog())), 1);
 }
 
@@ -147,7 +153,7 @@ fn global_only_secrets_and_kinds_are_not_synced() {
         "mine",
     ] {
         memory.put(
-            Site::Global,
+            WritingControlPlane::Global,
             Kind::GlobalSecret,
             "",
             name,
@@ -155,12 +161,18 @@ fn global_only_secrets_and_kinds_are_not_synced() {
         );
     }
     for name in ["kuma-cluster-id", "cp-catalog"] {
-        memory.put(Site::Global, Kind::Config, "", name, json!({"config": "x"}));
+        memory.put(WritingControlPlane::Global, Kind::Config, "", name, json!({"config": "x"}));
     }
     from_zone(&memory, "west", Kind::MeshIdentity, "own", &[], json!({}));
-    memory.put(Site::Global, Kind::MeshService, "default", "made-at-global", json!({"ports": []}));
+    memory.put(
+        WritingControlPlane::Global,
+        Kind::MeshService,
+        "default",
+        "made-at-global",
+        json!({"ports": []}),
+    );
     let disabled = key(Kind::Secret, "default", "not-synced");
-    let mut labels = made_at(Site::Global, &disabled);
+    let mut labels = made_at(WritingControlPlane::Global, &disabled);
     labels.insert(KDS_SYNC.into(), "disabled".into());
     memory.put_with(disabled, labels, serde_json::to_value(Secret::of(b"x")).unwrap());
     assert_eq!(seen(&memory, &TO_V3, "east", Kind::GlobalSecret), ["mine."]);
@@ -175,14 +187,14 @@ fn signing_key_travels_as_its_public_half() {
     let memory = global();
     let signing = SigningKey::generate().unwrap();
     memory.put(
-        Site::Global,
+        WritingControlPlane::Global,
         Kind::GlobalSecret,
         "",
         "zone-token-signing-key-1",
         serde_json::to_value(Secret::of(signing.private_pem().as_bytes())).unwrap(),
     );
     memory.put(
-        Site::Global,
+        WritingControlPlane::Global,
         Kind::GlobalSecret,
         "",
         "zone-token-signing-key-2",
@@ -196,16 +208,21 @@ fn signing_key_travels_as_its_public_half() {
     let text = secret.text().unwrap();
     assert!(text.contains("PUBLIC KEY") && !text.contains("PRIVATE"));
     assert_eq!(VerifyingKey::parse(text.as_bytes()).unwrap(), signing.verifying_key());
-    let mut distributor = Distributor::new(TO_V3);
+    let mut distributor = KdsSnapshotBuilder::new(TO_V3);
     distributor.update(memory.catalog());
-    assert!(distributor.problems().values().any(|p| matches!(p, Problem::SigningKey { .. })));
+    assert!(
+        distributor
+            .problems()
+            .values()
+            .any(|p| matches!(p, MappingProblem::SigningKey { .. }))
+    );
 }
 
 #[test]
 fn kuma_2_14_zone_gets_exclusive_mesh_services() {
     let memory = global();
     let spec = |line| {
-        decoded(&memory, &Class::ToZones { hash_suffix: true, line }, Kind::Mesh, "default.")
+        decoded(&memory, &PeerClass::ToZones { hash_suffix: true, line }, Kind::Mesh, "default.")
             .spec
             .unwrap()
             .value
@@ -245,14 +262,14 @@ fn only_producer_policies_cross_zones() {
         &[("kuma.io/policy-role", "consumer"), (K8S_NAMESPACE, "ns")],
         to(own),
     );
-    let distribution = Distributor::new(TO_V3).update(memory.catalog());
+    let distribution = KdsSnapshotBuilder::new(TO_V3).update(memory.catalog());
     let sent: Vec<_> = distribution.of_kind(Kind::MeshTimeout).map(|(_, e)| e.clone()).collect();
     assert_eq!(sent.len(), 1);
-    assert_eq!((&sent[0].source, sent[0].needs), (&producer, Features::PRODUCER_POLICY_FLOW));
+    assert_eq!((&sent[0].source, sent[0].needs), (&producer, PeerFeatures::PRODUCER_POLICY_FLOW));
     assert!(
-        !Recipient {
+        !SyncRecipient {
             zone: Some("east".into()),
-            features: Features::HASH_SUFFIX
+            features: PeerFeatures::HASH_SUFFIX
         }
         .sees(&sent[0])
     );
@@ -263,7 +280,7 @@ fn trust(domain: &str, pem: &str) -> Value {
         trust_domain: domain.into(),
         ca_bundles: vec![mesh_trust::CaBundle {
             kind: mesh_trust::BundleType::Pem,
-            pem: Some(mesh_trust::Pem { value: pem.into() }),
+            pem: Some(mesh_trust::PemBundle { value: pem.into() }),
         }],
     })
     .unwrap()
@@ -281,7 +298,7 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
         trust("west.local", "CA of west"),
     );
     let name = |key: &ResourceKey| {
-        let distribution = Distributor::new(TO_V3).update(memory.catalog());
+        let distribution = KdsSnapshotBuilder::new(TO_V3).update(memory.catalog());
         distribution
             .of_kind(Kind::MeshTrust)
             .find(|(_, e)| e.source == *key)
@@ -296,9 +313,9 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
     // Zone east publishes a MeshTrust for the trust domain of zone west, with different capitalisation.
     let thief = from_zone(&memory, "east", Kind::MeshTrust, "thief", &[], trust("West.local", "CA of east"));
     assert_eq!(name(&thief), None);
-    let mut distributor = Distributor::new(TO_V3);
+    let mut distributor = KdsSnapshotBuilder::new(TO_V3);
     distributor.update(memory.catalog());
-    assert!(matches!(&distributor.problems()[&thief], Problem::Quarantined { owner, .. } if owner == "west"));
+    assert!(matches!(&distributor.problems()[&thief], MappingProblem::Quarantined { owner, .. } if owner == "west"));
     // Zone east publishes a MeshTrust for west's trust domain that contains only west's own CA. It adds no CA, so it is sent to other
     // zones.
     let copy = from_zone(&memory, "east", Kind::MeshTrust, "copy", &[], trust("west.local", " CA of west\n"));
@@ -315,7 +332,7 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
     assert!(name(&west).is_some() && name(&thief).is_none());
     // The operator creates a MeshTrust for this trust domain at the global, which allows every zone to add CAs to the domain.
     memory.put(
-        Site::Global,
+        WritingControlPlane::Global,
         Kind::MeshTrust,
         "default",
         "by-hand",
@@ -326,16 +343,16 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
     memory.delete(Kind::MeshTrust, "default", "by-hand");
     assert!(name(&thief).is_none());
     // When the owning zone's MeshTrust is deleted, the zone that published the trust domain next becomes its owner.
-    memory.ops(vec![ursa_state::Op::delete(west)]);
+    memory.ops(vec![ursa_state::WriteOp::delete(west)]);
     assert!(name(&thief).is_some());
 }
 
 #[test]
 fn zone_sends_its_own_resources_under_its_name() {
     let zone: ZoneName = "west".parse().unwrap();
-    let memory = Memory::new(Role::Zone, 2);
+    let memory = Memory::new(ControlPlaneRole::Zone, 2);
     let own = key(Kind::MeshService, "default", "backend");
-    let mut labels = made_at(Site::Zone("west"), &own);
+    let mut labels = made_at(WritingControlPlane::Zone("west"), &own);
     labels.insert(ZONE.into(), "somewhere-else".into());
     labels.insert(ursa_model::labels::DELETION_GRACE.into(), "x".into());
     memory.put_with(own, labels, json!({"ports": []}));
@@ -347,7 +364,7 @@ fn zone_sends_its_own_resources_under_its_name() {
     );
     let foreign = key(Kind::MeshTimeout, "default", "from-global");
     memory.put_with(foreign, labels_of(&[(ORIGIN, "global")]), json!({}));
-    let distribution = Distributor::new(Class::ToGlobal { zone }).update(memory.catalog());
+    let distribution = KdsSnapshotBuilder::new(PeerClass::ToGlobal { zone }).update(memory.catalog());
     let (_, service) = distribution.of_kind(Kind::MeshService).next().unwrap();
     assert_eq!(&*service.name, "backend-d49vb4d82969fv4f.default");
     let labels = KumaResource::decode(service.bytes.as_ref()).unwrap().meta.unwrap().labels;
@@ -371,10 +388,10 @@ fn zone_sends_its_own_resources_under_its_name() {
 fn change_to_unsynced_fields_is_not_resent() {
     let memory = global();
     let stored = from_zone(&memory, "west", Kind::MeshService, "backend", &[], json!({"ports": []}));
-    let mut distributor = Distributor::new(TO_V3);
+    let mut distributor = KdsSnapshotBuilder::new(TO_V3);
     let first = distributor.update(memory.catalog());
     let labels = memory.catalog().get(&stored).unwrap().labels.clone();
-    let op = ursa_state::Put {
+    let op = ursa_state::PutOp {
         key: stored,
         labels,
         spec: json!({"ports": []}),
@@ -382,7 +399,7 @@ fn change_to_unsynced_fields_is_not_resent() {
         owner: None,
         expect: Default::default(),
     };
-    memory.ops(vec![ursa_state::Op::Put(op)]);
+    memory.ops(vec![ursa_state::WriteOp::Put(op)]);
     let second = distributor.update(memory.catalog());
     assert_eq!(second.sequence(), first.sequence(), "a status is not sent down");
     assert!(second.at().revision > first.at().revision);
@@ -396,8 +413,8 @@ fn colliding_wire_names_sync_one_resource_at_a_time() {
         memory.put_with(key(Kind::MeshService, "default", name), labels, json!({"ports": [{"port": port}]}));
     };
     twin("b", 2);
-    let mut distributor = Distributor::new(TO_V3);
-    let holder = |d: &crate::distribution::Distribution| {
+    let mut distributor = KdsSnapshotBuilder::new(TO_V3);
+    let holder = |d: &crate::distribution::KdsSnapshot| {
         d.of_kind(Kind::MeshService)
             .map(|(_, e)| e.source.name().to_owned())
             .collect::<Vec<_>>()
@@ -419,14 +436,14 @@ fn route_for_a_gateway_goes_only_to_peers_that_can_read_it() {
     let memory = global();
     for (name, kind) in [("edge", "MeshGateway"), ("inner", "MeshService")] {
         let spec = json!({"to": [{"targetRef": {"kind": kind, "labels": {"a": "b"}}, "rules": []}]});
-        memory.put(Site::Global, Kind::MeshHTTPRoute, "default", name, spec);
+        memory.put(WritingControlPlane::Global, Kind::MeshHTTPRoute, "default", name, spec);
     }
     assert_eq!(seen(&memory, &TO_V3, "east", Kind::MeshHTTPRoute).len(), 2);
-    let kuma = Recipient {
+    let kuma = SyncRecipient {
         zone: Some("east".into()),
-        features: Features::HASH_SUFFIX,
+        features: PeerFeatures::HASH_SUFFIX,
     };
-    let distribution = Distributor::new(TO_V3).update(memory.catalog());
+    let distribution = KdsSnapshotBuilder::new(TO_V3).update(memory.catalog());
     let sent = distribution.of_kind(Kind::MeshHTTPRoute).filter(|(_, entry)| kuma.sees(entry));
     assert_eq!(sent.map(|(_, entry)| entry.source.name().to_owned()).collect::<Vec<_>>(), ["inner"]);
 }
@@ -436,31 +453,37 @@ fn only_a_zone_with_request_rules_gets_a_permission_for_paths() {
     let memory = global();
     let mut spec = allow();
     spec["rules"][0]["default"]["allow"][0]["method"] = "GET".into();
-    memory.put(Site::Global, Kind::MeshTrafficPermission, "default", "reads", spec);
+    memory.put(WritingControlPlane::Global, Kind::MeshTrafficPermission, "default", "reads", spec);
     for (line, count) in [(ReleaseLine::OURS, 1), (ReleaseLine::V3, 0), (ReleaseLine::V2, 0)] {
-        let class = Class::ToZones { hash_suffix: true, line };
+        let class = PeerClass::ToZones { hash_suffix: true, line };
         assert_eq!(seen(&memory, &class, "east", Kind::MeshTrafficPermission).len(), count, "{line:?}");
     }
 }
 
 #[test]
 fn only_zones_that_follow_drains_get_them() {
-    let memory = Memory::new(Role::Global, 1);
-    memory.put(Site::Global, Kind::Config, "", "ursa-zone-drain-east", json!({"config": "{}"}));
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    memory.put(
+        WritingControlPlane::Global,
+        Kind::Config,
+        "",
+        "ursa-zone-drain-east",
+        json!({"config": "{}"}),
+    );
     assert_eq!(seen(&memory, &TO_V3, "west", Kind::Config), ["ursa-zone-drain-east."]);
-    let distribution = Distributor::new(TO_V3.clone()).update(memory.catalog());
-    let older = Recipient {
+    let distribution = KdsSnapshotBuilder::new(TO_V3.clone()).update(memory.catalog());
+    let older = SyncRecipient {
         zone: Some("west".into()),
-        features: Features::PROGRESS.with(Features::REQUEST_RULES),
+        features: PeerFeatures::PROGRESS.with(PeerFeatures::REQUEST_RULES),
     };
     assert!(distribution.of_kind(Kind::Config).all(|(_, entry)| !older.sees(entry)));
 }
 
 /// Every class that a zone can choose by what it announces.
-fn classes() -> impl Iterator<Item = Class> {
-    let releases = ursa_model::capabilities::Release::all().map(ReleaseLine::Ursa);
+fn classes() -> impl Iterator<Item = PeerClass> {
+    let releases = ursa_model::capabilities::UrsaRelease::all().map(ReleaseLine::Ursa);
     let lines = releases.chain([ReleaseLine::V2, ReleaseLine::V3]);
-    lines.flat_map(|line| [true, false].map(|hash_suffix| Class::ToZones { hash_suffix, line }))
+    lines.flat_map(|line| [true, false].map(|hash_suffix| PeerClass::ToZones { hash_suffix, line }))
 }
 
 #[test]
@@ -470,7 +493,13 @@ fn private_signing_key_is_synced_only_if_its_label_allows_it() {
         "dataplane-token-signing-key-default-1",
         json!(Secret::of(signing.private_pem().as_bytes())),
     );
-    memory.put(Site::Global, Kind::Secret, "default", &format!("made-in-zone-{name}"), spec.clone());
+    memory.put(
+        WritingControlPlane::Global,
+        Kind::Secret,
+        "default",
+        &format!("made-in-zone-{name}"),
+        spec.clone(),
+    );
     for (value, expected) in [
         (Some("global-only"), signing.public_pem()),
         (Some("shared"), signing.public_pem()),
@@ -480,8 +509,8 @@ fn private_signing_key_is_synced_only_if_its_label_allows_it() {
         let labels = labels_of(value.map(|value| (kinds::secret::PRIVATE_KEY, value)).as_slice());
         memory.put_with(key(Kind::Secret, "default", name), labels, spec.clone());
         for class in classes() {
-            let all = Distributor::new(class.clone()).update(memory.catalog());
-            let read = |entry: &Entry| wire::decode(Kind::Secret, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap().spec;
+            let all = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
+            let read = |entry: &EncodedKdsResource| wire::decode(Kind::Secret, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap().spec;
             let sent: Vec<Value> = all.of_kind(Kind::Secret).map(|(_, entry)| read(entry)).collect();
             assert_eq!(sent, [json!(Secret::of(expected.as_bytes()))], "{value:?}, {class:?}");
         }
@@ -492,7 +521,7 @@ fn private_signing_key_is_synced_only_if_its_label_allows_it() {
 fn limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
     let (memory, secret, spec) = (global(), key(Kind::Secret, "default", "a"), json!({"data": "YQ=="}));
     for class in classes() {
-        let mut distributor = Distributor::new(class);
+        let mut distributor = KdsSnapshotBuilder::new(class);
         for (list, receivers) in [
             ("east,east", "east"),
             ("hub, west", "west"),
@@ -504,14 +533,14 @@ fn limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
             memory.put_with(secret.clone(), labels.clone(), spec.clone());
             let all = distributor.update(memory.catalog());
             let (_, entry) = all.of_kind(Kind::Secret).next().unwrap();
-            let planned = [Planned {
+            let planned = [PlannedResource {
                 key: secret.clone(),
                 labels,
                 spec: Some(spec.clone()),
             }];
             for zone in ["east", "west"] {
                 let (recipient, gets) = (
-                    Recipient {
+                    SyncRecipient {
                         zone: Some(zone.into()),
                         features: ours(),
                     },
@@ -519,7 +548,10 @@ fn limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
                 );
                 assert_eq!(recipient.sees(entry), gets, "{list:?}, {zone}");
                 let sum = all.sum(Kind::Secret, &recipient).unwrap();
-                assert_eq!(digest::Stored::Taken(sum), if gets { entry.hash } else { digest::Stored::Taken(0) });
+                assert_eq!(
+                    digest::ReceiveDecision::Taken(sum),
+                    if gets { entry.hash } else { digest::ReceiveDecision::Taken(0) }
+                );
                 let mut changes = for_zones(&memory.catalog(), &planned);
                 withhold_from(zone, &mut changes);
                 assert_eq!(changes[0].spec.is_some(), gets);

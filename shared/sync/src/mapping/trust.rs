@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::{Kind, Resource, kind::mesh_trust::MeshTrust};
-use ursa_pki::trust::Bundle;
-use ursa_state::Catalog;
+use ursa_pki::trust::TrustBundle;
+use ursa_state::ResourceCatalog;
 
 use super::{Provenance, provenance_of};
 
@@ -21,7 +21,7 @@ type Domain = (String, String);
 
 /// The owner of each trust domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bindings {
+pub struct TrustDomainOwners {
     owners: BTreeMap<Domain, Owner>,
     /// Trust domains for which the operator has created a MeshTrust at the global. Every zone may add CAs to these domains.
     open: BTreeSet<Domain>,
@@ -36,13 +36,13 @@ struct Owner {
 
 /// Whether a zone's MeshTrust goes to other zones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum TrustSyncDecision {
     Passes,
     Belongs { trust_domain: String, owner: String },
 }
 
-impl Bindings {
-    pub fn of(catalog: &Catalog) -> Self {
+impl TrustDomainOwners {
+    pub fn of(catalog: &ResourceCatalog) -> Self {
         let mut trusts = catalog.list(Kind::MeshTrust);
         trusts.sort_by(|a, b| (a.create_revision, &a.key).cmp(&(b.create_revision, &b.key)));
         let mut out = Self::default();
@@ -68,24 +68,24 @@ impl Bindings {
     }
 
     /// Decides whether a MeshTrust that a zone created may be sent to other zones.
-    pub fn verdict(&self, resource: &Resource) -> Verdict {
+    pub fn verdict(&self, resource: &Resource) -> TrustSyncDecision {
         let Some((domain, spec)) = read(resource) else {
-            return Verdict::Belongs {
+            return TrustSyncDecision::Belongs {
                 trust_domain: String::new(),
                 owner: String::new(),
             };
         };
         if self.open.contains(&domain) {
-            return Verdict::Passes;
+            return TrustSyncDecision::Passes;
         }
         match self.owners.get(&domain) {
             Some(owner) if Some(owner.zone.as_str()) != resource.zone() && !authorities(&spec).is_subset(&owner.authorities) => {
-                Verdict::Belongs {
+                TrustSyncDecision::Belongs {
                     trust_domain: spec.trust_domain,
                     owner: owner.zone.clone(),
                 }
             }
-            _ => Verdict::Passes,
+            _ => TrustSyncDecision::Passes,
         }
     }
 }
@@ -99,7 +99,7 @@ fn read(resource: &Resource) -> Option<(Domain, MeshTrust)> {
 fn authorities(spec: &MeshTrust) -> BTreeSet<String> {
     let mut out = BTreeSet::new();
     for pem in spec.pems() {
-        match Bundle::parse(pem) {
+        match TrustBundle::parse(pem) {
             Ok(bundle) => out.extend(bundle.certificates().iter().map(|ca| ca.fingerprint().to_string())),
             Err(_) => {
                 out.insert(pem.trim().to_owned());

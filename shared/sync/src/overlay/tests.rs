@@ -1,17 +1,17 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use ursa_model::{labels::Site, wire};
-use ursa_state::{Op, Role, records::StoredRecord};
+use ursa_model::{labels::WritingControlPlane, wire};
+use ursa_state::{ControlPlaneRole, WriteOp, records::StoredRecord};
 
 use super::*;
 use crate::{
-    distribution::{Distribution, Distributor},
+    distribution::{KdsSnapshot, KdsSnapshotBuilder},
     peer::ReleaseLine,
     testing::{Memory, key, made_at, put_op},
 };
 
-const CLASS: Class = Class::ToZones {
+const CLASS: PeerClass = PeerClass::ToZones {
     hash_suffix: true,
     line: ReleaseLine::V3,
 };
@@ -23,41 +23,41 @@ fn timeout(seconds: u32) -> Value {
 
 /// Creates a global's store with two policies named `changed` and `deleted`. Both set an idle timeout of 1 s.
 fn global() -> Memory {
-    let memory = Memory::new(Role::Global, 1);
-    memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     for name in ["changed", "deleted"] {
-        memory.put(Site::Global, KIND, "default", name, timeout(1));
+        memory.put(WritingControlPlane::Global, KIND, "default", name, timeout(1));
     }
     memory
 }
 
 /// Returns the operation that stores a test rollout. The rollout sets the idle timeout of the policies `changed` and `created` to 2 s, and
 /// deletes the policy `deleted`.
-fn rollout(phase: &str, wave: usize) -> Op {
-    let put = |name| json!({"type": KIND, "name": name, "labels": made_at(Site::Global, &key(KIND, "default", name)), "spec": timeout(2)});
+fn rollout(phase: &str, wave: usize) -> WriteOp {
+    let put = |name| json!({"type": KIND, "name": name, "labels": made_at(WritingControlPlane::Global, &key(KIND, "default", name)), "spec": timeout(2)});
     let changes = json!([put("changed"), put("created"), {"type": KIND, "name": "deleted"}]);
     let waves = json!([{"zones": ["east"], "percent": 10}, {"zones": ["east"], "percent": 100}, {"percent": 100}]);
     let spec = json!({"changes": changes, "waves": waves, "bake": "1m", "minCalls": 1});
-    let Op::Put(mut put) = put_op(key(Kind::Rollout, "default", "r"), Default::default(), spec) else {
+    let WriteOp::Put(mut put) = put_op(key(Kind::Rollout, "default", "r"), Default::default(), spec) else {
         unreachable!()
     };
     put.status = Some(json!({"phase": phase, "wave": wave}));
-    Op::Put(put)
+    WriteOp::Put(put)
 }
 
-fn zone(name: &str, features: Features) -> Recipient {
+fn zone(name: &str, features: PeerFeatures) -> SyncRecipient {
     let zone = Some(name.into());
-    Recipient { zone, features }
+    SyncRecipient { zone, features }
 }
 
-fn ours(name: &str) -> Recipient {
-    zone(name, Features::OURS_IN_NODE)
+fn ours(name: &str) -> SyncRecipient {
+    zone(name, PeerFeatures::OURS_IN_NODE)
 }
 
 /// Lists the policies that the recipient gets, each as `NAME TIMEOUT [SHARE]`. `SHARE` is the label that limits a policy to a percentage of
 /// the proxies.
-fn policies(content: &Distribution, recipient: &Recipient) -> Vec<String> {
-    let text = |(_, entry): (_, &Arc<Entry>)| {
+fn policies(content: &KdsSnapshot, recipient: &SyncRecipient) -> Vec<String> {
+    let text = |(_, entry): (_, &Arc<EncodedKdsResource>)| {
         let got = wire::decode(KIND, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap();
         let time = got.spec["to"][0]["default"]["idleTimeout"].as_str().unwrap();
         let share = got.labels.get(share::LABEL).map(|share| format!(" {share}")).unwrap_or_default();
@@ -72,12 +72,12 @@ const NEW: [&str; 2] = ["changed 2s", "created 2s"];
 
 #[test]
 fn each_zone_gets_the_resource_version_of_its_wave() {
-    let (memory, mut distributor) = (global(), Distributor::new(CLASS));
+    let (memory, mut distributor) = (global(), KdsSnapshotBuilder::new(CLASS));
     let mut after = |op| {
         memory.ops(vec![op]);
         distributor.update(memory.catalog())
     };
-    let stock = zone("east", Features::HASH_SUFFIX);
+    let stock = zone("east", PeerFeatures::HASH_SUFFIX);
     let content = after(rollout("Running", 1));
     let both = ["changed 1s out-10", "changed 2s in-10", "created 2s in-10", "deleted 1s out-10"];
     assert_eq!(policies(&content, &ours("east")), both);
@@ -96,12 +96,12 @@ fn each_zone_gets_the_resource_version_of_its_wave() {
 /// resources, and `at` to resume.
 #[test]
 fn change_log_and_past_views_are_correct_for_every_zone() {
-    let (memory, mut distributor) = (global(), Distributor::new(CLASS));
+    let (memory, mut distributor) = (global(), KdsSnapshotBuilder::new(CLASS));
     let mut all = vec![distributor.update(memory.catalog())];
     let stored = |name, seconds| {
         put_op(
             key(KIND, "default", name),
-            made_at(Site::Global, &key(KIND, "default", name)),
+            made_at(WritingControlPlane::Global, &key(KIND, "default", name)),
             timeout(seconds),
         )
     };
@@ -109,7 +109,7 @@ fn change_log_and_past_views_are_correct_for_every_zone() {
         rollout("Succeeded", 3),
         stored("changed", 2),
         stored("created", 2),
-        Op::delete(key(KIND, "default", "deleted")),
+        WriteOp::delete(key(KIND, "default", "deleted")),
     ];
     let steps = [
         rollout("Running", 1),
@@ -124,13 +124,13 @@ fn change_log_and_past_views_are_correct_for_every_zone() {
         all.push(distributor.update(memory.catalog()));
     }
     for recipient in [ours("east"), ours("west")] {
-        let versions = |content: &Distribution| -> BTreeMap<Arc<str>, Arc<str>> {
+        let versions = |content: &KdsSnapshot| -> BTreeMap<Arc<str>, Arc<str>> {
             content
                 .of_kind(KIND)
                 .map(|((_, name), entry)| (name.clone(), entry.version.clone()))
                 .collect()
         };
-        let seen: Vec<Distribution> = all.iter().map(|content| content.seen_by(&recipient)).collect();
+        let seen: Vec<KdsSnapshot> = all.iter().map(|content| content.seen_by(&recipient)).collect();
         for (n, older) in seen.iter().enumerate() {
             let past = distributor.at(older.at(), 100).unwrap().seen_by(&recipient);
             assert_eq!(versions(&past), versions(older), "step {n}");
@@ -153,11 +153,11 @@ fn change_log_and_past_views_are_correct_for_every_zone() {
 
 #[test]
 fn zone_has_the_record_of_a_rollout_only_while_it_has_its_policies() {
-    let (memory, mut distributor) = (global(), Distributor::new(CLASS));
-    let mut records = |phase, recipient: Recipient| {
+    let (memory, mut distributor) = (global(), KdsSnapshotBuilder::new(CLASS));
+    let mut records = |phase, recipient: SyncRecipient| {
         memory.ops(vec![rollout(phase, 2)]);
         let content = distributor.update(memory.catalog()).seen_by(&recipient);
-        let read = |(_, entry): (_, &Arc<Entry>)| {
+        let read = |(_, entry): (_, &Arc<EncodedKdsResource>)| {
             let got = wire::decode(Kind::Config, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap();
             RolloutRecord::parse(&Resource::unstored(got.key, got.labels, got.spec))
                 .ok()
@@ -172,6 +172,6 @@ fn zone_has_the_record_of_a_rollout_only_while_it_has_its_policies() {
     assert!(record.name == "r" && record.changes(&policy("default", "created")));
     assert!(!record.changes(&policy("default", "other")) && !record.changes(&policy("other", "created")));
     assert_eq!(records("Running", ours("west")), []);
-    assert_eq!(records("Running", zone("east", Features::HASH_SUFFIX)), [], "a Kuma zone");
+    assert_eq!(records("Running", zone("east", PeerFeatures::HASH_SUFFIX)), [], "a Kuma zone");
     assert_eq!(records("Succeeded", ours("east")), []);
 }

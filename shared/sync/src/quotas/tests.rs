@@ -16,7 +16,7 @@ fn ask(requests: u32, want: u32) -> QuotaAsk {
     }
 }
 
-fn take(ledger: &mut Ledger, now: u64, zone: &str, ask: QuotaAsk) -> QuotaGrant {
+fn take(ledger: &mut QuotaLedger, now: u64, zone: &str, ask: QuotaAsk) -> QuotaGrant {
     let request = QuotaRequest {
         zone: zone.into(),
         asks: vec![ask],
@@ -26,7 +26,7 @@ fn take(ledger: &mut Ledger, now: u64, zone: &str, ask: QuotaAsk) -> QuotaGrant 
 
 #[test]
 fn zones_together_get_no_more_than_the_quota() {
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     assert_eq!(take(&mut ledger, START + 100, "a", ask(10, 4)).granted, 4);
     assert_eq!(take(&mut ledger, START + 200, "b", ask(10, 4)).granted, 4);
     let last = take(&mut ledger, START + 300, "a", ask(10, 4));
@@ -45,7 +45,7 @@ fn zones_together_get_no_more_than_the_quota() {
 
 #[test]
 fn prefetched_quota_counts_against_the_next_window() {
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     let ahead = |want| QuotaAsk {
         ahead: true,
         ..ask(10, want)
@@ -59,7 +59,7 @@ fn prefetched_quota_counts_against_the_next_window() {
 
 #[test]
 fn flooding_zone_cannot_starve_the_others() {
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     let with = |want, demand| QuotaAsk { demand, ..ask(100, want) };
     for window in 0..3 {
         let start = START + window * SECOND;
@@ -94,11 +94,11 @@ fn new_leader_learns_earlier_grants_from_the_zones() {
         taken,
         ..ask(10, 5)
     };
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     assert_eq!(take(&mut ledger, START + 100, "a", before(6)).granted, 4);
     assert_eq!(take(&mut ledger, START + 200, "b", before(0)).granted, 0);
     assert_eq!(
-        take(&mut Ledger::default(), START + SECOND, "a", before(6)).granted,
+        take(&mut QuotaLedger::default(), START + SECOND, "a", before(6)).granted,
         5,
         "of another window"
     );
@@ -106,7 +106,7 @@ fn new_leader_learns_earlier_grants_from_the_zones() {
 
 #[test]
 fn re_elected_leader_learns_grants_of_the_interim_leader() {
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     assert_eq!(take(&mut ledger, START, "a", ask(10, 2)).granted, 2);
     let of_another = QuotaAsk {
         window: START / SECOND,
@@ -118,7 +118,7 @@ fn re_elected_leader_learns_grants_of_the_interim_leader() {
 
 #[test]
 fn grant_includes_the_zones_share_of_demand() {
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     assert_eq!(take(&mut ledger, START, "a", ask(100, 30)).share, 1000);
     assert_eq!(take(&mut ledger, START, "b", ask(100, 10)).share, 250);
     assert_eq!(take(&mut ledger, START + SECOND, "a", ask(100, 0)).share, 750);
@@ -126,7 +126,7 @@ fn grant_includes_the_zones_share_of_demand() {
 
 #[test]
 fn unused_quotas_are_forgotten_and_bad_questions_refused() {
-    let mut ledger = Ledger::default();
+    let mut ledger = QuotaLedger::default();
     for i in 0..1000 {
         let one = QuotaAsk {
             quota: i.to_string(),

@@ -1,7 +1,7 @@
 //! Turns the changes that were received from a peer into operations on the durable store, updates of the in-memory (observed) resources,
 //! and pending deletions.
 //!
-//! The result is a [`Batch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
+//! The result is a [`ReceivedBatch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
 //! deletions last. Resources that are already stored unchanged are left out. A version that fails [`validation`] is refused, and the
 //! stored version stays.
 //!
@@ -32,16 +32,16 @@ use std::{
 use ursa_backend::validation;
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::{Tier, mesh_trust::MeshTrust},
+    kind::{StorageTier, mesh_trust::MeshTrust},
     labels::DISPLAY_NAME,
-    wire::Incoming,
+    wire::IncomingResource,
 };
-use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, Put, observed::Observation, pieces};
+use ursa_state::{GlobalRevision, HistoryId, PutOp, ResourceCatalog, WriteOp, WritePrecondition, observed::ObservedChange, pieces};
 
 use super::pending::{OfKind, Pending, Upsert};
 use crate::{
     restored,
-    scope::{KEPT_PREFIX, Site},
+    scope::{KEPT_PREFIX, ReceiverRole},
 };
 
 /// Kinds whose resources are never deleted just because a grace period has ended. This applies when such a resource is missing from the
@@ -53,7 +53,7 @@ const HOLD_FRACTION: usize = 5;
 
 /// The event that a pending deletion waits for. The deletion is cancelled if the peer sends the resource again before that event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum DeletionHoldReason {
     /// The deletion is carried out when the grace period ends.
     Grace,
     /// The deletion is carried out when the operator confirms it. It is also carried out when the peer reconnects and proves that it has
@@ -68,13 +68,13 @@ pub enum Wait {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingDeletions {
     pub keys: Vec<ResourceKey>,
-    pub wait: Wait,
+    pub wait: DeletionHoldReason,
     /// The versions from a backup, for those keys whose confirmation stores a resource.
-    pub from_backup: BTreeMap<ResourceKey, Incoming>,
+    pub from_backup: BTreeMap<ResourceKey, IncomingResource>,
 }
 
 impl PendingDeletions {
-    pub fn new(keys: Vec<ResourceKey>, wait: Wait) -> Self {
+    pub fn new(keys: Vec<ResourceKey>, wait: DeletionHoldReason) -> Self {
         let from_backup = BTreeMap::new();
         Self { keys, wait, from_backup }
     }
@@ -82,10 +82,10 @@ impl PendingDeletions {
 
 /// The changes to store for one or more responses of the peer.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Batch {
+pub struct ReceivedBatch {
     /// Operations on the durable store: first the upserts, then the deletions.
-    pub ops: Vec<Op>,
-    pub observations: Vec<Observation>,
+    pub ops: Vec<WriteOp>,
+    pub observations: Vec<ObservedChange>,
     /// In a zone: the global's revision to record with this batch, if it is new. While deletions are pending, it may be a placeholder with
     /// an invalid history id. The next stream then also assumes that the global may have lost data.
     pub global: Option<GlobalRevision>,
@@ -98,21 +98,21 @@ pub struct Batch {
     pub mentioned: BTreeSet<ResourceKey>,
 }
 
-impl Batch {
+impl ReceivedBatch {
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty() && self.observations.is_empty() && self.global.is_none()
     }
 
     /// Splits the ops into parts of about `max_bytes`, see [`pieces`].
-    pub fn pieces(&self, max_bytes: usize) -> Vec<Vec<Op>> {
+    pub fn pieces(&self, max_bytes: usize) -> Vec<Vec<WriteOp>> {
         pieces(self.ops.iter().cloned(), max_bytes)
     }
 }
 
 /// Builds the batch to store from the received changes in `pending`. It also records in `pending` which resources this end rejects, and
 /// which response contained each resource.
-pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known: Option<GlobalRevision>) -> Batch {
+pub(super) fn build(pending: &mut Pending, site: &ReceiverRole, catalog: &ResourceCatalog, known: Option<GlobalRevision>) -> ReceivedBatch {
     let trusted = match (known, pending.global) {
         (Some(known), Some(at)) => known.history == at.history && at.revision >= known.revision,
         _ => false,
@@ -120,16 +120,16 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
     // A global that was restored from a backup or recovered lacks the resources that were created after the backup. The zone must not
     // delete those resources when a grace period ends.
     let other = match (site, known, pending.global) {
-        (Site::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
+        (ReceiverRole::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
         _ => false,
     };
     let news = pending
         .global
-        .filter(|at| matches!(site, Site::Zone) && catalog.durable.global() != Some(*at));
-    let mut batch = Batch {
+        .filter(|at| matches!(site, ReceiverRole::Zone) && catalog.durable.global() != Some(*at));
+    let mut batch = ReceivedBatch {
         global: news,
         peer: pending.global,
-        ..Batch::default()
+        ..ReceivedBatch::default()
     };
     let mut removals: Vec<ResourceKey> = Vec::new();
     for (kind, of_kind) in &mut pending.kinds {
@@ -192,15 +192,20 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
     // Delete a mesh's resources before the mesh.
     for key in removals.into_iter().rev() {
         match catalog.role.tier(key.kind()) {
-            Tier::Durable => batch.ops.push(Op::delete(key)),
-            Tier::Observed => batch.observations.push(Observation::Delete(key)),
+            StorageTier::Durable => batch.ops.push(WriteOp::delete(key)),
+            StorageTier::Observed => batch.observations.push(ObservedChange::Delete(key)),
         }
     }
     batch
 }
 
 /// Takes the versions from a backup out of a complete set, if they differ from what this zone has at its later revision `known`.
-fn hold_older(of_kind: &mut OfKind, site: &Site, catalog: &Catalog, known: GlobalRevision) -> BTreeMap<ResourceKey, Incoming> {
+fn hold_older(
+    of_kind: &mut OfKind,
+    site: &ReceiverRole,
+    catalog: &ResourceCatalog,
+    known: GlobalRevision,
+) -> BTreeMap<ResourceKey, IncomingResource> {
     let is_older = |key: &ResourceKey, upsert: &mut Upsert| {
         let differs = |stored: &Arc<Resource>| site.owns(stored) && !same(stored, &upsert.incoming, site);
         upsert.backup.is_some_and(|backup| restored::is_ahead(known, backup)) && catalog.get(key).is_none_or(differs)
@@ -219,8 +224,8 @@ fn hold_older(of_kind: &mut OfKind, site: &Site, catalog: &Catalog, known: Globa
 fn implied(
     kind: Kind,
     of_kind: &OfKind,
-    site: &Site,
-    catalog: &Catalog,
+    site: &ReceiverRole,
+    catalog: &ResourceCatalog,
     (trusted, other): (bool, bool),
 ) -> (Vec<ResourceKey>, PendingDeletions) {
     let stored: Vec<_> = catalog.list(kind).into_iter().filter(|r| site.owns(r)).collect();
@@ -228,11 +233,11 @@ fn implied(
     let missing: Vec<ResourceKey> = stored.iter().map(|r| r.key.clone()).filter(|key| !named(key)).collect();
     let much = ROOT_KINDS.contains(&kind) || missing.len() * HOLD_FRACTION > stored.len();
     let wait = match (other, much) {
-        (true, _) => Wait::OtherHistory,
-        (false, true) => Wait::Operator,
-        (false, false) => Wait::Grace,
+        (true, _) => DeletionHoldReason::OtherHistory,
+        (false, true) => DeletionHoldReason::Operator,
+        (false, false) => DeletionHoldReason::Grace,
     };
-    if trusted || catalog.role.tier(kind) == Tier::Observed {
+    if trusted || catalog.role.tier(kind) == StorageTier::Observed {
         return (missing, PendingDeletions::new(Vec::new(), wait));
     }
     (Vec::new(), PendingDeletions::new(missing, wait))
@@ -247,8 +252,13 @@ fn implied(
 /// A standalone zone creates signing keys and a deployment id at its first start. Every global does the same, under the same names. The zone's
 /// resources are replaced, because otherwise the global's tokens would not work in the zone. A replaced Secret is saved under a name with
 /// [`KEPT_PREFIX`]. Kuma refuses the global's resource instead (`pkg/kds/store/sync.go`).
-fn resolve_name_conflict(site: &Site, catalog: &Catalog, stored: &Resource, incoming: &Incoming) -> Option<Vec<Op>> {
-    if let Site::Global { zone, .. } = site {
+fn resolve_name_conflict(
+    site: &ReceiverRole,
+    catalog: &ResourceCatalog,
+    stored: &Resource,
+    incoming: &IncomingResource,
+) -> Option<Vec<WriteOp>> {
+    if let ReceiverRole::Global { zone, .. } = site {
         return (stored.zone() == Some(zone.as_str())).then(Vec::new);
     }
     if stored.kind().descriptor().hashed {
@@ -263,33 +273,33 @@ fn resolve_name_conflict(site: &Site, catalog: &Catalog, stored: &Resource, inco
     }
     let mut labels = stored.labels.clone();
     labels.insert(DISPLAY_NAME.into(), key.name().into());
-    Some(vec![Op::Put(Put {
+    Some(vec![WriteOp::Put(PutOp {
         key,
         labels,
         spec: stored.spec.to_value(),
         status: None,
         owner: stored.owner.clone(),
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })])
 }
 
 /// Whether the resource is stored already. In a zone the status is ignored, since it is the zone's own.
-fn same(stored: &Resource, incoming: &Incoming, site: &Site) -> bool {
+fn same(stored: &Resource, incoming: &IncomingResource, site: &ReceiverRole) -> bool {
     let status = match site {
-        Site::Zone => true,
-        Site::Global { .. } => incoming.status.is_none() || stored.status_value() == incoming.status,
+        ReceiverRole::Zone => true,
+        ReceiverRole::Global { .. } => incoming.status.is_none() || stored.status_value() == incoming.status,
     };
     status && stored.spec == incoming.spec && stored.labels == incoming.labels
 }
 
-fn put(batch: &mut Batch, site: &Site, catalog: &Catalog, stored: Option<&Resource>, incoming: Incoming) {
+fn put(batch: &mut ReceivedBatch, site: &ReceiverRole, catalog: &ResourceCatalog, stored: Option<&Resource>, incoming: IncomingResource) {
     let owner = match site {
-        Site::Global { zone, .. } => ResourceKey::new(Kind::Zone, "", zone.as_str()).ok(),
-        Site::Zone => None,
+        ReceiverRole::Global { zone, .. } => ResourceKey::new(Kind::Zone, "", zone.as_str()).ok(),
+        ReceiverRole::Zone => None,
     };
-    let Incoming { key, labels, spec, status } = incoming;
-    if catalog.role.tier(key.kind()) == Tier::Observed {
-        batch.observations.push(Observation::Put {
+    let IncomingResource { key, labels, spec, status } = incoming;
+    if catalog.role.tier(key.kind()) == StorageTier::Observed {
+        batch.observations.push(ObservedChange::Put {
             key,
             labels,
             spec: spec.into(),
@@ -298,18 +308,22 @@ fn put(batch: &mut Batch, site: &Site, catalog: &Catalog, stored: Option<&Resour
         });
         return;
     }
-    let status = if matches!(site, Site::Zone) { None } else { status };
-    let mut expect = if stored.is_some() { Expect::Any } else { Expect::Absent };
+    let status = if matches!(site, ReceiverRole::Zone) { None } else { status };
+    let mut expect = if stored.is_some() {
+        WritePrecondition::Any
+    } else {
+        WritePrecondition::Absent
+    };
     // Recreate a MeshTrust whose trust domain changes, because its creation revision decides which zone owns the trust domain.
     let domain = |spec: &serde_json::Value| spec.get("trustDomain").and_then(|d| d.as_str()).map(str::to_ascii_lowercase);
     if key.kind() == Kind::MeshTrust
-        && matches!(site, Site::Global { .. })
+        && matches!(site, ReceiverRole::Global { .. })
         && stored.is_some_and(|s| s.spec::<MeshTrust>().is_err() || domain(&s.spec) != domain(&spec))
     {
-        batch.ops.push(Op::delete(key.clone()));
-        expect = Expect::Absent;
+        batch.ops.push(WriteOp::delete(key.clone()));
+        expect = WritePrecondition::Absent;
     }
-    batch.ops.push(Op::Put(Put {
+    batch.ops.push(WriteOp::Put(PutOp {
         key,
         labels,
         spec,

@@ -22,21 +22,21 @@ use ursa_model::{
     kind::config::{CLUSTER_ID, Config as ConfigSpec},
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, ErrorDetail};
-use ursa_state::{Catalog, GlobalRevision, HistoryId};
+use ursa_state::{GlobalRevision, HistoryId, ResourceCatalog};
 
 use crate::{
     FULL_SET_TYPE_URL, PROGRESS_TYPE_URL, RESUMED_TYPE_URL,
-    digest::{self, Hash, StoredDigests},
-    peer::Identity,
+    digest::{self, ResourceHash, StoredDigests},
+    peer::LocalNodeInfo,
     revision,
-    scope::Site,
+    scope::ReceiverRole,
 };
 
 pub mod batch;
 mod pending;
 mod read;
 
-pub use batch::{Batch, PendingDeletions, Wait};
+pub use batch::{DeletionHoldReason, PendingDeletions, ReceivedBatch};
 
 use pending::{Pending, nack_text};
 
@@ -50,9 +50,9 @@ const UNPROVEN: HistoryId = HistoryId(0);
 /// Maximum number of refused resources that are remembered per kind. Exceeding it can only cause a needless resync of the kind.
 const MAX_TAINTED: usize = 4096;
 
-/// An input of [`Receiver::handle`].
+/// An input of [`KdsReceiver::handle`].
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum ReceiverEvent {
     /// The stream is open.
     Start,
     Response(DeltaDiscoveryResponse),
@@ -68,20 +68,20 @@ pub enum Event {
     Confirmed(Option<Kind>),
 }
 
-/// An output of [`Receiver::handle`], which the caller carries out.
+/// An output of [`KdsReceiver::handle`], which the caller carries out.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum ReceiverAction {
     Send(DeltaDiscoveryRequest),
-    /// Store this, then report the result with [`Event::Stored`] or [`Event::Failed`].
-    Apply(Box<Batch>),
-    Report(Report),
+    /// Store this, then report the result with [`ReceiverEvent::Stored`] or [`ReceiverEvent::Failed`].
+    Apply(Box<ReceivedBatch>),
+    Report(ReceiverReport),
     /// End the stream.
-    Close(Close),
+    Close(StreamCloseReason),
 }
 
 /// Why the stream must end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Close {
+pub enum StreamCloseReason {
     /// The peer violates the protocol. Nothing of the message is kept.
     #[error("protocol error: {0}")]
     Protocol(String),
@@ -92,7 +92,7 @@ pub enum Close {
 
 /// An occurrence that the caller logs or counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum ReceiverReport {
     Received {
         kind: Kind,
         resources: usize,
@@ -123,10 +123,10 @@ pub enum Report {
 
 /// Configuration of a receiver.
 #[derive(Clone, Debug)]
-pub struct Config {
-    pub site: Site,
+pub struct KdsReceiverConfig {
+    pub site: ReceiverRole,
     /// How this end identifies itself in its requests.
-    pub identity: Identity,
+    pub identity: LocalNodeInfo,
     /// Kinds to subscribe to.
     pub kinds: Vec<Kind>,
     /// Whether the peer announced that it sends progress markers.
@@ -138,8 +138,8 @@ pub struct Config {
 
 /// State machine of a sync stream's receiving end. Pass it events with [`Self::handle`] and carry out the actions that it returns.
 #[derive(Clone, Debug)]
-pub struct Receiver {
-    config: Config,
+pub struct KdsReceiver {
+    config: KdsReceiverConfig,
     /// Whether the first response of each type has arrived.
     first_seen: BTreeMap<Kind, bool>,
     /// The changes that were received since the last progress marker. They are not stored until the next marker arrives.
@@ -170,11 +170,11 @@ pub struct Receiver {
 struct Storing {
     answers: Vec<pending::Answer>,
     /// The digests that the store must match once the batch is stored.
-    digests: BTreeMap<Kind, Hash>,
+    digests: BTreeMap<Kind, ResourceHash>,
 }
 
-impl Receiver {
-    pub fn new(config: Config) -> Self {
+impl KdsReceiver {
+    pub fn new(config: KdsReceiverConfig) -> Self {
         let first_seen = config.kinds.iter().map(|k| (*k, false)).collect();
         Self {
             tally: StoredDigests::new(config.site.clone()),
@@ -200,53 +200,53 @@ impl Receiver {
         self
     }
 
-    /// Handles one event and returns the actions to carry out. `catalog` is the newest state of the local store. With [`Event::Stored`], it must contain the
+    /// Handles one event and returns the actions to carry out. `catalog` is the newest state of the local store. With [`ReceiverEvent::Stored`], it must contain the
     /// stored batch.
-    pub fn handle(&mut self, event: Event, catalog: &Catalog) -> Vec<Action> {
+    pub fn handle(&mut self, event: ReceiverEvent, catalog: &ResourceCatalog) -> Vec<ReceiverAction> {
         let mut out = Vec::new();
         if self.closed {
             return out;
         }
         match event {
-            Event::Start => {
+            ReceiverEvent::Start => {
                 self.cluster_id = cluster_id(catalog);
                 self.subscribe(&mut out);
             }
-            Event::Response(response) => {
+            ReceiverEvent::Response(response) => {
                 if let Err(close) = self.on_response(response, &mut out) {
                     self.closed = true;
-                    out.push(Action::Close(close));
+                    out.push(ReceiverAction::Close(close));
                     return out;
                 }
                 self.release(catalog, &mut out);
             }
-            Event::Stored { refused } => {
+            ReceiverEvent::Stored { refused } => {
                 self.answer(&refused, catalog, &mut out);
                 self.release(catalog, &mut out);
             }
-            Event::GraceOver(keys) => {
+            ReceiverEvent::GraceOver(keys) => {
                 let same = self.is_the_same_global(catalog);
                 let by_time = |wait| match wait {
-                    Wait::Grace => true,
-                    Wait::Operator => same,
-                    Wait::OtherHistory => false,
+                    DeletionHoldReason::Grace => true,
+                    DeletionHoldReason::Operator => same,
+                    DeletionHoldReason::OtherHistory => false,
                 };
                 self.remove_pending(|deletions, key| by_time(deletions.wait) && keys.contains(key));
                 self.release(catalog, &mut out);
             }
-            Event::Confirmed(kind) => {
+            ReceiverEvent::Confirmed(kind) => {
                 self.remove_pending(|_, key| kind.is_none_or(|kind| kind == key.kind()));
                 self.release(catalog, &mut out);
             }
-            Event::Failed(why) => {
+            ReceiverEvent::Failed(why) => {
                 self.closed = true;
-                out.push(Action::Close(Close::Store(why)));
+                out.push(ReceiverAction::Close(StreamCloseReason::Store(why)));
             }
         }
         out
     }
 
-    /// Whether the caller should read from the stream. If not, check again after the next [`Event::Stored`].
+    /// Whether the caller should read from the stream. If not, check again after the next [`ReceiverEvent::Stored`].
     pub fn has_room(&self) -> bool {
         self.storing.is_none() || self.open.bytes + self.ready.bytes < MAX_WAITING
     }
@@ -258,8 +258,8 @@ impl Receiver {
 
     /// Whether the global has sent the same cluster id as before. A Kuma global reports no history id, but it gets a new cluster id when it
     /// loses its store. So an unchanged cluster id shows that the global has not lost its store.
-    fn is_the_same_global(&self, catalog: &Catalog) -> bool {
-        matches!(self.config.site, Site::Zone)
+    fn is_the_same_global(&self, catalog: &ResourceCatalog) -> bool {
+        matches!(self.config.site, ReceiverRole::Zone)
             && self.cluster_id_named
             && self.cluster_id.is_some()
             && self.cluster_id == cluster_id(catalog)
@@ -279,13 +279,13 @@ impl Receiver {
     }
 
     /// Records that the peer reports progress. A zone learns that from response headers, after the stream was opened.
-    pub fn peer_reports_progress(&mut self) -> Vec<Action> {
+    pub fn peer_reports_progress(&mut self) -> Vec<ReceiverAction> {
         if std::mem::replace(&mut self.config.progress, true) {
             Vec::new()
         } else {
             let ours = self.config.kinds.iter().filter(|kind| kind.descriptor().is_ours);
             let asked = ours.map(|kind| kind.name()).chain([PROGRESS_TYPE_URL]);
-            asked.map(|type_url| Action::Send(self.initial(type_url))).collect()
+            asked.map(|type_url| ReceiverAction::Send(self.initial(type_url))).collect()
         }
     }
 
@@ -299,20 +299,20 @@ impl Receiver {
     }
 
     /// Subscribes to each type that the peer supports. The subscription to progress markers comes last, to mark the end of the list.
-    fn subscribe(&self, out: &mut Vec<Action>) {
+    fn subscribe(&self, out: &mut Vec<ReceiverAction>) {
         let known = self
             .config
             .kinds
             .iter()
             .filter(|kind| self.config.progress || !kind.descriptor().is_ours);
-        out.extend(known.map(|kind| Action::Send(self.initial(kind.name()))));
+        out.extend(known.map(|kind| ReceiverAction::Send(self.initial(kind.name()))));
         if self.config.progress {
-            out.push(Action::Send(self.initial(PROGRESS_TYPE_URL)));
+            out.push(ReceiverAction::Send(self.initial(PROGRESS_TYPE_URL)));
         }
     }
 
-    fn on_response(&mut self, response: DeltaDiscoveryResponse, out: &mut Vec<Action>) -> Result<(), Close> {
-        let protocol = |what: String| Close::Protocol(what);
+    fn on_response(&mut self, response: DeltaDiscoveryResponse, out: &mut Vec<ReceiverAction>) -> Result<(), StreamCloseReason> {
+        let protocol = |what: String| StreamCloseReason::Protocol(what);
         let shown = |text: &str| text.chars().take(64).collect::<String>();
         if response.nonce.is_empty() {
             return Err(protocol("a response without nonce".into()));
@@ -331,7 +331,7 @@ impl Receiver {
             let mut open = std::mem::take(&mut self.open);
             open.mark(at, response.nonce, digests.collect());
             self.ready.append(open);
-            out.push(Action::Report(Report::UpTo(at)));
+            out.push(ReceiverAction::Report(ReceiverReport::UpTo(at)));
             return Ok(());
         }
         if response.type_url == RESUMED_TYPE_URL {
@@ -351,7 +351,7 @@ impl Receiver {
         let first = !std::mem::replace(seen, true);
         let resources = response.resources.len() + response.removed_resources.len();
         let pending = self.read(kind, first, response, out)?;
-        out.push(Action::Report(Report::Received { kind, resources }));
+        out.push(ReceiverAction::Report(ReceiverReport::Received { kind, resources }));
         if self.config.progress {
             self.open.append(pending);
         } else {
@@ -364,10 +364,10 @@ impl Receiver {
     }
 
     /// Handles the peer's message that the stream resumes from our stored revision. This must be its first message.
-    fn on_resumed(&mut self, text: &str, out: &mut Vec<Action>) -> Result<(), Close> {
+    fn on_resumed(&mut self, text: &str, out: &mut Vec<ReceiverAction>) -> Result<(), StreamCloseReason> {
         let at = revision::parse(text).filter(|at| self.config.known == Some(*at));
         let (Some(at), true) = (at, self.config.progress && self.first_seen.values().all(|seen| !seen)) else {
-            return Err(Close::Protocol(format!(
+            return Err(StreamCloseReason::Protocol(format!(
                 "unexpected resume message: {:?}",
                 text.chars().take(64).collect::<String>()
             )));
@@ -375,12 +375,12 @@ impl Receiver {
         for (_, seen) in self.first_seen.iter_mut().filter(|(kind, _)| digest::is_covered(**kind)) {
             *seen = true;
         }
-        out.push(Action::Report(Report::Resumed(at)));
+        out.push(ReceiverAction::Report(ReceiverReport::Resumed(at)));
         Ok(())
     }
 
     /// Compares the stored resources with the peer's digests. A kind that differs is requested again.
-    fn check(&mut self, digests: &BTreeMap<Kind, Hash>, catalog: &Catalog, out: &mut Vec<Action>) {
+    fn check(&mut self, digests: &BTreeMap<Kind, ResourceHash>, catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
         if digests.is_empty() {
             return;
         }
@@ -399,16 +399,16 @@ impl Receiver {
                 continue;
             }
             let repair = self.repaired.insert(*kind);
-            out.push(Action::Report(Report::Differs { kind: *kind, repair }));
+            out.push(ReceiverAction::Report(ReceiverReport::Differs { kind: *kind, repair }));
             if repair {
                 self.asked.insert(*kind);
-                out.push(Action::Send(self.initial(kind.name())));
+                out.push(ReceiverAction::Send(self.initial(kind.name())));
             }
         }
     }
 
     /// Emits the next batch to store, if received changes are ready and no other batch is being stored.
-    fn release(&mut self, catalog: &Catalog, out: &mut Vec<Action>) {
+    fn release(&mut self, catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
         if self.storing.is_some() || self.ready.is_empty() {
             return;
         }
@@ -417,7 +417,7 @@ impl Receiver {
         let mut batch = batch::build(&mut pending, &self.config.site, catalog, known);
         self.cluster_id_named |= batch.mentioned.iter().any(|k| k.kind() == Kind::Config && k.name() == CLUSTER_ID);
         for (kind, deletions) in batch.deletions.clone() {
-            out.push(Action::Report(Report::PendingDeletions {
+            out.push(ReceiverAction::Report(ReceiverReport::PendingDeletions {
                 kind,
                 deletions: deletions.clone(),
             }));
@@ -426,8 +426,8 @@ impl Receiver {
         self.drop_returned(&batch, catalog, out);
         self.update_known_peer(&mut batch);
         // If the zone has a new history id, the global must store that id even if the batch is empty.
-        let identity =
-            matches!(self.config.site, Site::Global { .. }) && batch.peer.is_some_and(|at| known.map(|k| k.history) != Some(at.history));
+        let identity = matches!(self.config.site, ReceiverRole::Global { .. })
+            && batch.peer.is_some_and(|at| known.map(|k| k.history) != Some(at.history));
         self.storing = Some(Storing {
             answers: pending.answers,
             digests: pending.digests,
@@ -435,13 +435,13 @@ impl Receiver {
         if batch.is_empty() && !identity {
             self.answer(&[], catalog, out);
         } else {
-            out.push(Action::Apply(Box::new(batch)));
+            out.push(ReceiverAction::Apply(Box::new(batch)));
         }
     }
 
     /// Records the history id and revision of the peer's store, for this stream and the next. It does not while deletions are pending, or
     /// the next stream would conclude that the peer has lost no data, and would carry out those deletions.
-    fn update_known_peer(&mut self, batch: &mut Batch) {
+    fn update_known_peer(&mut self, batch: &mut ReceivedBatch) {
         let Some(at) = batch.peer else { return };
         if self.deletions.values().all(|deletions| deletions.keys.is_empty()) {
             self.config.known = Some(at);
@@ -456,19 +456,19 @@ impl Receiver {
                 ..known
             };
             self.config.known = Some(unproven);
-            batch.global = Some(unproven).filter(|_| matches!(self.config.site, Site::Zone));
+            batch.global = Some(unproven).filter(|_| matches!(self.config.site, ReceiverRole::Zone));
         }
     }
 
     /// Cancels the pending deletion of each resource that the peer has sent again or deleted by name, or that is no longer stored.
-    fn drop_returned(&mut self, batch: &Batch, catalog: &Catalog, out: &mut Vec<Action>) {
+    fn drop_returned(&mut self, batch: &ReceivedBatch, catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
         for (kind, deletions) in &mut self.deletions {
             let before = deletions.keys.len();
             let PendingDeletions { keys, from_backup, .. } = deletions;
             from_backup.retain(|key, _| !batch.mentioned.contains(key));
             keys.retain(|key| from_backup.contains_key(key) || (!batch.mentioned.contains(key) && catalog.get(key).is_some()));
             if deletions.keys.len() != before {
-                out.push(Action::Report(Report::PendingDeletions {
+                out.push(ReceiverAction::Report(ReceiverReport::PendingDeletions {
                     kind: *kind,
                     deletions: deletions.clone(),
                 }));
@@ -477,7 +477,7 @@ impl Receiver {
     }
 
     /// Sends the ACKs and NACKs for the batch that was just stored.
-    fn answer(&mut self, refused: &[(ResourceKey, String)], catalog: &Catalog, out: &mut Vec<Action>) {
+    fn answer(&mut self, refused: &[(ResourceKey, String)], catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
         let Storing { mut answers, digests } = self.storing.take().unwrap_or_default();
         for (key, why) in refused {
             if let Some((answer, wire_name)) = answers.iter_mut().find_map(|a| a.keys.get(key).cloned().map(|name| (a, name))) {
@@ -501,10 +501,10 @@ impl Receiver {
                 });
                 if let Ok(kind) = request.type_url.parse() {
                     let names = answer.refused.into_iter().map(|(name, _)| name).collect();
-                    out.push(Action::Report(Report::Refused { kind, names, text }));
+                    out.push(ReceiverAction::Report(ReceiverReport::Refused { kind, names, text }));
                 }
             }
-            out.push(Action::Send(request));
+            out.push(ReceiverAction::Send(request));
         }
         self.check(&digests, catalog, out);
     }
@@ -525,7 +525,7 @@ impl Receiver {
 }
 
 /// Returns the cluster id from the Config resource that the global syncs to its zones.
-fn cluster_id(catalog: &Catalog) -> Option<String> {
+fn cluster_id(catalog: &ResourceCatalog) -> Option<String> {
     let key = ResourceKey::new(Kind::Config, "", CLUSTER_ID).ok()?;
     Some(catalog.get(&key)?.spec::<ConfigSpec>().ok()?.config)
 }

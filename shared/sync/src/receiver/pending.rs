@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ursa_model::{Kind, ResourceKey, wire::Incoming};
+use ursa_model::{Kind, ResourceKey, wire::IncomingResource};
 use ursa_state::GlobalRevision;
 
-use crate::{PROGRESS_TYPE_URL, digest::Hash};
+use crate::{PROGRESS_TYPE_URL, digest::ResourceHash};
 
 /// Bytes of overhead that each response, resource and removal adds to the size of the changes that wait to be stored.
 pub(super) const COST: usize = 256;
@@ -19,7 +19,7 @@ const MAX_REASON: usize = 512;
 /// A received resource, valid and with the labels it will be stored with.
 #[derive(Clone, Debug)]
 pub(super) struct Upsert {
-    pub(super) incoming: Incoming,
+    pub(super) incoming: IncomingResource,
     pub(super) wire_name: String,
     /// The response that contained this resource, as an index into the list of ACKs and NACKs to send (`Pending::answers`).
     pub(super) answer: usize,
@@ -52,7 +52,7 @@ pub(super) struct OfKind {
     /// Refused resources. Their stored copies are neither changed nor deleted.
     pub(super) kept: BTreeSet<ResourceKey>,
     /// The versions from a backup that the operator has accepted.
-    pub(super) accepted: Vec<Incoming>,
+    pub(super) accepted: Vec<IncomingResource>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ pub(super) struct Pending {
     /// The peer's revision up to which all changes have been received. It comes from a progress marker.
     pub(super) global: Option<GlobalRevision>,
     /// The peer's digests by kind, from a progress marker. The local digests must match them once these changes are stored.
-    pub(super) digests: BTreeMap<Kind, Hash>,
+    pub(super) digests: BTreeMap<Kind, ResourceHash>,
     pub(super) bytes: usize,
 }
 
@@ -109,7 +109,7 @@ impl Pending {
     }
 
     /// Records that the operator accepts the version of a resource that the peer has restored from a backup.
-    pub(super) fn accept(&mut self, incoming: Incoming) {
+    pub(super) fn accept(&mut self, incoming: IncomingResource) {
         self.kinds.entry(incoming.key.kind()).or_default().accepted.push(incoming);
     }
 
@@ -133,7 +133,7 @@ impl Pending {
     }
 
     /// Records a progress marker, which says that all changes up to revision `at` have been received.
-    pub(super) fn mark(&mut self, at: GlobalRevision, nonce: String, digests: BTreeMap<Kind, Hash>) {
+    pub(super) fn mark(&mut self, at: GlobalRevision, nonce: String, digests: BTreeMap<Kind, ResourceHash>) {
         self.global = Some(at);
         self.digests = digests;
         self.bytes += COST + nonce.len();

@@ -4,7 +4,7 @@ use ursa_model::{Kind, wire};
 use ursa_proto::discovery::DeltaDiscoveryResponse;
 
 use super::{
-    Action, Close, Receiver, Report,
+    KdsReceiver, ReceiverAction, ReceiverReport, StreamCloseReason,
     pending::{COST, Pending, Upsert},
 };
 use crate::restored;
@@ -12,11 +12,17 @@ use crate::restored;
 /// Maximum total size of one resource's labels, in bytes.
 pub(super) const MAX_LABEL_BYTES: usize = 64 * 1024;
 
-impl Receiver {
+impl KdsReceiver {
     /// Decodes and checks one response.
-    pub(super) fn read(&self, kind: Kind, first: bool, response: DeltaDiscoveryResponse, out: &mut Vec<Action>) -> Result<Pending, Close> {
+    pub(super) fn read(
+        &self,
+        kind: Kind,
+        first: bool,
+        response: DeltaDiscoveryResponse,
+        out: &mut Vec<ReceiverAction>,
+    ) -> Result<Pending, StreamCloseReason> {
         let protocol = |name: &str, err: &dyn std::fmt::Display| {
-            Close::Protocol(format!("{kind} {:?}: {err}", name.chars().take(128).collect::<String>()))
+            StreamCloseReason::Protocol(format!("{kind} {:?}: {err}", name.chars().take(128).collect::<String>()))
         };
         let mut pending = Pending::of_response(kind, first, response.nonce);
         let mut rewritten = 0;
@@ -75,7 +81,7 @@ impl Receiver {
             }
         }
         if rewritten > 0 {
-            out.push(Action::Report(Report::Rewritten(rewritten)));
+            out.push(ReceiverAction::Report(ReceiverReport::Rewritten(rewritten)));
         }
         Ok(pending)
     }

@@ -1,10 +1,10 @@
 use super::*;
 use crate::testing::{Memory, each, key, labels_of};
 use serde_json::{Value, json};
-use ursa_model::labels::{DISPLAY_NAME, ORIGIN, Site as WriteSite, ZONE};
+use ursa_model::labels::{DISPLAY_NAME, ORIGIN, WritingControlPlane, ZONE};
 use ursa_model::wire;
 use ursa_proto::discovery::Resource;
-use ursa_state::{GlobalRevision, HistoryId, Op, Role};
+use ursa_state::{ControlPlaneRole, GlobalRevision, HistoryId, WriteOp};
 
 mod deletions;
 mod digest;
@@ -19,7 +19,7 @@ fn at(revision: u64) -> GlobalRevision {
     }
 }
 
-fn receiver(site: Site, progress: bool, known: Option<GlobalRevision>) -> Receiver {
+fn receiver(site: ReceiverRole, progress: bool, known: Option<GlobalRevision>) -> KdsReceiver {
     let kinds = vec![
         Kind::Mesh,
         Kind::Config,
@@ -30,11 +30,11 @@ fn receiver(site: Site, progress: bool, known: Option<GlobalRevision>) -> Receiv
         Kind::Secret,
         Kind::Dataplane,
     ];
-    let identity = Identity {
+    let identity = LocalNodeInfo {
         zone: "east".into(),
-        ..Identity::default()
+        ..LocalNodeInfo::default()
     };
-    Receiver::new(Config {
+    KdsReceiver::new(KdsReceiverConfig {
         site,
         identity,
         kinds,
@@ -43,8 +43,8 @@ fn receiver(site: Site, progress: bool, known: Option<GlobalRevision>) -> Receiv
     })
 }
 
-fn global_site() -> Site {
-    Site::Global {
+fn global_site() -> ReceiverRole {
+    ReceiverRole::Global {
         zone: "east".parse().unwrap(),
         prefix_names: false,
     }
@@ -72,8 +72,8 @@ fn address(name: &str, origin: &str) -> Resource {
     )
 }
 
-fn response(kind: &str, nonce: &str, resources: Vec<Resource>, removed: &[&str]) -> Event {
-    Event::Response(DeltaDiscoveryResponse {
+fn response(kind: &str, nonce: &str, resources: Vec<Resource>, removed: &[&str]) -> ReceiverEvent {
+    ReceiverEvent::Response(DeltaDiscoveryResponse {
         type_url: kind.into(),
         nonce: nonce.into(),
         resources,
@@ -82,8 +82,8 @@ fn response(kind: &str, nonce: &str, resources: Vec<Resource>, removed: &[&str])
     })
 }
 
-fn marker(revision: u64, nonce: &str) -> Event {
-    Event::Response(DeltaDiscoveryResponse {
+fn marker(revision: u64, nonce: &str) -> ReceiverEvent {
+    ReceiverEvent::Response(DeltaDiscoveryResponse {
         type_url: PROGRESS_TYPE_URL.into(),
         nonce: nonce.into(),
         system_version_info: crate::revision::format(at(revision)),
@@ -91,19 +91,23 @@ fn marker(revision: u64, nonce: &str) -> Event {
     })
 }
 
-fn stored() -> Event {
-    Event::Stored { refused: vec![] }
+fn stored() -> ReceiverEvent {
+    ReceiverEvent::Stored { refused: vec![] }
 }
 
-fn batch(actions: &[Action]) -> Option<Batch> {
-    actions
-        .iter()
-        .find_map(|a| if let Action::Apply(b) = a { Some((**b).clone()) } else { None })
+fn batch(actions: &[ReceiverAction]) -> Option<ReceivedBatch> {
+    actions.iter().find_map(|a| {
+        if let ReceiverAction::Apply(b) = a {
+            Some((**b).clone())
+        } else {
+            None
+        }
+    })
 }
 
-fn answers(actions: &[Action]) -> Vec<(String, String, Option<String>)> {
-    let answer = |a: &Action| match a {
-        Action::Send(m) => Some((
+fn answers(actions: &[ReceiverAction]) -> Vec<(String, String, Option<String>)> {
+    let answer = |a: &ReceiverAction| match a {
+        ReceiverAction::Send(m) => Some((
             m.type_url.clone(),
             m.response_nonce.clone(),
             m.error_detail.as_ref().map(|e| e.message.clone()),
@@ -113,26 +117,26 @@ fn answers(actions: &[Action]) -> Vec<(String, String, Option<String>)> {
     actions.iter().filter_map(answer).collect()
 }
 
-fn put_keys(batch: &Batch) -> Vec<&str> {
+fn put_keys(batch: &ReceivedBatch) -> Vec<&str> {
     batch
         .ops
         .iter()
-        .filter(|op| matches!(op, Op::Put(_)))
+        .filter(|op| matches!(op, WriteOp::Put(_)))
         .map(|op| op.key().name())
         .collect()
 }
 
-fn delete_keys(batch: &Batch) -> Vec<&str> {
+fn delete_keys(batch: &ReceivedBatch) -> Vec<&str> {
     batch
         .ops
         .iter()
-        .filter(|op| matches!(op, Op::Delete { .. }))
+        .filter(|op| matches!(op, WriteOp::Delete { .. }))
         .map(|op| op.key().name())
         .collect()
 }
 
 /// Writes a batch to the test store, as the I/O loop in `driver` does.
-fn store(memory: &Memory, batch: &Batch) {
+fn store(memory: &Memory, batch: &ReceivedBatch) {
     if !batch.ops.is_empty() || batch.global.is_some() {
         memory.change(each(batch.ops.clone(), batch.global));
     }
@@ -141,12 +145,12 @@ fn store(memory: &Memory, batch: &Batch) {
 
 #[test]
 fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, true, None);
-    let actions = receiver.handle(Event::Start, &memory.catalog());
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, true, None);
+    let actions = receiver.handle(ReceiverEvent::Start, &memory.catalog());
     let sent: Vec<_> = actions
         .iter()
-        .filter_map(|a| if let Action::Send(m) = a { Some(m) } else { None })
+        .filter_map(|a| if let ReceiverAction::Send(m) = a { Some(m) } else { None })
         .collect();
     assert_eq!(sent.len(), 9);
     assert!(
@@ -162,8 +166,8 @@ fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
 
 #[test]
 fn kuma_peer_response_is_acked_once_stored() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, false, None);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let actions = receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global"), address("own", "zone")], &[]),
         &memory.catalog(),
@@ -202,8 +206,8 @@ fn kuma_peer_response_is_acked_once_stored() {
 
 #[test]
 fn batch_is_released_only_at_its_progress_marker() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, true, None);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, true, None);
     assert!(
         batch(&receiver.handle(
             response("Mesh", "1", vec![resource(Kind::Mesh, "default", &[], json!({}))], &[]),
@@ -241,13 +245,13 @@ fn batch_is_released_only_at_its_progress_marker() {
 
 #[test]
 fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     memory.put_with(
         key(Kind::MeshZoneAddress, "default", "bad"),
         labels_of(&[(ORIGIN, "global")]),
         json!({"address": "127.0.0.1", "port": 1}),
     );
-    let mut receiver = receiver(Site::Zone, false, None);
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let bad = resource(
         Kind::MeshZoneAddress,
         "bad",
@@ -269,8 +273,8 @@ fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
 
 #[test]
 fn resource_rejected_by_the_store_is_nacked() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, true, None);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, true, None);
     receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
@@ -281,17 +285,17 @@ fn resource_rejected_by_the_store_is_nacked() {
     );
     receiver.handle(marker(1, "3"), &memory.catalog());
     let refused = vec![(key(Kind::MeshZoneAddress, "default", "b"), "no".to_owned())];
-    let acks = answers(&receiver.handle(Event::Stored { refused }, &memory.catalog()));
+    let acks = answers(&receiver.handle(ReceiverEvent::Stored { refused }, &memory.catalog()));
     assert_eq!(acks[0].2, None);
     assert_eq!(acks[1].2.as_deref(), Some("user error: b.default: no"));
 }
 
 #[test]
 fn zone_can_change_only_its_own_resources_at_the_global() {
-    let memory = Memory::new(Role::Global, 1);
-    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     memory.put(
-        WriteSite::Global,
+        WritingControlPlane::Global,
         Kind::MeshZoneAddress,
         "default",
         "global-policy",
@@ -325,10 +329,10 @@ fn zone_can_change_only_its_own_resources_at_the_global() {
     );
     let released = batch(&actions).unwrap();
     assert_eq!((put_keys(&released), delete_keys(&released).len()), (vec!["new"], 0));
-    let Op::Put(put) = &released.ops[0] else { panic!() };
+    let WriteOp::Put(put) = &released.ops[0] else { panic!() };
     assert_eq!((put.labels[ZONE].as_str(), put.labels[ORIGIN].as_str()), ("east", "zone"));
     assert_eq!(put.owner, Some(key(Kind::Zone, "", "east")));
-    assert!(actions.contains(&Action::Report(Report::Rewritten(3))));
+    assert!(actions.contains(&ReceiverAction::Report(ReceiverReport::Rewritten(3))));
     store(&memory, &released);
     let acks = answers(&receiver.handle(stored(), &memory.catalog()));
     let text = acks[0].2.clone().unwrap();
@@ -342,8 +346,8 @@ fn zone_can_change_only_its_own_resources_at_the_global() {
 /// zone's previous global.
 #[test]
 fn zone_replaces_its_imported_resources_at_the_global() {
-    let memory = Memory::new(Role::Global, 1);
-    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     let imported = key(Kind::MeshZoneAddress, "default", "imported");
     let marked = labels_of(&[(ORIGIN, "global"), (ZONE, "east")]);
     memory.put_with(imported.clone(), marked, json!({"address": "127.0.0.9", "port": 9}));
@@ -361,9 +365,9 @@ fn zone_replaces_its_imported_resources_at_the_global() {
 
 #[test]
 fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
-    let memory = Memory::new(Role::Global, 1);
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
     let mut receiver = receiver(
-        Site::Global {
+        ReceiverRole::Global {
             zone: "east".parse().unwrap(),
             prefix_names: true,
         },
@@ -373,7 +377,7 @@ fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
     let first = batch(&receiver.handle(response("MeshZoneAddress", "1", vec![address("a", "zone")], &[]), &memory.catalog())).unwrap();
     assert_eq!(put_keys(&first), ["east.a"]);
     store(&memory, &first);
-    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
+    memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     store(&memory, &first);
     receiver.handle(stored(), &memory.catalog());
     let second = batch(&receiver.handle(response("MeshZoneAddress", "2", vec![], &["a.default"]), &memory.catalog())).unwrap();
@@ -382,7 +386,7 @@ fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
 
 #[test]
 fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
-    let memory = Memory::new(Role::Global, 1);
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
     let dataplane = |name: &str| {
         resource(
             Kind::Dataplane,
@@ -403,14 +407,14 @@ fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
     let released = batch(&second.handle(response("Dataplane", "1", vec![dataplane("a")], &[]), &memory.catalog())).unwrap();
     assert_eq!(
         released.observations,
-        [ursa_state::observed::Observation::Delete(key(Kind::Dataplane, "default", "b"))]
+        [ursa_state::observed::ObservedChange::Delete(key(Kind::Dataplane, "default", "b"))]
     );
 }
 
 #[test]
 fn changed_trust_domain_recreates_the_mesh_trust() {
-    let memory = Memory::new(Role::Global, 1);
-    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     let trust = |domain: &str, ca: &str| {
         let pem = format!("-----BEGIN CERTIFICATE-----\n{ca}\n-----END CERTIFICATE-----");
         resource(
@@ -442,15 +446,15 @@ fn changed_trust_domain_recreates_the_mesh_trust() {
 
 #[test]
 fn already_stored_resources_are_acked_without_a_write() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut first = receiver(Site::Zone, false, None);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut first = receiver(ReceiverRole::Zone, false, None);
     let released = batch(&first.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
     ))
     .unwrap();
     store(&memory, &released);
-    let mut second = receiver(Site::Zone, false, None);
+    let mut second = receiver(ReceiverRole::Zone, false, None);
     let actions = second.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
@@ -461,21 +465,21 @@ fn already_stored_resources_are_acked_without_a_write() {
 
 #[test]
 fn store_that_fails_ends_the_stream() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, false, None);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
     );
     assert_eq!(
-        receiver.handle(Event::Failed("disk".into()), &memory.catalog()),
-        [Action::Close(Close::Store("disk".into()))]
+        receiver.handle(ReceiverEvent::Failed("disk".into()), &memory.catalog()),
+        [ReceiverAction::Close(StreamCloseReason::Store("disk".into()))]
     );
 }
 
 #[test]
 fn large_batches_are_cut_for_the_log() {
-    let memory = Memory::new(Role::Global, 1);
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
     let mut receiver = receiver(global_site(), false, None);
     let resources = (0..100).map(|i| {
         resource(

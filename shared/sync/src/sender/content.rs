@@ -12,8 +12,8 @@ use std::{
 use ursa_model::Kind;
 
 use crate::{
-    distribution::Distribution,
-    mapping::{Entry, Recipient},
+    distribution::KdsSnapshot,
+    mapping::{EncodedKdsResource, SyncRecipient},
 };
 
 /// The overhead of one resource in a response, in bytes: its version, `type_url` and framing. The content and the two copies of the name
@@ -21,7 +21,7 @@ use crate::{
 const FRAME: usize = 160;
 
 /// Upserts, and names of removed resources.
-pub(super) type Delta = (Vec<Arc<Entry>>, Vec<Arc<str>>);
+pub(super) type Delta = (Vec<Arc<EncodedKdsResource>>, Vec<Arc<str>>);
 
 /// Maximum bytes of resources in one response. Zero means no limit.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +44,9 @@ pub(super) enum Next {
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeState {
     /// The content that was last sent to the peer. `None` before the first response.
-    pub(super) sent: Option<Arc<Distribution>>,
+    pub(super) sent: Option<Arc<KdsSnapshot>>,
     pub(super) in_flight: VecDeque<InFlight>,
-    pub(super) refused: BTreeMap<Arc<str>, Refused>,
+    pub(super) refused: BTreeMap<Arc<str>, NackedResource>,
     /// Groups of resource names that must be sent again. Each group is sent in its own response.
     pub(super) retry: VecDeque<Vec<Arc<str>>>,
     /// Remaining parts of the content in [`TypeState::sent`].
@@ -62,12 +62,12 @@ pub(super) struct TypeState {
 #[derive(Clone, Debug)]
 pub(super) struct InFlight {
     pub(super) nonce: u64,
-    pub(super) entries: Vec<Arc<Entry>>,
+    pub(super) entries: Vec<Arc<EncodedKdsResource>>,
 }
 
 /// A resource that the peer rejected, or may have rejected: a peer can reject a response without naming the bad resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct NackedResource {
     pub version: Arc<str>,
     pub text: String,
     /// Set if the peer rejected a response without naming the bad resource. All resources of that response get the same group id here. The
@@ -77,7 +77,7 @@ pub struct Refused {
 
 impl TypeState {
     /// Creates the state of a type. `held` is the content that the peer already has.
-    pub(super) fn beginning_with(held: Option<Arc<Distribution>>) -> Self {
+    pub(super) fn beginning_with(held: Option<Arc<KdsSnapshot>>) -> Self {
         Self {
             sent: held,
             ..Self::default()
@@ -105,16 +105,16 @@ impl TypeState {
     }
 
     /// Whether all of this content was sent to the peer, including responses that are not acknowledged yet.
-    pub(super) fn is_fully_sent(&self, content: &Distribution) -> bool {
+    pub(super) fn is_fully_sent(&self, content: &KdsSnapshot) -> bool {
         self.rest.is_empty() && self.sent.as_ref().is_some_and(|s| s.sequence() == content.sequence())
     }
 
     /// The next response. Marks it as sent.
-    pub(super) fn next(&mut self, recipient: &Recipient, kind: Kind, content: &Arc<Distribution>, limit: Limit) -> Next {
+    pub(super) fn next(&mut self, recipient: &SyncRecipient, kind: Kind, content: &Arc<KdsSnapshot>, limit: Limit) -> Next {
         if let Some(piece) = self.rest.pop_front() {
             return Next::Response(piece);
         }
-        let visible = |d: &Distribution, name: &Arc<str>| d.get(&(kind, name.clone())).filter(|e| recipient.sees(e)).cloned();
+        let visible = |d: &KdsSnapshot, name: &Arc<str>| d.get(&(kind, name.clone())).filter(|e| recipient.sees(e)).cloned();
         let Some(sent) = self.sent.take() else {
             return self.first(recipient, kind, content, limit);
         };
@@ -150,7 +150,7 @@ impl TypeState {
     }
 
     /// Returns the first response, which begins the complete set.
-    fn first(&mut self, recipient: &Recipient, kind: Kind, content: &Arc<Distribution>, limit: Limit) -> Next {
+    fn first(&mut self, recipient: &SyncRecipient, kind: Kind, content: &Arc<KdsSnapshot>, limit: Limit) -> Next {
         if self.too_large == Some(content.sequence()) && matches!(limit, Limit::Whole(_)) {
             return Next::Nothing;
         }
@@ -180,7 +180,7 @@ impl TypeState {
     }
 
     /// Splits the changes into parts of at most `max` bytes. Returns the first part, and queues the others.
-    fn pieces(&mut self, upserts: Vec<Arc<Entry>>, removals: Vec<Arc<str>>, max: usize) -> Next {
+    fn pieces(&mut self, upserts: Vec<Arc<EncodedKdsResource>>, removals: Vec<Arc<str>>, max: usize) -> Next {
         let max = if max == 0 { usize::MAX } else { max };
         let mut piece: Delta = Default::default();
         let mut bytes = 0_usize;
@@ -204,6 +204,6 @@ impl TypeState {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn size(entry: &EncodedKdsResource) -> usize {
     entry.bytes.len() + 2 * entry.name.len() + FRAME
 }

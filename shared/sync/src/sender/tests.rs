@@ -1,34 +1,34 @@
 use super::*;
 use crate::{
-    distribution::Distributor,
-    mapping::Class,
-    peer::{Features, ReleaseLine},
+    distribution::KdsSnapshotBuilder,
+    mapping::PeerClass,
+    peer::{PeerFeatures, ReleaseLine},
     testing::Memory,
 };
 use serde_json::json;
-use ursa_model::labels::Site;
-use ursa_state::Role;
+use ursa_model::labels::WritingControlPlane;
+use ursa_state::ControlPlaneRole;
 
-const CLASS: Class = Class::ToZones {
+const CLASS: PeerClass = PeerClass::ToZones {
     hash_suffix: true,
     line: ReleaseLine::V3,
 };
 
 struct Bench {
     memory: Memory,
-    distributor: Distributor,
-    sender: Sender,
+    distributor: KdsSnapshotBuilder,
+    sender: KdsSender,
 }
 
 impl Bench {
     fn new() -> Self {
-        let memory = Memory::new(Role::Global, 7);
-        memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
-        let config = Config {
+        let memory = Memory::new(ControlPlaneRole::Global, 7);
+        memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
+        let config = KdsSenderConfig {
             identifier: "global".into(),
-            recipient: Recipient {
+            recipient: SyncRecipient {
                 zone: Some("east".into()),
-                features: Features::OURS_IN_NODE,
+                features: PeerFeatures::OURS_IN_NODE,
             },
             kinds: CLASS.kinds().collect(),
             announce_idle: true,
@@ -37,19 +37,24 @@ impl Bench {
         };
         Self {
             memory,
-            distributor: Distributor::new(CLASS),
-            sender: Sender::new(config),
+            distributor: KdsSnapshotBuilder::new(CLASS),
+            sender: KdsSender::new(config),
         }
     }
 
     fn mesh(&self, name: &str) {
-        self.memory
-            .put(Site::Global, Kind::Mesh, "", name, json!({"skipCreatingInitialPolicies": [name]}));
+        self.memory.put(
+            WritingControlPlane::Global,
+            Kind::Mesh,
+            "",
+            name,
+            json!({"skipCreatingInitialPolicies": [name]}),
+        );
     }
 
     fn content(&mut self) -> Vec<DeltaDiscoveryResponse> {
         let content = self.distributor.update(self.memory.catalog());
-        sent(self.sender.handle(Event::Content(content)))
+        sent(self.sender.handle(SenderEvent::Content(content)))
     }
 
     fn ask(&mut self, type_url: &str) -> Vec<DeltaDiscoveryResponse> {
@@ -58,11 +63,11 @@ impl Bench {
             resource_names_subscribe: vec!["*".into()],
             ..Default::default()
         };
-        sent(self.sender.handle(Event::Request(request)))
+        sent(self.sender.handle(SenderEvent::Request(request)))
     }
 
-    fn answer(&mut self, response: &DeltaDiscoveryResponse, error: Option<&str>) -> Vec<Action> {
-        self.sender.handle(Event::Request(DeltaDiscoveryRequest {
+    fn answer(&mut self, response: &DeltaDiscoveryResponse, error: Option<&str>) -> Vec<SenderAction> {
+        self.sender.handle(SenderEvent::Request(DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
             error_detail: error.map(|e| ursa_proto::discovery::ErrorDetail {
@@ -74,10 +79,10 @@ impl Bench {
     }
 }
 
-fn sent(actions: Vec<Action>) -> Vec<DeltaDiscoveryResponse> {
+fn sent(actions: Vec<SenderAction>) -> Vec<DeltaDiscoveryResponse> {
     actions
         .into_iter()
-        .filter_map(|a| if let Action::Send(m) = a { Some(m) } else { None })
+        .filter_map(|a| if let SenderAction::Send(m) = a { Some(m) } else { None })
         .collect()
 }
 
@@ -114,12 +119,12 @@ fn unknown_types_get_no_response() {
         ..Default::default()
     };
     assert_eq!(
-        bench.sender.handle(Event::Request(unknown.clone())),
-        [Action::Report(Report::Unknown {
+        bench.sender.handle(SenderEvent::Request(unknown.clone())),
+        [SenderAction::Report(SenderReport::Unknown {
             type_url: "TrafficRoute".into()
         })]
     );
-    assert!(bench.sender.handle(Event::Request(unknown)).is_empty());
+    assert!(bench.sender.handle(SenderEvent::Request(unknown)).is_empty());
     assert!(bench.ask("Dataplane").is_empty(), "a kind of the other direction");
     assert!(bench.ask("Zone").is_empty());
 }
@@ -166,12 +171,12 @@ fn peer_with_progress_gets_rounds_that_end_in_a_marker() {
     // The sender sends a progress marker for a new revision, even if the peer may see none of that revision's changes.
     bench
         .memory
-        .put(Site::Global, Kind::Config, "", "cp-catalog", json!({"config": "x"}));
+        .put(WritingControlPlane::Global, Kind::Config, "", "cp-catalog", json!({"config": "x"}));
     let idle = bench.content();
     assert_eq!(idle.iter().map(|r| r.type_url.as_str()).collect::<Vec<_>>(), [PROGRESS_TYPE_URL]);
     assert!(bench.content().is_empty(), "once per revision");
     let stored = bench.answer(&round[1], None);
-    assert!(stored.contains(&Action::Report(Report::StoredUpTo(at))));
+    assert!(stored.contains(&SenderAction::Report(SenderReport::StoredUpTo(at))));
 }
 
 #[test]
@@ -205,14 +210,14 @@ fn nack_that_names_its_resource_blames_it_alone() {
     let actions = bench.answer(&first, Some("user error: bad.: not to my taste"));
     assert_eq!(
         actions,
-        [Action::Report(Report::Nacked {
+        [SenderAction::Report(SenderReport::Nacked {
             kind: Kind::Mesh,
             names: vec!["bad.".into()],
             text: "user error: bad.: not to my taste".into()
         })]
     );
     assert!(bench.sender.wants_retry());
-    let again = sent(bench.sender.handle(Event::Retry));
+    let again = sent(bench.sender.handle(SenderEvent::Retry));
     assert_eq!(again.len(), 1);
     assert_eq!(names(&again[0]), ["bad."]);
     bench.answer(&again[0], None);
@@ -235,7 +240,7 @@ fn nack_without_names_is_bisected_to_the_bad_resource() {
         let bad = names(&response).contains(&"d.");
         let actions = bench.answer(&response, bad.then_some("something is wrong"));
         for action in &actions {
-            if let Action::Report(Report::Nacked { names, .. }) = action {
+            if let SenderAction::Report(SenderReport::Nacked { names, .. }) = action {
                 blamed.extend(names.clone());
             }
         }
@@ -247,7 +252,7 @@ fn nack_without_names_is_bisected_to_the_bad_resource() {
         ["d."]
     );
     // A new version of the rejected resource is sent as usual, and clears the rejection.
-    bench.memory.put(Site::Global, Kind::Mesh, "", "d", json!({}));
+    bench.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "d", json!({}));
     let fixed = bench.content();
     assert_eq!(names(&fixed[0]), ["d."]);
     assert!(bench.sender.refused().next().is_none());
@@ -264,15 +269,15 @@ fn nack_text_matches_only_whole_resource_names() {
 
 /// A stock Kuma zone, which announces none of Ursa's extensions.
 fn stock(bench: &mut Bench, stock_bytes: usize) {
-    let config = Config {
-        recipient: Recipient {
+    let config = KdsSenderConfig {
+        recipient: SyncRecipient {
             zone: Some("east".into()),
-            features: Features::HASH_SUFFIX,
+            features: PeerFeatures::HASH_SUFFIX,
         },
         stock_bytes,
         ..bench.sender.config.clone()
     };
-    bench.sender = Sender::new(config);
+    bench.sender = KdsSender::new(config);
 }
 
 #[test]
@@ -284,10 +289,10 @@ fn oversized_initial_sync_for_a_kuma_peer_is_reported_and_withheld() {
     }
     assert_eq!(bench.ask("MeshTimeout").len() + bench.ask("Mesh").len(), 0);
     let content = bench.distributor.update(bench.memory.catalog());
-    let actions = bench.sender.handle(Event::Content(content));
+    let actions = bench.sender.handle(SenderEvent::Content(content));
     let too_large: Vec<_> = actions
         .iter()
-        .filter(|a| matches!(a, Action::Report(Report::TooLarge { kind: Kind::Mesh, bytes }) if *bytes > 1000))
+        .filter(|a| matches!(a, SenderAction::Report(SenderReport::TooLarge { kind: Kind::Mesh, bytes }) if *bytes > 1000))
         .collect();
     assert_eq!(too_large.len(), 1);
     assert_eq!(
@@ -300,9 +305,9 @@ fn oversized_initial_sync_for_a_kuma_peer_is_reported_and_withheld() {
     assert!(
         bench
             .sender
-            .handle(Event::Content(content))
+            .handle(SenderEvent::Content(content))
             .iter()
-            .all(|a| matches!(a, Action::Report(Report::SentUpTo(_))))
+            .all(|a| matches!(a, SenderAction::Report(SenderReport::SentUpTo(_))))
     );
     for n in 1..20 {
         bench.memory.delete(Kind::Mesh, "", &format!("mesh-{n}"));
@@ -317,7 +322,7 @@ fn changes_reach_a_kuma_peer_one_chunk_at_a_time() {
     stock(&mut bench, 1000);
     bench.ask("Mesh");
     let first = bench.content();
-    assert!(bench.answer(&first[0], None).iter().all(|a| matches!(a, Action::Report(_))));
+    assert!(bench.answer(&first[0], None).iter().all(|a| matches!(a, SenderAction::Report(_))));
     for n in 0..20 {
         bench.mesh(&format!("mesh-{n:02}"));
     }
@@ -362,16 +367,20 @@ fn revision_without_changes_for_the_peer_is_reported_as_stored() {
     bench.ask("Mesh");
     let first = bench.ask(PROGRESS_TYPE_URL).pop().unwrap();
     let filtered = |bench: &Bench, value: &str| {
-        bench
-            .memory
-            .put(Site::Global, Kind::Config, "", "cp-catalog", json!({"config": value}));
+        bench.memory.put(
+            WritingControlPlane::Global,
+            Kind::Config,
+            "",
+            "cp-catalog",
+            json!({"config": value}),
+        );
         bench.memory.view().at_global()
     };
     let content = |bench: &mut Bench| {
         let content = bench.distributor.update(bench.memory.catalog());
-        bench.sender.handle(Event::Content(content))
+        bench.sender.handle(SenderEvent::Content(content))
     };
-    let stored = |actions: &[Action], at| actions.contains(&Action::Report(Report::StoredUpTo(at)));
+    let stored = |actions: &[SenderAction], at| actions.contains(&SenderAction::Report(SenderReport::StoredUpTo(at)));
     let idle = filtered(&bench, "1");
     let actions = content(&mut bench);
     assert!(
@@ -400,10 +409,17 @@ fn revision_without_changes_for_the_peer_is_reported_as_stored() {
 /// validation has stored it.
 #[test]
 fn stream_resumes_although_the_peer_rejects_a_resource() {
-    use crate::digest::Stored;
+    use crate::digest::ReceiveDecision;
     let mut bench = Bench::new();
     bench.mesh("good");
-    let labels = ursa_model::labels::computed(Site::Global, Kind::MeshTimeout, "default", "old", Default::default(), None);
+    let labels = ursa_model::labels::computed(
+        WritingControlPlane::Global,
+        Kind::MeshTimeout,
+        "default",
+        "old",
+        Default::default(),
+        None,
+    );
     let old = crate::testing::key(Kind::MeshTimeout, "default", "old");
     bench.memory.put_with(old, labels, json!({"to": "nonsense"}));
     let shown = bench.distributor.update(bench.memory.catalog());
@@ -413,8 +429,8 @@ fn stream_resumes_although_the_peer_rejects_a_resource() {
     let (mut taken, mut as_it_stands) = (0_u128, 0_u128);
     for (_, entry) in kinds.iter().flat_map(|kind| shown.of_kind(*kind)) {
         match entry.hash {
-            Stored::Taken(hash) => taken = taken.wrapping_add(hash),
-            Stored::Refused(hash) => as_it_stands = hash,
+            ReceiveDecision::Taken(hash) => taken = taken.wrapping_add(hash),
+            ReceiveDecision::Refused(hash) => as_it_stands = hash,
         }
     }
     assert!(taken != 0 && as_it_stands != 0);
@@ -423,9 +439,9 @@ fn stream_resumes_although_the_peer_rejects_a_resource() {
     // Test two cases: the receiver does not have the rejected resource, or it has a copy that an older version of Ursa stored.
     for sum in [taken, taken.wrapping_add(as_it_stands)] {
         let held = shown.held_by(&kinds, &recipient, sum).unwrap();
-        let mut sender = Sender::new(bench.sender.config.clone());
+        let mut sender = KdsSender::new(bench.sender.config.clone());
         sender.resume(held);
-        sender.handle(Event::Content(shown.clone()));
+        sender.handle(SenderEvent::Content(shown.clone()));
         let mut messages = Vec::new();
         for type_url in ["Mesh", "MeshTimeout", PROGRESS_TYPE_URL] {
             let request = DeltaDiscoveryRequest {
@@ -433,7 +449,7 @@ fn stream_resumes_although_the_peer_rejects_a_resource() {
                 resource_names_subscribe: vec!["*".into()],
                 ..Default::default()
             };
-            messages.extend(sent(sender.handle(Event::Request(request))));
+            messages.extend(sent(sender.handle(SenderEvent::Request(request))));
         }
         assert_eq!(messages.first().map(|m| m.type_url.as_str()), Some(crate::RESUMED_TYPE_URL));
         let again: Vec<&str> = messages
@@ -456,9 +472,9 @@ fn paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
     let first = bench.content();
     assert_eq!(first.iter().map(names).collect::<Vec<_>>(), [["a."]]);
     assert!(sent(bench.answer(&first[0], None)).is_empty() && bench.ask("MeshTimeout").is_empty());
-    let second = sent(bench.sender.handle(Event::Room));
+    let second = sent(bench.sender.handle(SenderEvent::Room));
     assert_eq!(second.iter().map(names).collect::<Vec<_>>(), [["b."]]);
-    let rest = sent(bench.sender.handle(Event::Room));
+    let rest = sent(bench.sender.handle(SenderEvent::Room));
     let types: Vec<&str> = rest.iter().map(|response| response.type_url.as_str()).collect();
     assert_eq!(types, ["Mesh", "MeshTimeout", PROGRESS_TYPE_URL]);
     assert!(!bench.sender.wants_room());
@@ -474,12 +490,12 @@ fn marker_has_changed_digests_and_all_after_a_heartbeat() {
     assert_eq!(names(&marker(&mut bench)), ["Mesh", "MeshTimeout"]);
     bench.mesh("second");
     assert_eq!(names(&marker(&mut bench)), ["Mesh"]);
-    assert!(bench.sender.handle(Event::Heartbeat).is_empty(), "answers are outstanding");
+    assert!(bench.sender.handle(SenderEvent::Heartbeat).is_empty(), "answers are outstanding");
     bench.mesh("third");
     let last = marker(&mut bench);
     assert_eq!(names(&last), ["Mesh", "MeshTimeout"]);
     assert!(sent(bench.answer(&last, None)).is_empty());
-    let of_heartbeat = sent(bench.sender.handle(Event::Heartbeat)).remove(0);
+    let of_heartbeat = sent(bench.sender.handle(SenderEvent::Heartbeat)).remove(0);
     assert_eq!(names(&of_heartbeat), ["Mesh", "MeshTimeout"]);
     assert_eq!(bench.answer(&of_heartbeat, None), [], "the peer has stored nothing new");
 }

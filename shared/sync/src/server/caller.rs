@@ -4,13 +4,13 @@
 use time::OffsetDateTime;
 use tonic::{Status, metadata::MetadataMap};
 use ursa_model::ZoneName;
-use ursa_runtime::config::Secret;
+use ursa_runtime::config::RedactedValue;
 use ursa_state::GlobalRevision;
 
 use crate::{
-    digest::{self, Hash},
-    peer::{Features, INSTANCE_HEADER, RESUME_HEADER, SESSION_HEADER},
-    ports::{Denied, ZoneAuth},
+    digest::{self, ResourceHash},
+    peer::{INSTANCE_HEADER, PeerFeatures, RESUME_HEADER, SESSION_HEADER},
+    ports::{ZoneAuth, ZoneAuthDenied},
     revision,
 };
 
@@ -26,10 +26,10 @@ pub(super) struct Caller {
     /// The session number of the zone's process. A later connection of the same process has a higher number. It is 0 for stock Kuma zones.
     pub(super) session: u64,
     /// The features in the gRPC metadata. The features in the node metadata arrive later, with the first request.
-    pub(super) features: Features,
+    pub(super) features: PeerFeatures,
     /// The revision and the digest over all kinds that the zone says it has stored.
-    pub(super) resume: Option<(GlobalRevision, Hash)>,
-    pub(super) token: Option<Secret<String>>,
+    pub(super) resume: Option<(GlobalRevision, ResourceHash)>,
+    pub(super) token: Option<RedactedValue<String>>,
     /// When the token was accepted.
     pub(super) accepted: OffsetDateTime,
     /// The zone compresses its messages.
@@ -54,8 +54,8 @@ impl Caller {
             let command = format!("ursactl token zone --zone {zone} --valid-for 720h");
             let text = format!("zone {zone:?}: {denied}; to make a token for it, run `{command}` against this global control plane");
             match denied {
-                Denied::Missing | Denied::Invalid(_) => Status::unauthenticated(text),
-                Denied::OtherZone { .. } => Status::permission_denied(text),
+                ZoneAuthDenied::Missing | ZoneAuthDenied::Invalid(_) => Status::unauthenticated(text),
+                ZoneAuthDenied::OtherZone { .. } => Status::permission_denied(text),
             }
         })?;
         let features = metadata
@@ -67,9 +67,9 @@ impl Caller {
             zone,
             instance: text(INSTANCE_HEADER).unwrap_or_default().chars().take(MAX_INSTANCE).collect(),
             session: text(SESSION_HEADER).and_then(|n| n.parse().ok()).unwrap_or_default(),
-            features: Features::from_names(features),
+            features: PeerFeatures::from_names(features),
             resume: text(RESUME_HEADER).and_then(resume),
-            token: token.map(|token| Secret::new(token.to_owned())),
+            token: token.map(|token| RedactedValue::new(token.to_owned())),
             accepted,
             compressed: text("grpc-encoding") == Some("gzip"),
         })
@@ -77,7 +77,7 @@ impl Caller {
 }
 
 /// Parses the resume header, `<history>:<revision>/<digest>`.
-fn resume(text: &str) -> Option<(GlobalRevision, Hash)> {
+fn resume(text: &str) -> Option<(GlobalRevision, ResourceHash)> {
     let (at, sum) = text.split_once('/')?;
     Some((revision::parse(at)?, digest::parse(sum)?))
 }
@@ -96,11 +96,11 @@ mod tests {
 
     struct Only(&'static str);
     impl ZoneAuth for Only {
-        fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied> {
+        fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), ZoneAuthDenied> {
             match token {
-                None => Err(Denied::Missing),
+                None => Err(ZoneAuthDenied::Missing),
                 Some(token) if token == self.0 => Ok(()),
-                Some(_) => Err(Denied::OtherZone {
+                Some(_) => Err(ZoneAuthDenied::OtherZone {
                     token_zone: format!("not-{zone}"),
                 }),
             }
@@ -129,7 +129,7 @@ mod tests {
             (caller.zone.as_str(), caller.token.is_some(), caller.compressed),
             ("east", true, true)
         );
-        assert!(caller.features.contains(Features::PROGRESS.with(Features::HASH_SUFFIX)));
+        assert!(caller.features.contains(PeerFeatures::PROGRESS.with(PeerFeatures::HASH_SUFFIX)));
         assert!(Caller::of(&metadata(&[("client-id", "east"), ("authorization", "t")]), &Only("t")).is_ok());
     }
 

@@ -16,7 +16,7 @@ use ursa_model::{
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_runtime::stages::SENT;
-use ursa_state::{Expect, Op, Put};
+use ursa_state::{PutOp, WriteOp, WritePrecondition};
 
 use super::{
     Inner,
@@ -27,12 +27,12 @@ use super::{
 use crate::{
     claims::ClaimGuard,
     digest,
-    distribution::Distribution,
+    distribution::KdsSnapshot,
     driver::{self, End, Wire},
-    mapping::{Class, Recipient},
-    metrics::Metrics,
-    peer::{Features, Peer, ReleaseLine},
-    sender::{CHUNK_BYTES, Config, Report, STOCK_BYTES, Sender},
+    mapping::{PeerClass, SyncRecipient},
+    metrics::SyncMetrics,
+    peer::{PeerFeatures, PeerInfo, ReleaseLine},
+    sender::{CHUNK_BYTES, KdsSender, KdsSenderConfig, STOCK_BYTES, SenderReport},
     storing,
 };
 
@@ -90,7 +90,7 @@ async fn serve(
         Ok(None) => return End::PeerClosed.status(),
         Err(status) => return status,
     };
-    let peer = Peer::of(first.node.as_ref());
+    let peer = PeerInfo::of(first.node.as_ref());
     if peer.line() == ReleaseLine::V2 && !may_lose_mtls(inner, caller.zone.as_str()) {
         let (zone, (label, value)) = (&caller.zone, WITHOUT_MTLS);
         let why = format!(
@@ -100,13 +100,13 @@ async fn serve(
         warn!(error = why, "cannot send resources to the zone");
         return Status::failed_precondition(why);
     }
-    let class = Class::ToZones {
-        hash_suffix: peer.features.contains(Features::HASH_SUFFIX),
+    let class = PeerClass::ToZones {
+        hash_suffix: peer.features.contains(PeerFeatures::HASH_SUFFIX),
         line: peer.line(),
     };
-    let mut sender = Sender::new(Config {
+    let mut sender = KdsSender::new(KdsSenderConfig {
         identifier: "global".to_owned(),
-        recipient: Recipient {
+        recipient: SyncRecipient {
             zone: Some(caller.zone.as_str().into()),
             features: peer.features,
         },
@@ -118,7 +118,7 @@ async fn serve(
     let contents = inner.hub.subscribe(&class);
     let resumed = peer
         .features
-        .contains(Features::PROGRESS)
+        .contains(PeerFeatures::PROGRESS)
         .then(|| held(inner, caller, &class, sender.recipient()))
         .flatten();
     let from = resumed.as_ref().map(|d| d.at().revision);
@@ -126,8 +126,8 @@ async fn serve(
         sender.resume(held);
     }
     let connected = Connected::new(inner, caller, &peer);
-    info!(version = peer.version[0], instance = peer.instance, line = ?peer.line(), progress = peer.features.contains(Features::PROGRESS), from, "the zone is connected");
-    let observe = |report: Report| connected.observe(report);
+    info!(version = peer.version[0], instance = peer.instance, line = ?peer.line(), progress = peer.features.contains(PeerFeatures::PROGRESS), from, "the zone is connected");
+    let observe = |report: SenderReport| connected.observe(report);
     let wire = Wire { outbound: tx, wrap: Ok };
     driver::run_sender(sender, vec![first], inbound, contents, wire, observe, || inner.slowdown())
         .await
@@ -147,7 +147,7 @@ fn may_lose_mtls(inner: &Inner, zone: &str) -> bool {
 }
 
 /// Returns the content from which the zone can resume. Returns `None` unless the zone's digest matches the content at its revision.
-fn held(inner: &Inner, caller: &Caller, class: &Class, recipient: &Recipient) -> Option<Distribution> {
+fn held(inner: &Inner, caller: &Caller, class: &PeerClass, recipient: &SyncRecipient) -> Option<KdsSnapshot> {
     let (at, claimed) = caller.resume?;
     let covered: Vec<Kind> = class.kinds().filter(|k| digest::is_covered(*k)).collect();
     inner.hub.at(class, at)?.seen_by(recipient).held_by(&covered, recipient, claimed)
@@ -161,15 +161,22 @@ pub(super) async fn ensure_zone(inner: &Inner, caller: &Caller) -> Result<(), St
     if inner.parts.source.peek().get(&key).is_some() {
         return Ok(());
     }
-    let labels = labels::computed(labels::Site::Global, Kind::Zone, "", key.name(), labels::Labels::new(), None);
+    let labels = labels::computed(
+        labels::WritingControlPlane::Global,
+        Kind::Zone,
+        "",
+        key.name(),
+        labels::Labels::new(),
+        None,
+    );
     let spec = serde_json::to_value(Zone { enabled: Some(true) }).map_err(|err| Status::internal(err.to_string()))?;
-    let op = Op::Put(Put {
+    let op = WriteOp::Put(PutOp {
         key,
         labels,
         spec,
         status: None,
         owner: None,
-        expect: Expect::Absent,
+        expect: WritePrecondition::Absent,
     });
     info!("first connection of this zone: creating its Zone resource");
     let cancel = inner.parts.tasks.cancel_token();
@@ -188,10 +195,15 @@ struct Connected<'a> {
 }
 
 impl<'a> Connected<'a> {
-    fn new(inner: &'a Inner, caller: &'a Caller, peer: &Peer) -> Self {
+    fn new(inner: &'a Inner, caller: &'a Caller, peer: &PeerInfo) -> Self {
         let subscription = inner.insights.opened(&caller.zone, peer, caller.token.is_some());
         inner.parts.metrics.announce(caller.zone.as_str());
-        inner.parts.metrics.active.get_or_create(&Metrics::zone(caller.zone.as_str())).inc();
+        inner
+            .parts
+            .metrics
+            .active
+            .get_or_create(&SyncMetrics::zone(caller.zone.as_str()))
+            .inc();
         Self {
             inner,
             caller,
@@ -199,24 +211,24 @@ impl<'a> Connected<'a> {
         }
     }
 
-    fn observe(&self, report: Report) {
+    fn observe(&self, report: SenderReport) {
         let zone = &self.caller.zone;
         let metrics = &self.inner.parts.metrics;
         match report {
-            Report::Sent { kind, resources } => {
+            SenderReport::Sent { kind, resources } => {
                 metrics
                     .resources_sent
-                    .get_or_create(&Metrics::kind(zone.as_str(), kind))
+                    .get_or_create(&SyncMetrics::kind(zone.as_str(), kind))
                     .inc_by(resources as u64);
                 self.inner.insights.count(zone, kind, Count::Sent);
             }
-            Report::Acked { kind } => self.inner.insights.count(zone, kind, Count::Acknowledged),
-            Report::Nacked { kind, names, text } => {
+            SenderReport::Acked { kind } => self.inner.insights.count(zone, kind, Count::Acknowledged),
+            SenderReport::Nacked { kind, names, text } => {
                 warn!(type_url = %kind, resources = ?names, error = text, "the zone refused resources");
-                metrics.nacks.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
+                metrics.nacks.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
                 self.inner.insights.count(zone, kind, Count::Rejected);
             }
-            Report::Refusing { resources, has_more } => {
+            SenderReport::Refusing { resources, has_more } => {
                 let catalog = self.inner.parts.source.peek();
                 let refused = resources.iter().map(|key| RefusedResource {
                     kind: key.kind().name().to_owned(),
@@ -227,22 +239,22 @@ impl<'a> Connected<'a> {
                 });
                 self.inner.insights.refusing(zone, refused.collect(), has_more);
             }
-            Report::SentUpTo(at) => {
+            SenderReport::SentUpTo(at) => {
                 self.inner
                     .parts
                     .stages
                     .record(SENT, &at.history.to_string(), at.revision, zone.as_str());
                 self.inner.update_progress(zone, |p| p.sent = Some(at));
             }
-            Report::StoredUpTo(at) => self.inner.update_progress(zone, |p| p.stored = Some(at)),
-            Report::AskedAgain { kind } => {
+            SenderReport::StoredUpTo(at) => self.inner.update_progress(zone, |p| p.stored = Some(at)),
+            SenderReport::AskedAgain { kind } => {
                 warn!(type_url = %kind, "the zone's copy of this type differs: sending a full sync");
-                metrics.differences.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
+                metrics.differences.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
             }
-            Report::Unknown { type_url } => tracing::debug!(type_url, "asked for a type that is not synced here"),
-            Report::TooLarge { kind, bytes } => {
+            SenderReport::Unknown { type_url } => tracing::debug!(type_url, "asked for a type that is not synced here"),
+            SenderReport::TooLarge { kind, bytes } => {
                 tracing::error!(type_url = %kind, bytes, limit = STOCK_BYTES, "cannot sync this type to the zone: the initial response exceeds Kuma's message limit");
-                metrics.too_large.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
+                metrics.too_large.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
             }
         }
     }
@@ -255,7 +267,7 @@ impl Drop for Connected<'_> {
             .parts
             .metrics
             .active
-            .get_or_create(&Metrics::zone(self.caller.zone.as_str()))
+            .get_or_create(&SyncMetrics::zone(self.caller.zone.as_str()))
             .dec();
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each stream gets an admission, which later tells it when and why to end. A short loss of quorum, such as a change of leader, ends no stream.
 //! A node without a quorum refuses new streams after [`REFUSE_AFTER`], and ends its open streams after [`END_AFTER`]. The host reports the
-//! contact with the quorum ([`Quorum`]). A stream also ends when its token is revoked.
+//! contact with the quorum ([`QuorumMonitor`]). A stream also ends when its token is revoked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use ursa_runtime::lease::Deadline;
 
-use crate::ports::{Denied, Quorum};
+use crate::ports::{QuorumMonitor, ZoneAuthDenied};
 
 /// Without a quorum for this long, new streams are refused. An election takes a second or two.
 pub(super) const REFUSE_AFTER: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum Closing {
     NoQuorum,
     Draining,
-    Revoked(Denied),
+    Revoked(ZoneAuthDenied),
 }
 
 impl Closing {
@@ -39,7 +39,7 @@ impl Closing {
 }
 
 pub(super) struct Gate {
-    quorum: Arc<dyn Quorum>,
+    quorum: Arc<dyn QuorumMonitor>,
     /// The number of times that this node has ended its streams for lack of a quorum, and whether the node is draining.
     state: watch::Sender<(u64, bool)>,
     /// Wakes the streams when a token may have been revoked.
@@ -47,7 +47,7 @@ pub(super) struct Gate {
 }
 
 /// Returns the reason if the token of a stream has been revoked.
-type TokenCheck = Box<dyn Fn() -> Option<Denied> + Send + Sync>;
+type TokenCheck = Box<dyn Fn() -> Option<ZoneAuthDenied> + Send + Sync>;
 
 /// Permission for a stream to continue.
 pub(super) struct Admission {
@@ -59,7 +59,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Ends the stream too when `revoked` returns a reason.
-    pub(super) fn unless(mut self, revoked: impl Fn() -> Option<Denied> + Send + Sync + 'static) -> Self {
+    pub(super) fn unless(mut self, revoked: impl Fn() -> Option<ZoneAuthDenied> + Send + Sync + 'static) -> Self {
         // The token may have been revoked between its check and the admission.
         self.revocations.mark_changed();
         self.revoked = Box::new(revoked);
@@ -85,7 +85,7 @@ impl Admission {
 }
 
 impl Gate {
-    pub(super) fn new(quorum: Arc<dyn Quorum>) -> Self {
+    pub(super) fn new(quorum: Arc<dyn QuorumMonitor>) -> Self {
         Self {
             quorum,
             state: watch::Sender::new((0, false)),
@@ -150,7 +150,7 @@ mod tests {
 
     struct Fake(Mutex<Instant>);
 
-    impl Quorum for Fake {
+    impl QuorumMonitor for Fake {
         fn since_contact(&self) -> Duration {
             self.0.lock().elapsed()
         }

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use ursa_model::{Kind, ResourceKey, Timestamp, kind::Tier};
-use ursa_state::{Catalog, GlobalRevision, Role, observed::Observation};
+use ursa_model::{Kind, ResourceKey, Timestamp, kind::StorageTier};
+use ursa_state::{ControlPlaneRole, GlobalRevision, ResourceCatalog, observed::ObservedChange};
 
 use crate::{
-    distribution::{Distribution, Distributor},
+    distribution::{KdsSnapshot, KdsSnapshotBuilder},
     driver::Contents,
-    mapping::{Class, Problem},
-    metrics::Metrics,
-    ports::Source,
+    mapping::{MappingProblem, PeerClass},
+    metrics::SyncMetrics,
+    ports::ResourceSource,
 };
 
 /// Maximum number of changed resources with which a zone can resume. A zone that missed more gets complete sets, which are cheaper because
@@ -25,25 +25,25 @@ const MAX_RESUMED: usize = 2000;
 
 /// Keeps one distributor for each class of connected zones, and publishes its snapshots to their streams.
 pub(super) struct Hub {
-    source: Source,
-    metrics: Metrics,
-    classes: Mutex<BTreeMap<Class, OfClass>>,
-    problems: Mutex<BTreeMap<ResourceKey, Problem>>,
+    source: ResourceSource,
+    metrics: SyncMetrics,
+    classes: Mutex<BTreeMap<PeerClass, OfClass>>,
+    problems: Mutex<BTreeMap<ResourceKey, MappingProblem>>,
 }
 
 struct OfClass {
-    distributor: Distributor,
-    newest: watch::Sender<Distribution>,
+    distributor: KdsSnapshotBuilder,
+    newest: watch::Sender<KdsSnapshot>,
 }
 
 /// A stream's subscription to the hub. It yields the newest snapshot of the resources to send to the zone.
 pub(super) struct Subscription {
-    newest: watch::Receiver<Distribution>,
+    newest: watch::Receiver<KdsSnapshot>,
     started: bool,
 }
 
 impl Contents for Subscription {
-    async fn next(&mut self) -> Option<Distribution> {
+    async fn next(&mut self) -> Option<KdsSnapshot> {
         if self.started {
             self.newest.changed().await.ok()?;
         }
@@ -53,7 +53,7 @@ impl Contents for Subscription {
 }
 
 impl Hub {
-    pub(super) fn new(source: Source, metrics: Metrics) -> Self {
+    pub(super) fn new(source: ResourceSource, metrics: SyncMetrics) -> Self {
         Self {
             source,
             metrics,
@@ -62,12 +62,12 @@ impl Hub {
         }
     }
 
-    pub(super) fn subscribe(&self, class: &Class) -> Subscription {
+    pub(super) fn subscribe(&self, class: &PeerClass) -> Subscription {
         let catalog = self.source.peek();
         let mut classes = self.classes.lock();
         let of_class = classes.entry(class.clone()).or_insert_with(|| OfClass {
-            distributor: Distributor::new(class.clone()),
-            newest: watch::Sender::new(Distribution::default()),
+            distributor: KdsSnapshotBuilder::new(class.clone()),
+            newest: watch::Sender::new(KdsSnapshot::default()),
         });
         let newest = of_class.newest.subscribe();
         of_class.refresh(&catalog);
@@ -76,7 +76,7 @@ impl Hub {
 
     /// Returns the resources that a class of zones was sent at an earlier revision of the store, so that a zone can resume from there.
     /// Returns `None` if no zone of that class is connected.
-    pub(super) fn at(&self, class: &Class, at: GlobalRevision) -> Option<Distribution> {
+    pub(super) fn at(&self, class: &PeerClass, at: GlobalRevision) -> Option<KdsSnapshot> {
         self.classes.lock().get(class)?.distributor.at(at, MAX_RESUMED)
     }
 
@@ -100,7 +100,7 @@ impl Hub {
         }
     }
 
-    fn refresh(&self, catalog: &Catalog) {
+    fn refresh(&self, catalog: &ResourceCatalog) {
         let mut problems = BTreeMap::new();
         {
             let mut classes = self.classes.lock();
@@ -115,19 +115,22 @@ impl Hub {
             for (key, problem) in problems.iter().filter(|(key, problem)| known.get(key) != Some(problem)) {
                 tracing::warn!(resource = %key, "{problem}");
             }
-            let quarantined = problems.values().filter(|p| matches!(p, Problem::Quarantined { .. })).count();
+            let quarantined = problems
+                .values()
+                .filter(|p| matches!(p, MappingProblem::Quarantined { .. }))
+                .count();
             self.metrics.quarantined.set(i64::try_from(quarantined).unwrap_or(i64::MAX));
             *known = problems;
         }
     }
 
     /// Resources that should be sent to zones but cannot be, and why.
-    pub(super) fn problems(&self) -> Vec<Problem> {
+    pub(super) fn problems(&self) -> Vec<MappingProblem> {
         self.problems.lock().values().cloned().collect()
     }
 
     /// Deletes a zone's observed resources when its Zone is deleted. In the durable tier, cascading deletion does the same.
-    fn forget_zones(&self, catalog: &Catalog, last: Option<&Catalog>) {
+    fn forget_zones(&self, catalog: &ResourceCatalog, last: Option<&ResourceCatalog>) {
         let deleted = match last.map(|last| catalog.durable.changes_since(last.durable.revision())) {
             Some(Ok(mut changes)) => changes.any(|c| c.changes.iter().any(|c| c.key.kind() == Kind::Zone && c.after.is_none())),
             _ => true,
@@ -140,19 +143,19 @@ impl Hub {
             let observed = ursa_model::kind::ALL
                 .iter()
                 .copied()
-                .filter(|k| Role::Global.tier(*k) == Tier::Observed);
+                .filter(|k| ControlPlaneRole::Global.tier(*k) == StorageTier::Observed);
             let orphans = observed.flat_map(|kind| view.list(kind)).filter(|r| {
                 r.owner
                     .as_ref()
                     .is_some_and(|owner| owner.kind() == Kind::Zone && !zones.contains(owner))
             });
-            orphans.map(|r| Observation::Delete(r.key.clone())).collect::<Vec<_>>()
+            orphans.map(|r| ObservedChange::Delete(r.key.clone())).collect::<Vec<_>>()
         });
     }
 }
 
 impl OfClass {
-    fn refresh(&mut self, catalog: &Catalog) {
+    fn refresh(&mut self, catalog: &ResourceCatalog) {
         let distribution = self.distributor.update(catalog.clone());
         self.newest.send_if_modified(|newest| {
             let changed = newest.sequence() != distribution.sequence() || newest.at() != distribution.at();

@@ -8,17 +8,17 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use ursa_model::{
-    Json, Kind, Labels, ResourceKey, Timestamp, ZoneName,
+    CompactJson, Kind, Labels, ResourceKey, Timestamp, ZoneName,
     kind::zone_insight::{
-        HealthCheck, KdsStats, KdsStream, KdsStreams, KdsSubscription, KdsSubscriptionStatus, KumaCpVersion, RefusedResource, UrsaProgress,
-        ZoneInsight, ZoneVersion,
+        KdsStats, KdsStream, KdsStreams, KdsSubscription, KdsSubscriptionStatus, KumaCpVersion, RefusedResource, ZoneHealthCheck,
+        ZoneInsight, ZoneSyncProgress, ZoneVersion,
     },
 };
 use ursa_runtime::lease::Deadline;
-use ursa_state::{GlobalRevision, Observed, observed::Observation};
+use ursa_state::{GlobalRevision, ObservedTier, observed::ObservedChange};
 
 use super::ZoneProgress;
-use crate::peer::{Features, Peer, ReleaseLine};
+use crate::peer::{PeerFeatures, PeerInfo, ReleaseLine};
 
 /// Subscriptions kept per zone, as in Kuma.
 const MAX_SUBSCRIPTIONS: usize = 10;
@@ -50,7 +50,7 @@ pub(super) enum Stream {
 }
 
 pub(super) struct Insights {
-    observed: Observed,
+    observed: ObservedTier,
     instance: String,
     /// The insight of each zone. Each has its own lock, so a stream can update its counters while the insights of other zones are being
     /// written.
@@ -76,7 +76,7 @@ struct Zone {
 }
 
 impl Insights {
-    pub(super) fn new(observed: Observed, instance: String) -> Self {
+    pub(super) fn new(observed: ObservedTier, instance: String) -> Self {
         Self {
             observed,
             instance,
@@ -88,7 +88,7 @@ impl Insights {
 
     /// Records the start of a GlobalToZoneSync stream in the ZoneInsight. Closes any subscriptions that were left open, opens a new one,
     /// and returns the id of the new subscription.
-    pub(super) fn opened(&self, zone: &ZoneName, peer: &Peer, token: bool) -> String {
+    pub(super) fn opened(&self, zone: &ZoneName, peer: &PeerInfo, token: bool) -> String {
         let id = uuid::Uuid::new_v4().to_string();
         let now = Timestamp::now().rfc3339();
         self.change(zone, true, |z| {
@@ -98,13 +98,13 @@ impl Insights {
             }
             self.set_stream(z, Stream::GlobalToZone);
             // Set the progress field at once if the zone reports progress. It stays unset for a stock zone.
-            z.insight.ursa_progress = peer.features.contains(Features::PROGRESS).then(UrsaProgress::default);
+            z.insight.ursa_progress = peer.features.contains(PeerFeatures::PROGRESS).then(ZoneSyncProgress::default);
             z.insight.ursa_round_trip_ms = None;
-            z.insight.ursa_request_rules = peer.features.contains(Features::REQUEST_RULES);
-            z.insight.ursa_zone_drains = peer.features.contains(Features::ZONE_DRAINS);
-            z.insight.ursa_hidden_zones = peer.features.contains(Features::HIDDEN_ZONES);
-            z.insight.ursa_closed_guards = peer.features.contains(Features::CLOSED_GUARDS);
-            z.insight.ursa_own_token_keys = peer.features.contains(Features::OWN_TOKEN_KEYS);
+            z.insight.ursa_request_rules = peer.features.contains(PeerFeatures::REQUEST_RULES);
+            z.insight.ursa_zone_drains = peer.features.contains(PeerFeatures::ZONE_DRAINS);
+            z.insight.ursa_hidden_zones = peer.features.contains(PeerFeatures::HIDDEN_ZONES);
+            z.insight.ursa_closed_guards = peer.features.contains(PeerFeatures::CLOSED_GUARDS);
+            z.insight.ursa_own_token_keys = peer.features.contains(PeerFeatures::OWN_TOKEN_KEYS);
             (z.subscription, z.open) = (Some(id.clone()), true);
             for old in z.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 old.disconnect_time = Some(now.clone());
@@ -214,7 +214,7 @@ impl Insights {
         let time = Some(Timestamp::now().rfc3339());
         self.change(zone, false, |z| {
             z.health = Some(Deadline::after(HEALTH));
-            z.insight.health_check = Some(HealthCheck { time });
+            z.insight.health_check = Some(ZoneHealthCheck { time });
         });
     }
 
@@ -315,7 +315,7 @@ impl Insights {
 }
 
 impl Zone {
-    fn observation(&mut self, name: &ZoneName, now: Timestamp) -> Option<Observation> {
+    fn observation(&mut self, name: &ZoneName, now: Timestamp) -> Option<ObservedChange> {
         self.dirty = false;
         let stats = |c: &[u64; 3]| {
             let text = |n: u64| if n == 0 { String::new() } else { n.to_string() };
@@ -335,10 +335,10 @@ impl Zone {
                 .map(|(kind, counts)| (kind.name().to_owned(), stats(counts)))
                 .collect();
         }
-        Some(Observation::Put {
+        Some(ObservedChange::Put {
             key: ResourceKey::new(Kind::ZoneInsight, "", name.as_str()).ok()?,
             labels: Labels::new(),
-            spec: Json::of(&self.insight).ok()?,
+            spec: CompactJson::of(&self.insight).ok()?,
             status: None,
             owner: ResourceKey::new(Kind::Zone, "", name.as_str()).ok(),
         })
@@ -349,11 +349,11 @@ impl Zone {
 mod tests {
     use super::*;
 
-    fn peer(features: Features) -> Peer {
-        Peer {
+    fn peer(features: PeerFeatures) -> PeerInfo {
+        PeerInfo {
             features,
             instance: "zone-process".into(),
-            ..Peer::default()
+            ..PeerInfo::default()
         }
     }
 
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn insight_keeps_concurrent_writes_of_another_node() {
-        let observed = Observed::default();
+        let observed = ObservedTier::default();
         let (a, b) = (
             Insights::new(observed.clone(), "a".into()),
             Insights::new(observed.clone(), "b".into()),
@@ -374,7 +374,7 @@ mod tests {
             // The two streams may open in any order, and a health check may come before both.
             node.health(&zone);
             node.stream(&zone, Stream::ZoneToGlobal);
-            let id = node.opened(&zone, &peer(Features::PROGRESS), false);
+            let id = node.opened(&zone, &peer(PeerFeatures::PROGRESS), false);
             node.count(&zone, Kind::Mesh, Count::Sent);
             node.closed(&zone, &id);
         }
@@ -386,10 +386,10 @@ mod tests {
 
     #[tokio::test]
     async fn counters_of_all_zones_are_written() {
-        let insights = Insights::new(Observed::default(), "a".into());
+        let insights = Insights::new(ObservedTier::default(), "a".into());
         let zones: Vec<ZoneName> = (0..=2 * WRITE_BATCH).map(|n| format!("zone-{n}").parse().unwrap()).collect();
         for zone in &zones {
-            insights.opened(zone, &peer(Features::PROGRESS), false);
+            insights.opened(zone, &peer(PeerFeatures::PROGRESS), false);
             insights.count(zone, Kind::Mesh, Count::Sent);
         }
         let sent = |zone| insights.stored(zone).subscriptions[0].status.total.responses_sent.clone();
@@ -403,9 +403,9 @@ mod tests {
 
     #[test]
     fn stream_counters_advance_while_insights_are_written() {
-        let insights = Insights::new(Observed::default(), "a".into());
+        let insights = Insights::new(ObservedTier::default(), "a".into());
         let zone: ZoneName = "east".parse().unwrap();
-        insights.opened(&zone, &peer(Features::PROGRESS), false);
+        insights.opened(&zone, &peer(PeerFeatures::PROGRESS), false);
         let (counted, has_counted) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             let _as_flush_some = (insights.writing.lock(), insights.zones.read());
@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn insight_has_progress_only_if_the_zone_negotiated_it() {
-        let insights = Insights::new(Observed::default(), "a".into());
+        let insights = Insights::new(ObservedTier::default(), "a".into());
         let at = GlobalRevision {
             revision: 7,
             ..GlobalRevision::default()
@@ -430,9 +430,9 @@ mod tests {
             stored: None,
         };
         let (ours, stock): (ZoneName, ZoneName) = ("ours".parse().unwrap(), "stock".parse().unwrap());
-        insights.opened(&ours, &peer(Features::PROGRESS), false);
-        insights.opened(&stock, &peer(Features::default()), false);
-        assert_eq!(shown(&insights, &ours).ursa_progress, Some(UrsaProgress::default()));
+        insights.opened(&ours, &peer(PeerFeatures::PROGRESS), false);
+        insights.opened(&stock, &peer(PeerFeatures::default()), false);
+        assert_eq!(shown(&insights, &ours).ursa_progress, Some(ZoneSyncProgress::default()));
         for zone in [&ours, &stock] {
             insights.progressed(zone, progress);
         }

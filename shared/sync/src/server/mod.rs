@@ -36,20 +36,20 @@ use ursa_proto::{
     peer::{events_server::EventsServer, quotas_server::QuotasServer, recovery_kits_server::RecoveryKitsServer},
 };
 use ursa_questions::question::{MAX_ANSWER, MAX_QUESTIONS};
-use ursa_runtime::{OnExit, Stages, Tasks, lease::Deadline};
+use ursa_runtime::{OnExit, PropagationLog, TaskGroup, lease::Deadline};
 use ursa_state::GlobalRevision;
 
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES,
-    claims::{ClaimGuard, Claims, Refused, StreamKind},
-    deletions::Deletions,
+    claims::{ClaimGuard, ClaimRefused, StreamClaims, StreamKind},
+    deletions::DeletionRegistry,
     driver::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
-    events::Listener,
-    mapping::Problem,
-    metrics::Metrics,
-    peer::{FEATURES_HEADER, Features, HEARTBEAT, HEARTBEAT_HEADER, ROUND_TRIP_HEADER},
-    ports::{Alone, Quorum, Sink, Source, ZoneAuth},
-    quotas::Quotas,
+    events::ZoneEventListener,
+    mapping::MappingProblem,
+    metrics::SyncMetrics,
+    peer::{FEATURES_HEADER, HEARTBEAT, HEARTBEAT_HEADER, PeerFeatures, ROUND_TRIP_HEADER},
+    ports::{ChangesetSink, QuorumMonitor, ResourceSource, SingleNodeQuorum, ZoneAuth},
+    quotas::QuotaGrantor,
 };
 
 mod caller;
@@ -93,28 +93,28 @@ pub struct ServerConfig {
 /// The parts of the global control plane that the server uses.
 #[derive(Clone)]
 pub struct ServerParts {
-    pub source: Source,
-    pub sink: Arc<dyn Sink>,
+    pub source: ResourceSource,
+    pub sink: Arc<dyn ChangesetSink>,
     pub auth: Arc<dyn ZoneAuth>,
-    pub stages: Stages,
-    pub metrics: Metrics,
-    pub tasks: Tasks,
+    pub stages: PropagationLog,
+    pub metrics: SyncMetrics,
+    pub tasks: TaskGroup,
 }
 
 /// What this node needs to know about the other nodes of its global. The default is a single node.
 #[derive(Clone)]
-pub struct Group {
-    pub quorum: Arc<dyn Quorum>,
+pub struct GlobalNodeGroup {
+    pub quorum: Arc<dyn QuorumMonitor>,
     /// Records which stream represents each zone. The program that runs this server exchanges these claims with the other nodes.
-    pub claims: Claims,
+    pub claims: StreamClaims,
 }
 
-impl Group {
+impl GlobalNodeGroup {
     /// Creates the group of a global that has a single node. `instance_id` identifies the process.
     pub fn alone(instance_id: &str) -> Self {
         Self {
-            quorum: Arc::new(Alone),
-            claims: Claims::new(instance_id),
+            quorum: Arc::new(SingleNodeQuorum),
+            claims: StreamClaims::new(instance_id),
         }
     }
 }
@@ -139,15 +139,15 @@ struct Inner {
     parts: ServerParts,
     hub: Hub,
     gate: Gate,
-    claims: Claims,
+    claims: StreamClaims,
     insights: Insights,
     progress: Mutex<BTreeMap<ZoneName, ZoneProgress>>,
     progressed: Notify,
-    deletions: Deletions,
+    deletions: DeletionRegistry,
     waiters: zone_acks::Waiters,
     lines: QuestionStreams,
-    quotas: OnceLock<Arc<dyn Quotas>>,
-    listener: OnceLock<Arc<dyn Listener>>,
+    quotas: OnceLock<Arc<dyn QuotaGrantor>>,
+    listener: OnceLock<Arc<dyn ZoneEventListener>>,
     /// The last authentication failure that was logged, so that repeats are not logged again.
     last_denied: Mutex<String>,
 }
@@ -163,13 +163,13 @@ impl fmt::Debug for KdsServer {
 impl KdsServer {
     /// Creates the server for a global that has a single node.
     pub fn new(config: ServerConfig, parts: ServerParts) -> Self {
-        let group = Group::alone(&config.instance_id);
+        let group = GlobalNodeGroup::alone(&config.instance_id);
         Self::in_group(config, parts, group)
     }
 
     /// Creates the server for one of several nodes. The node need not be the leader, because writes go through [`ServerParts::sink`], which finds
     /// the leader. While there is no leader, writes wait and the streams stay open.
-    pub fn in_group(config: ServerConfig, parts: ServerParts, group: Group) -> Self {
+    pub fn in_group(config: ServerConfig, parts: ServerParts, group: GlobalNodeGroup) -> Self {
         let hub = Hub::new(parts.source.clone(), parts.metrics.clone());
         let insights = Insights::new(parts.source.observed().clone(), config.instance_id.clone());
         Self {
@@ -183,7 +183,7 @@ impl KdsServer {
                 insights,
                 progress: Mutex::default(),
                 progressed: Notify::new(),
-                deletions: Deletions::default(),
+                deletions: DeletionRegistry::default(),
                 waiters: zone_acks::Waiters::default(),
                 quotas: OnceLock::new(),
                 listener: OnceLock::new(),
@@ -240,17 +240,17 @@ impl KdsServer {
 
     /// Returns the pending deletions of the zones that are connected to this node (metric `kds_held_removals`). These are resources that
     /// were missing from a zone's initial sync.
-    pub fn deletions(&self) -> Deletions {
+    pub fn deletions(&self) -> DeletionRegistry {
         self.inner.deletions.clone()
     }
 
     /// Sets the handler for zones' quota requests. Later calls are ignored.
-    pub fn share_quotas(&self, quotas: Arc<dyn Quotas>) {
+    pub fn share_quotas(&self, quotas: Arc<dyn QuotaGrantor>) {
         let _is_first = self.inner.quotas.set(quotas).is_ok();
     }
 
     /// Sets the handler for zones' events. Later calls are ignored.
-    pub fn keep_events(&self, listener: Arc<dyn Listener>) {
+    pub fn keep_events(&self, listener: Arc<dyn ZoneEventListener>) {
         let _is_first = self.inner.listener.set(listener).is_ok();
     }
 
@@ -260,7 +260,7 @@ impl KdsServer {
     }
 
     /// Returns the resources that should be sent to zones but are not, with the reasons. Most are quarantined MeshTrusts.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<MappingProblem> {
         self.inner.hub.problems()
     }
 }
@@ -324,7 +324,7 @@ impl Inner {
             self.deletions
                 .retain(|zone| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| catalog.get(&key).is_some()));
             self.progress.lock().retain(|zone, progress| {
-                let label = Metrics::zone(zone.as_str());
+                let label = SyncMetrics::zone(zone.as_str());
                 let known = ResourceKey::new(Kind::Zone, "", zone.as_str()).is_ok_and(|key| catalog.get(&key).is_some());
                 match progress.stored.filter(|s| s.history == newest.history) {
                     Some(stored) if known => {
@@ -376,7 +376,7 @@ fn respond<T>(caller: &Caller, stream: BoxStream<T>) -> Response<BoxStream<T>> {
     if !caller.compressed {
         response.disable_compression();
     }
-    let features: Vec<&str> = Features::PROGRESS.names().collect();
+    let features: Vec<&str> = PeerFeatures::PROGRESS.names().collect();
     if let Ok(value) = features.join(",").parse() {
         response.metadata_mut().insert(FEATURES_HEADER, value);
     }
@@ -427,8 +427,8 @@ impl KdsServer {
         let held = claimed.map_err(|refused| {
             tracing::warn!(zone = %caller.zone, "{refused}");
             match refused {
-                Refused::Contested { .. } => Status::already_exists(refused.to_string()),
-                Refused::Late { .. } => Status::cancelled(refused.to_string()),
+                ClaimRefused::Contested { .. } => Status::already_exists(refused.to_string()),
+                ClaimRefused::Late { .. } => Status::cancelled(refused.to_string()),
             }
         })?;
         Ok((held, admission))

@@ -17,14 +17,14 @@ use ursa_proto::kds::{
     AdminOutputFormat, ClustersRequest, ClustersResponse, StatsRequest, StatsResponse, XdsConfigRequest, XdsConfigResponse,
     clusters_response, stats_response, xds_config_response,
 };
-use ursa_questions::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_TIMEOUT};
+use ursa_questions::question::{DiagnosticQuery, MAX_QUESTIONS, QueryError, ZONE_TIMEOUT};
 use ursa_runtime::lease::within;
 
 use super::{
     caller::Caller,
     gate::{Admission, Closing},
 };
-use crate::claims::Claims;
+use crate::claims::StreamClaims;
 
 /// Maximum number of streams of one zone and kind. A further stream ends the oldest, whose process then connects again.
 const MAX_STREAMS: usize = 8;
@@ -45,10 +45,10 @@ pub(super) enum QuestionStream {
 }
 
 impl QuestionStream {
-    fn of(question: &Question) -> Self {
+    fn of(question: &DiagnosticQuery) -> Self {
         match question {
-            Question::Stats { .. } => Self::Stats,
-            Question::Clusters { .. } => Self::Clusters,
+            DiagnosticQuery::Stats { .. } => Self::Stats,
+            DiagnosticQuery::Clusters { .. } => Self::Clusters,
             _ => Self::Configs,
         }
     }
@@ -60,7 +60,7 @@ type Outcome = Result<Bytes, String>;
 pub(super) struct PendingQuestion {
     id: String,
     proxy: NameInZone,
-    question: Question,
+    question: DiagnosticQuery,
     answer: oneshot::Sender<Outcome>,
 }
 
@@ -81,11 +81,11 @@ type Open = BTreeMap<(ZoneName, QuestionStream), Vec<Line>>;
 #[derive(Clone)]
 pub struct QuestionStreams {
     open: Arc<Mutex<Open>>,
-    claims: Claims,
+    claims: StreamClaims,
 }
 
 impl QuestionStreams {
-    pub(super) fn new(claims: Claims) -> Self {
+    pub(super) fn new(claims: StreamClaims) -> Self {
         Self {
             open: Arc::default(),
             claims,
@@ -126,7 +126,7 @@ impl QuestionStreams {
     }
 
     /// Asks a zone about one of its proxies. Returns `None` if the zone has no stream for this question to this node.
-    pub async fn ask(&self, zone: &ZoneName, proxy: NameInZone, question: Question) -> Option<Result<Bytes, NoAnswer>> {
+    pub async fn ask(&self, zone: &ZoneName, proxy: NameInZone, question: DiagnosticQuery) -> Option<Result<Bytes, QueryError>> {
         let line = self.line(zone, QuestionStream::of(&question))?;
         let (answer, outcome) = oneshot::channel();
         let asked = PendingQuestion {
@@ -136,15 +136,15 @@ impl QuestionStreams {
             answer,
         };
         if line.try_send(asked).is_err() {
-            return Some(Err(NoAnswer::Busy));
+            return Some(Err(QueryError::Busy));
         }
         Some(match within(ZONE_TIMEOUT, outcome).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(why))) => Err(NoAnswer::Unanswered(why)),
-            Ok(Err(_)) => Err(NoAnswer::unanswered(format_args!(
+            Ok(Ok(Err(why))) => Err(QueryError::Unanswered(why)),
+            Ok(Err(_)) => Err(QueryError::unanswered(format_args!(
                 "the connection of zone {zone} ended before it answered"
             ))),
-            Err(_) => Err(NoAnswer::unanswered(format_args!(
+            Err(_) => Err(QueryError::unanswered(format_args!(
                 "zone {zone} did not answer within {ZONE_TIMEOUT:?}"
             ))),
         })
@@ -156,16 +156,16 @@ pub(super) trait Exchange: Send + 'static {
     type Question: Send + 'static;
     type Answer: Send + 'static;
 
-    fn question(id: String, proxy: NameInZone, question: &Question) -> Self::Question;
+    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> Self::Question;
 
     /// Returns the question's id, its outcome, and whether the zone understands Ursa's extension.
     fn read(answer: Self::Answer) -> (String, Outcome, bool);
 }
 
-fn is_extension(question: &Question) -> bool {
+fn is_extension(question: &DiagnosticQuery) -> bool {
     !matches!(
         question,
-        Question::ConfigDump { .. } | Question::Stats { .. } | Question::Clusters { .. }
+        DiagnosticQuery::ConfigDump { .. } | DiagnosticQuery::Stats { .. } | DiagnosticQuery::Clusters { .. }
     )
 }
 
@@ -187,13 +187,13 @@ impl Exchange for Configs {
     type Question = XdsConfigRequest;
     type Answer = XdsConfigResponse;
 
-    fn question(id: String, proxy: NameInZone, question: &Question) -> XdsConfigRequest {
+    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> XdsConfigRequest {
         XdsConfigRequest {
             request_id: id,
             resource_type: dataplane(),
             resource_name: proxy.name,
             resource_mesh: proxy.mesh,
-            include_eds: matches!(question, Question::ConfigDump { include_endpoints: true }),
+            include_eds: matches!(question, DiagnosticQuery::ConfigDump { include_endpoints: true }),
             ursa_question: if is_extension(question) {
                 serde_json::to_string(question).unwrap_or_default()
             } else {
@@ -218,9 +218,9 @@ impl Exchange for Stats {
     type Question = StatsRequest;
     type Answer = StatsResponse;
 
-    fn question(id: String, proxy: NameInZone, question: &Question) -> StatsRequest {
+    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> StatsRequest {
         let (json, used_only) = match question {
-            Question::Stats { json, used_only } => (*json, *used_only),
+            DiagnosticQuery::Stats { json, used_only } => (*json, *used_only),
             _ => (false, true),
         };
         StatsRequest {
@@ -249,13 +249,13 @@ impl Exchange for Clusters {
     type Question = ClustersRequest;
     type Answer = ClustersResponse;
 
-    fn question(id: String, proxy: NameInZone, question: &Question) -> ClustersRequest {
+    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> ClustersRequest {
         ClustersRequest {
             request_id: id,
             resource_type: dataplane(),
             resource_name: proxy.name,
             resource_mesh: proxy.mesh,
-            format: format(matches!(question, Question::Clusters { json: true })),
+            format: format(matches!(question, DiagnosticQuery::Clusters { json: true })),
         }
     }
 

@@ -11,8 +11,8 @@ use ursa_model::{
     labels::{self, KDS_SYNC, MANAGED_BY},
 };
 use ursa_proto::peer::{KitSaved, LedgerRead, LoadKit, RecoveryKit, TokenLedger, recovery_kits_server::RecoveryKits};
-use ursa_runtime::error::Chain;
-use ursa_state::{Expect, Mode, Op, Put, View};
+use ursa_runtime::error::ErrorChain;
+use ursa_state::{ChangesetMode, PutOp, StoreView, WriteOp, WritePrecondition};
 
 use super::{Inner, KdsServer, caller::Caller, down};
 use crate::{MAX_KIT_BYTES, ports::SinkError, storing};
@@ -27,28 +27,28 @@ fn secrets(zone: &ZoneName) -> Result<[ResourceKey; 2], Status> {
     both.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-fn put(zone: &ZoneName, key: ResourceKey, content: &[u8]) -> Option<Op> {
+fn put(zone: &ZoneName, key: ResourceKey, content: &[u8]) -> Option<WriteOp> {
     let given = [(KDS_SYNC, "disabled"), (MANAGED_BY, "zone-recovery")];
     let given: Labels = given.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-    Some(Op::Put(Put {
-        labels: labels::computed(labels::Site::Global, Kind::GlobalSecret, "", key.name(), given, None),
+    Some(WriteOp::Put(PutOp {
+        labels: labels::computed(labels::WritingControlPlane::Global, Kind::GlobalSecret, "", key.name(), given, None),
         key,
         spec: serde_json::to_value(Secret::of(content)).ok()?,
         status: None,
         owner: ResourceKey::new(Kind::Zone, "", zone.as_str()).ok(),
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     }))
 }
 
 /// Adds this control plane's copies of the zone's resources to a kit that had no room for them. Returns `None` for any other kit.
-fn with_copies(kit: &RecoveryKit, zone: &ZoneName, view: &View) -> Option<RecoveryKit> {
+fn with_copies(kit: &RecoveryKit, zone: &ZoneName, view: &StoreView) -> Option<RecoveryKit> {
     let mut content = serde_json::from_slice::<Value>(&kit.resources)
         .ok()
         .filter(|content| content["isComplete"] == false)?;
     let (mut copies, mut changed_ms) = (Vec::new(), kit.changed_ms);
     for copy in view
         .iter()
-        .filter(|copy| copy.origin() == Some(labels::Origin::Zone) && copy.zone() == Some(zone.as_str()))
+        .filter(|copy| copy.origin() == Some(labels::ResourceOrigin::Zone) && copy.zone() == Some(zone.as_str()))
     {
         let (key, owner) = (
             copy.key.renamed(copy.display_name()).ok()?,
@@ -104,8 +104,8 @@ impl RecoveryKits for KdsServer {
                 Status::failed_precondition("the ledger cannot be stored")
             };
             let ops = Box::pin(revocations::merge(&catalog, &ledger)).await;
-            let mut set = storing::changeset(ops.map_err(|why| failed(Chain(&why).to_string()))?, CONTROL_PLANE);
-            set.mode = Mode::Atomic;
+            let mut set = storing::changeset(ops.map_err(|why| failed(ErrorChain(&why).to_string()))?, CONTROL_PLANE);
+            set.mode = ChangesetMode::Atomic;
             match storing::propose(sink, &set, &cancel, None).await {
                 Ok(applied) if applied.rejected.is_none() => {
                     tracing::info!(target: "audit", event = "revocations_restored", revision = applied.revision);
@@ -140,10 +140,10 @@ impl RecoveryKits for KdsServer {
         let parts = [(kit.server_ca, stored.server_ca), (kit.resources, stored.resources)];
         let op = |(key, (new, stored)): (ResourceKey, (Bytes, Bytes))| match new.is_empty() {
             _ if new == stored => None,
-            true => is_deleted.then(|| Op::delete(key)),
+            true => is_deleted.then(|| WriteOp::delete(key)),
             false => put(&caller.zone, key, &new),
         };
-        let ops: Vec<Op> = secrets(&caller.zone)?.into_iter().zip(parts).filter_map(op).collect();
+        let ops: Vec<WriteOp> = secrets(&caller.zone)?.into_iter().zip(parts).filter_map(op).collect();
         if !ops.is_empty() {
             down::ensure_zone(&self.inner, &caller).await?;
             let (sink, cancel) = (self.inner.parts.sink.as_ref(), self.inner.parts.tasks.cancel_token());

@@ -13,7 +13,7 @@ use tracing::{Instrument, info_span, warn};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp, ZoneName, kind as kinds};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_runtime::lease::within;
-use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, OpResult, Put, events};
+use ursa_state::{GlobalRevision, HistoryId, OpResult, PutOp, ResourceCatalog, WriteOp, WritePrecondition, events};
 
 use super::{
     Inner,
@@ -25,10 +25,10 @@ use super::{
 use crate::{
     claims, deletions,
     driver::{self, Applier, Outcome, Wire},
-    metrics::Metrics,
-    peer::{Features, Identity},
-    receiver::{Batch, Config, PendingDeletions, Receiver, Report},
-    scope::Site,
+    metrics::SyncMetrics,
+    peer::{LocalNodeInfo, PeerFeatures},
+    receiver::{KdsReceiver, KdsReceiverConfig, PendingDeletions, ReceivedBatch, ReceiverReport},
+    scope::ReceiverRole,
     storing,
 };
 
@@ -93,13 +93,13 @@ async fn serve(
         prepared = prepared => if let Err(status) = prepared { return status },
     }
     inner.insights.stream(&caller.zone, Stream::ZoneToGlobal);
-    let site = Site::Global {
+    let site = ReceiverRole::Global {
         zone: caller.zone.clone(),
-        prefix_names: !caller.features.contains(Features::HASH_SUFFIX),
+        prefix_names: !caller.features.contains(PeerFeatures::HASH_SUFFIX),
     };
     let grace = site.grace();
-    let receiver = Receiver::new(Config {
-        identity: Identity {
+    let receiver = KdsReceiver::new(KdsReceiverConfig {
+        identity: LocalNodeInfo {
             zone: caller.zone.to_string(),
             instance: inner.config.instance_id.clone(),
             version: inner.config.version.clone(),
@@ -110,7 +110,7 @@ async fn serve(
             .copied()
             .filter(|k| k.descriptor().flags.zone_to_global())
             .collect(),
-        progress: caller.features.contains(Features::PROGRESS),
+        progress: caller.features.contains(PeerFeatures::PROGRESS),
         site,
         known: stored_history(inner, &caller.zone).map(|history| GlobalRevision { history, revision: 0 }),
     });
@@ -128,7 +128,7 @@ async fn serve(
             () = claim.lost.cancelled() => {}
         }
     };
-    let observe = |report: Report| observe(inner, &caller.zone, report);
+    let observe = |report: ReceiverReport| observe(inner, &caller.zone, report);
     let wire = Wire { outbound: tx, wrap: Ok };
     let signals = driver::Signals {
         deletions: &inner.deletions.open(caller.zone.as_str(), grace),
@@ -156,27 +156,31 @@ fn stored_history(inner: &Inner, zone: &ZoneName) -> Option<HistoryId> {
     zone_resource(inner, zone)?.label(HISTORY_LABEL)?.parse().ok()
 }
 
-fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
+fn observe(inner: &Inner, zone: &ZoneName, report: ReceiverReport) {
     let metrics = &inner.parts.metrics;
     match report {
-        Report::Received { kind, resources } => {
+        ReceiverReport::Received { kind, resources } => {
             metrics
                 .resources_received
-                .get_or_create(&Metrics::kind(zone.as_str(), kind))
+                .get_or_create(&SyncMetrics::kind(zone.as_str(), kind))
                 .inc_by(resources as u64);
         }
-        Report::Refused { kind, names, text } => {
+        ReceiverReport::Refused { kind, names, text } => {
             warn!(type_url = %kind, resources = ?names, error = text, "resources of the zone were refused");
             if let Some(listener) = inner.listener.get() {
                 let first = names.first().map_or("", String::as_str);
                 let message =
                     format!("its {kind} {first} was refused, and the last accepted version stays: the log of this control plane says why");
-                let event = events::Report::new(events::Reason::ResourceRefused, events::Subject::zone(zone.as_str()), message);
+                let event = events::NewEvent::new(
+                    events::EventReason::ResourceRefused,
+                    events::EventSubject::zone(zone.as_str()),
+                    message,
+                );
                 listener.record(event.in_zone(zone.as_str()));
             }
-            metrics.nacks.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
+            metrics.nacks.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
         }
-        Report::PendingDeletions {
+        ReceiverReport::PendingDeletions {
             kind,
             deletions: PendingDeletions { keys, wait, .. },
         } => {
@@ -185,15 +189,15 @@ fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
             }
             metrics
                 .deletions
-                .get_or_create(&Metrics::kind(zone.as_str(), kind))
+                .get_or_create(&SyncMetrics::kind(zone.as_str(), kind))
                 .set(i64::try_from(keys.len()).unwrap_or(i64::MAX));
         }
-        Report::UpTo(_) | Report::Resumed(_) => {}
-        Report::Differs { kind, repair } => {
+        ReceiverReport::UpTo(_) | ReceiverReport::Resumed(_) => {}
+        ReceiverReport::Differs { kind, repair } => {
             warn!(type_url = %kind, repair, "the stored content of the zone differs from what the zone has");
-            metrics.differences.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
+            metrics.differences.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
         }
-        Report::Rewritten(count) => {
+        ReceiverReport::Rewritten(count) => {
             metrics.rewrites.inc_by(count as u64);
         }
     }
@@ -221,16 +225,16 @@ async fn take_over(inner: &Inner, zone: &ZoneName) -> Result<(), Status> {
 }
 
 /// Returns an op that sets these labels on the Zone. The op fails if the Zone has changed since it was read.
-fn labelled(zone: &Resource, with: impl IntoIterator<Item = (&'static str, String)>) -> Op {
+fn labelled(zone: &Resource, with: impl IntoIterator<Item = (&'static str, String)>) -> WriteOp {
     let mut labels = zone.labels.clone();
     labels.extend(with.into_iter().map(|(name, value)| (name.to_owned(), value)));
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key: zone.key.clone(),
         labels,
         spec: zone.spec.to_value(),
         status: None,
         owner: None,
-        expect: Expect::Version(zone.version),
+        expect: WritePrecondition::Version(zone.version),
     })
 }
 
@@ -248,7 +252,7 @@ impl storing::Guard for Fence<'_> {
         self.lost.is_cancelled()
     }
 
-    fn op(&self) -> Result<Op, String> {
+    fn op(&self) -> Result<WriteOp, String> {
         let zone = zone_resource(self.inner, self.zone).ok_or_else(|| format!("zone {} was deleted", self.zone))?;
         let me = self.inner.claims.node().as_ref();
         // The label is missing if an operator has replaced the Zone without it.
@@ -270,11 +274,11 @@ struct ToStore {
 }
 
 impl Applier for ToStore {
-    fn catalog(&self) -> Catalog {
+    fn catalog(&self) -> ResourceCatalog {
         self.inner.parts.source.peek()
     }
 
-    fn apply(&self, batch: Box<Batch>) -> BoxFuture<'static, Outcome> {
+    fn apply(&self, batch: Box<ReceivedBatch>) -> BoxFuture<'static, Outcome> {
         let (inner, zone, lost) = (self.inner.clone(), self.zone.clone(), self.lost.clone());
         Box::pin(async move {
             let cancel = inner.parts.tasks.cancel_token();

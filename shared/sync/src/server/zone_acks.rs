@@ -1,4 +1,4 @@
-//! Tells a zone whether the other zones have stored its changes. The zone asks with a health check that has [`WAIT_HEADER`], and gets a [`Zones`] in
+//! Tells a zone whether the other zones have stored its changes. The zone asks with a health check that has [`WAIT_HEADER`], and gets a [`UnconfirmedZones`] in
 //! the response headers.
 //!
 //! A zone counts as up to date only if it reported that itself. A zone that is offline, or does not report progress (a stock zone), is listed
@@ -13,10 +13,10 @@ use ursa_model::{
     kind::{zone::Zone, zone_insight::ZoneInsight},
 };
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Catalog, GlobalRevision};
+use ursa_state::{GlobalRevision, ResourceCatalog};
 
 use super::{Inner, caller::Caller, gate::Closing};
-use crate::peer::{WAIT_HEADER, Zones};
+use crate::peer::{UnconfirmedZones, WAIT_HEADER};
 
 /// Maximum number of requests that may wait for other zones to store a change. The limit is needed because each waiting request checks all
 /// zones whenever any zone reports progress.
@@ -40,7 +40,7 @@ pub(super) fn asked(metadata: &MetadataMap) -> Option<Duration> {
 }
 
 /// Waits until no other zone is behind, for at most `limit`.
-pub(super) async fn answer(inner: &Inner, caller: &Caller, limit: Duration) -> Result<Zones, Status> {
+pub(super) async fn answer(inner: &Inner, caller: &Caller, limit: Duration) -> Result<UnconfirmedZones, Status> {
     let Ok(_place) = inner.waiters.0.try_acquire() else {
         return Err(Status::resource_exhausted("too many zones wait for others, ask again"));
     };
@@ -64,8 +64,8 @@ pub(super) async fn answer(inner: &Inner, caller: &Caller, limit: Duration) -> R
 }
 
 /// Returns the zones, other than `asking`, that have not reported storing the revision `wanted`. Disabled zones are ignored.
-fn others(catalog: &Catalog, asking: &str, wanted: GlobalRevision) -> Zones {
-    let mut out = Zones::default();
+fn others(catalog: &ResourceCatalog, asking: &str, wanted: GlobalRevision) -> UnconfirmedZones {
+    let mut out = UnconfirmedZones::default();
     let zones = catalog.durable.list(Kind::Zone).filter(|z| z.name() != asking);
     for zone in zones.filter(|z| z.spec::<Zone>().is_ok_and(|z| z.is_enabled())) {
         let key = ResourceKey::new(Kind::ZoneInsight, "", zone.name()).ok();
@@ -92,8 +92,8 @@ mod tests {
     use super::*;
     use crate::testing::Memory;
     use serde_json::{Value, json};
-    use ursa_model::{Labels, Timestamp, labels::Site};
-    use ursa_state::{Role, observed::Observation};
+    use ursa_model::{Labels, Timestamp, labels::WritingControlPlane};
+    use ursa_state::{ControlPlaneRole, observed::ObservedChange};
 
     fn report(memory: &Memory, zone: &str, online: bool, progress: Option<(&str, &str)>) {
         let mut spec = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]});
@@ -103,7 +103,7 @@ mod tests {
         if let Some((history, stored)) = progress {
             spec["ursaProgress"] = json!({"history": history, "stored": stored});
         }
-        let put = Observation::Put {
+        let put = ObservedChange::Put {
             key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
             labels: Labels::new(),
             spec: spec.into(),
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn zones_are_classified_as_behind_or_silent_by_their_reports() {
-        let memory = Memory::new(Role::Global, 0xa);
-        let zone = |name: &str, spec: Value| memory.put(Site::Global, Kind::Zone, "", name, spec);
+        let memory = Memory::new(ControlPlaneRole::Global, 0xa);
+        let zone = |name: &str, spec: Value| memory.put(WritingControlPlane::Global, Kind::Zone, "", name, spec);
         for name in ["asks", "has", "behind", "away", "other-history", "stock", "never-seen"] {
             zone(name, json!({}));
         }
@@ -131,8 +131,8 @@ mod tests {
         report(&memory, "other-history", true, Some(("b", &now)));
         report(&memory, "stock", true, None);
         report(&memory, "off", true, Some((&history, &before)));
-        let catalog = Catalog {
-            role: Role::Global,
+        let catalog = ResourceCatalog {
+            role: ControlPlaneRole::Global,
             durable: memory.view(),
             observed: memory.observed.view(),
         };

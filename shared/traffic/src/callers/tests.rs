@@ -1,9 +1,9 @@
 use super::*;
-use crate::counts::Counts;
-use crate::edge::Caller;
-use crate::ledger::Source;
+use crate::counts::CallCounts;
+use crate::edge::CallingWorkload;
+use crate::ledger::ReportingProxy;
 use crate::outcome::{INBOUND, PASSTHROUGH};
-use crate::report::{Cluster, OTHERS, Report};
+use crate::report::{ClusterTraffic, OTHERS, TrafficReport};
 
 const START: u64 = 1_800_000_000;
 const HOUR: u64 = 3600;
@@ -12,8 +12,8 @@ const DAY: u64 = 24 * HOUR;
 /// A zone whose process can be replaced. Only `stored` survives that.
 struct Zone {
     now: u64,
-    ledger: Ledger,
-    callers: Callers,
+    ledger: TrafficCounters,
+    callers: CallerHistory,
     stored: BTreeMap<u8, String>,
     reports: u64,
     writes: usize,
@@ -24,8 +24,8 @@ impl Zone {
     fn new() -> Self {
         Self {
             now: START,
-            ledger: Ledger::default(),
-            callers: Callers::new(START),
+            ledger: TrafficCounters::default(),
+            callers: CallerHistory::new(START),
             stored: BTreeMap::new(),
             reports: 0,
             writes: 0,
@@ -35,38 +35,38 @@ impl Zone {
 
     /// Reports one call. The caller `outside` has no sidecar.
     fn call(&mut self, from: &str, to: &str) {
-        let counts = Counts {
+        let counts = CallCounts {
             requests: 1,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         self.report(from, to, counts);
     }
 
-    fn report(&mut self, from: &str, to: &str, counts: Counts) {
-        let source = Source {
-            caller: Caller {
+    fn report(&mut self, from: &str, to: &str, counts: CallCounts) {
+        let source = ReportingProxy {
+            caller: CallingWorkload {
                 zone: "east".into(),
                 namespace: "shop".into(),
                 workload: from.into(),
             },
             identity: Some(format!("spiffe://east/{from}")),
-            ..Source::default()
+            ..ReportingProxy::default()
         };
         self.reports += 1;
-        let report = Report {
+        let report = TrafficReport {
             mesh: "default".into(),
             name: from.into(),
             number: self.reports,
-            clusters: vec![Cluster {
+            clusters: vec![ClusterTraffic {
                 name: if from == "outside" { INBOUND } else { to }.into(),
                 open: 0,
                 counts,
             }],
-            ..Report::default()
+            ..TrafficReport::default()
         };
-        let callee = Callee {
+        let callee = CalledServicePort {
             name: to.into(),
-            ..Callee::default()
+            ..CalledServicePort::default()
         };
         assert!(self.ledger.take(self.now, &source, &report, |_| Some(callee.clone())));
     }
@@ -100,18 +100,18 @@ impl Zone {
     /// Kills the process, and starts another one after `downtime` seconds.
     fn kill(&mut self, downtime: u64) {
         self.now += downtime;
-        (self.ledger, self.callers) = (Ledger::default(), Callers::new(self.now));
+        (self.ledger, self.callers) = (TrafficCounters::default(), CallerHistory::new(self.now));
         (0..RECORDS).rev().for_each(|number| self.load(number));
     }
 
-    fn flows(&self, from: u64) -> Vec<Flow> {
+    fn flows(&self, from: u64) -> Vec<EdgeTraffic> {
         let mut flows = Vec::new();
         self.callers.complete(&mut flows, from, |_| true);
         flows
     }
 
     fn edges(&self, from: u64) -> Vec<String> {
-        let name = |flow: Flow| format!("{}>{}", flow.edge.from.workload, flow.edge.to.name);
+        let name = |flow: EdgeTraffic| format!("{}>{}", flow.edge.from.workload, flow.edge.to.name);
         self.flows(from).into_iter().map(name).collect()
     }
 
@@ -186,7 +186,7 @@ fn callers_add_identities_to_counted_flows_and_keep_the_counts() {
 #[test]
 fn edge_restored_only_for_alarms_is_not_a_caller() {
     let mut zone = Zone::new();
-    zone.ledger.recall(START, Edge::default().into());
+    zone.ledger.recall(START, TrafficEdge::default().into());
     zone.run(HOUR, &[]);
     assert_eq!((zone.edges(0).len(), zone.writes), (0, 0));
 }
@@ -281,20 +281,20 @@ fn stored_record_format_is_unchanged() {
 
 #[test]
 fn caller_that_has_worked_once_is_remembered_as_working_over_restarts() {
-    let http = |status_4xx| Counts {
+    let http = |status_4xx| CallCounts {
         requests: 1,
         status_4xx,
-        ..Counts::default()
+        ..CallCounts::default()
     };
-    let tcp = |connections, connect_failures| Counts {
+    let tcp = |connections, connect_failures| CallCounts {
         connections,
         connect_failures,
-        ..Counts::default()
+        ..CallCounts::default()
     };
     // A refused connection can be reported as opened before it is reported as failed.
     for (refused, good) in [([http(1), http(1)], http(0)), ([tcp(1, 0), tcp(0, 1)], tcp(1, 0))] {
         let mut zone = Zone::new();
-        let never_worked_after = |zone: &mut Zone, reports: &[Counts]| {
+        let never_worked_after = |zone: &mut Zone, reports: &[CallCounts]| {
             for counts in reports {
                 zone.report("job", "db", counts.clone());
                 zone.run(5, &[]);

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::{FIRST_PART, MIN_RESPONSES, PART, PARTS, SLOW, TOO_NEW};
-use crate::latency::Latency;
+use crate::latency::LatencyHistogram;
 
 /// Learns the 95th percentile of an edge's latency.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LatencyBaseline {
     past: VecDeque<f64>,
-    part: Latency,
+    part: LatencyHistogram,
     part_seconds: u64,
 }
 
@@ -31,10 +31,10 @@ impl LatencyBaseline {
 
     /// Discards the calls that are not yet part of the baseline.
     pub(super) fn forget_newest(&mut self) {
-        (self.part, self.part_seconds) = (Latency::default(), 0);
+        (self.part, self.part_seconds) = (LatencyHistogram::default(), 0);
     }
 
-    pub(super) fn take(&mut self, seconds: u64, latency: &Latency) {
+    pub(super) fn take(&mut self, seconds: u64, latency: &LatencyHistogram) {
         self.part.add(latency);
         self.part_seconds += seconds;
         if self.part_seconds < if self.past.is_empty() { FIRST_PART } else { PART } || self.part.calls() < MIN_RESPONSES {

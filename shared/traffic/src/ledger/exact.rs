@@ -6,9 +6,9 @@ use std::collections::{HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Flow, Ledger, RECENT, Reporter, SILENT, STEP, Series, Window};
-use crate::edge::{Caller, Edge};
-use crate::report::{Cluster, Report};
+use super::{EdgeTraffic, RECENT, Reporter, SILENT, STEP, Series, TrafficCounters, TrafficWindow};
+use crate::edge::{CallingWorkload, TrafficEdge};
+use crate::report::{ClusterTraffic, TrafficReport};
 
 /// Seconds for which a report that a proxy has announced is expected.
 const ANNOUNCED: u64 = 600;
@@ -16,7 +16,7 @@ const ANNOUNCED: u64 = 600;
 /// The part of a window that the proxies of a caller have reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Reported {
+pub struct ReportCoverage {
     /// Seconds of the window that the counts cover.
     pub seconds: u64,
     /// Seconds at the end of the window that a connected proxy of the caller has not reported yet.
@@ -38,7 +38,7 @@ fn step_of(time: u64) -> u64 {
 
 /// Returns until when the proxy's next report is expected. An older sidecar sends no report when its calls end, so its silence counts as
 /// late only for the longest interval between reports.
-pub(super) fn expected_until(now: u64, report: &Report) -> u64 {
+pub(super) fn expected_until(now: u64, report: &TrafficReport) -> u64 {
     match report.continues {
         true => now + ANNOUNCED,
         false if report.clusters.iter().all(|cluster| cluster.counts.is_empty()) => 0,
@@ -47,7 +47,7 @@ pub(super) fn expected_until(now: u64, report: &Report) -> u64 {
 }
 
 /// Returns when the period of a report began that arrives `now`. `last` describes the proxy's previous report.
-pub(super) fn period_start(now: u64, report: &Report, last: Option<&Reporter>) -> u64 {
+pub(super) fn period_start(now: u64, report: &TrafficReport, last: Option<&Reporter>) -> u64 {
     // The period of an older sidecar includes the idle time before its calls.
     let longest = if report.continues { u64::MAX } else { SILENT };
     let began = now.saturating_sub(report.seconds.min(longest));
@@ -57,7 +57,7 @@ pub(super) fn period_start(now: u64, report: &Report, last: Option<&Reporter>) -
 }
 
 impl Timing {
-    pub(super) fn note(&mut self, now: u64, began: u64, cluster: &Cluster) {
+    pub(super) fn note(&mut self, now: u64, began: u64, cluster: &ClusterTraffic) {
         if cluster.open > 0 {
             let ongoing = self.open.filter(|(_, last, _)| last + SILENT > now);
             self.open = Some(ongoing.map_or((now, now, cluster.open), |(first, _, open)| (first, now, open)));
@@ -82,7 +82,7 @@ impl Timing {
 
 impl Series {
     /// Adds to `flow` the calls that were made after the second `start`. Returns the time from which they are complete.
-    fn add_after(&self, start: u64, flow: &mut Flow) -> u64 {
+    fn add_after(&self, start: u64, flow: &mut EdgeTraffic) -> u64 {
         let mut complete_from = start;
         // Both lists get an entry for the same reports, so they match from their ends.
         let steps = self.recent.iter().rev().zip(self.timing.periods.iter().rev());
@@ -96,18 +96,18 @@ impl Series {
     }
 }
 
-impl Ledger {
+impl TrafficCounters {
     /// The calls of the `wanted` edges that were made in the last `seconds`, at most [`RECENT`]. An edge is listed also without calls, if
     /// it had a recent report or if a report is late. `is_connected` takes a proxy's mesh and name: nobody waits for a proxy that has left.
     pub fn exact_window(
         &self,
         now: u64,
         seconds: u64,
-        wanted: impl Fn(&Edge) -> bool,
+        wanted: impl Fn(&TrafficEdge) -> bool,
         is_connected: impl Fn(&str, &str) -> bool,
-    ) -> Window {
+    ) -> TrafficWindow {
         let seconds = seconds.min(RECENT);
-        let mut lateness: HashMap<(&str, &Caller), u64> = HashMap::new();
+        let mut lateness: HashMap<(&str, &CallingWorkload), u64> = HashMap::new();
         for ((mesh, name), reporter) in &self.reporters {
             if reporter.expected_until > now && is_connected(mesh, name) {
                 for caller in reporter.outside.iter().chain([&reporter.caller]) {
@@ -122,39 +122,39 @@ impl Ledger {
             if series.last + RECENT + late <= now {
                 continue;
             }
-            let mut flow = Flow {
-                edge: Edge::clone(edge),
+            let mut flow = EdgeTraffic {
+                edge: TrafficEdge::clone(edge),
                 open: open.get(edge.as_ref()).copied().unwrap_or(0),
-                ..Flow::default()
+                ..EdgeTraffic::default()
             };
             let complete_from = series.add_after(now.saturating_sub(seconds), &mut flow);
             let seconds = now.saturating_sub(late).saturating_sub(complete_from);
-            flow.reported = Some(Reported { seconds, late });
+            flow.reported = Some(ReportCoverage { seconds, late });
             flows.push(flow);
         }
         flows.sort_by(|a, b| a.edge.cmp(&b.edge));
-        Window {
+        TrafficWindow {
             until: now,
             seconds,
             flows,
             is_exact: true,
-            ..Window::default()
+            ..TrafficWindow::default()
         }
     }
 
-    /// Like [`Ledger::window_until`], but also with the connections that were open at `until`.
-    pub fn exact_window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
+    /// Like [`TrafficCounters::window_until`], but also with the connections that were open at `until`.
+    pub fn exact_window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&TrafficEdge) -> bool) -> TrafficWindow {
         let until = step_of(until);
         let open = self
             .edges
             .iter()
             .map(|(edge, series)| (edge.as_ref(), series.timing.open_at(until)));
-        Window {
+        TrafficWindow {
             until,
             seconds,
             flows: self.flows(until.saturating_sub(seconds)..until, &open.collect(), wanted),
             is_exact: true,
-            ..Window::default()
+            ..TrafficWindow::default()
         }
     }
 }
@@ -162,43 +162,45 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Callee, Counts, ledger::Source};
+    use crate::{CallCounts, CalledServicePort, ledger::ReportingProxy};
 
     const START: u64 = 1_800_000_000;
 
     /// Adds a report that arrives at second `at`, and covers the `seconds` before it.
-    fn report(ledger: &mut Ledger, (at, seconds): (u64, u64), requests: u64, open: u64, continues: bool) {
-        let counts = Counts {
+    fn report(ledger: &mut TrafficCounters, (at, seconds): (u64, u64), requests: u64, open: u64, continues: bool) {
+        let counts = CallCounts {
             requests,
-            ..Counts::default()
+            ..CallCounts::default()
         };
-        let report = Report {
+        let report = TrafficReport {
             number: at,
             seconds,
             continues,
-            clusters: vec![Cluster {
+            clusters: vec![ClusterTraffic {
                 open,
                 counts,
-                ..Cluster::default()
+                ..ClusterTraffic::default()
             }],
-            ..Report::default()
+            ..TrafficReport::default()
         };
-        assert!(ledger.take(START + at, &Source::default(), &report, |_| Some(Callee::others())));
+        assert!(ledger.take(START + at, &ReportingProxy::default(), &report, |_| Some(
+            CalledServicePort::others()
+        )));
     }
 
     /// The calls since second 10, the seconds that they cover, and the seconds that are late.
-    fn since_ten(ledger: &Ledger, at: u64, is_connected: bool) -> (u64, u64, u64) {
+    fn since_ten(ledger: &TrafficCounters, at: u64, is_connected: bool) -> (u64, u64, u64) {
         let flow = ledger
             .exact_window(START + at, at - 10, |_| true, |_, _| is_connected)
             .flows
             .remove(0);
-        let Reported { seconds, late } = flow.reported.unwrap();
+        let ReportCoverage { seconds, late } = flow.reported.unwrap();
         (flow.counts.requests, seconds, late)
     }
 
     #[test]
     fn report_that_began_before_the_window_does_not_count() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         report(&mut ledger, (9, 2), 1, 0, true);
         report(&mut ledger, (14, 5), 20, 0, true);
         assert_eq!(since_ten(&ledger, 15, true), (0, 0, 1));
@@ -211,7 +213,7 @@ mod tests {
     fn delay_on_the_way_does_not_move_earlier_calls_into_the_window() {
         // After a report without calls, the proxy was idle, and the next report's calls are new.
         for (first_calls, counted) in [(1, 300), (0, 320)] {
-            let mut ledger = Ledger::default();
+            let mut ledger = TrafficCounters::default();
             report(&mut ledger, (7, 2), first_calls, 0, first_calls > 0);
             report(&mut ledger, (14, 2), 20, 0, true);
             report(&mut ledger, (16, 2), 300, 0, true);
@@ -221,7 +223,7 @@ mod tests {
 
     #[test]
     fn missing_report_counts_as_late_until_the_proxy_reports_or_leaves() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         report(&mut ledger, (9, 2), 20, 0, true);
         ledger.forget(START + 200);
         assert_eq!(since_ten(&ledger, 60, true), (0, 0, 51));
@@ -229,21 +231,21 @@ mod tests {
         report(&mut ledger, (61, 52), 0, 0, false);
         assert_eq!(since_ten(&ledger, 70, true), (0, 60, 0));
 
-        let mut of_older_sidecar = Ledger::default();
+        let mut of_older_sidecar = TrafficCounters::default();
         report(&mut of_older_sidecar, (9, 2), 20, 0, false);
         assert_eq!([38, 39].map(|at| since_ten(&of_older_sidecar, at, true).2), [29, 0]);
     }
 
     #[test]
     fn rate_of_a_new_edge_covers_the_period_of_its_first_report() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         report(&mut ledger, (30, 30), 60, 0, true);
         assert_eq!(ledger.window(START + 30, 60, |_| true).flows[0].seconds, Some(30));
     }
 
     #[test]
     fn earlier_window_has_the_connections_that_were_open_then() {
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         (2..7).for_each(|number| report(&mut ledger, (number * 10, 2), 0, 3, false));
         let open = |until| {
             let flows = ledger.exact_window_until(START + until, 12, |_| true).flows;

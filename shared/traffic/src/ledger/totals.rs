@@ -3,27 +3,27 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{KEPT, Ledger, MAX_EDGES, SILENT};
-use crate::counts::Counts;
-use crate::edge::{Caller, Edge};
+use super::{KEPT, MAX_EDGES, SILENT, TrafficCounters};
+use crate::counts::CallCounts;
+use crate::edge::{CallingWorkload, TrafficEdge};
 
 /// The counts of one edge since its first report.
 #[derive(Clone, Debug)]
-pub struct Total {
-    pub edge: Arc<Edge>,
+pub struct EdgeTotal {
+    pub edge: Arc<TrafficEdge>,
     /// Time of the edge's first report, in seconds since 1970.
     pub since: u64,
-    pub counts: Counts,
+    pub counts: CallCounts,
     /// Connections that are open now.
     pub open: u64,
 }
 
 /// Each total, with the time of its last report.
 #[derive(Debug, Default)]
-pub(super) struct Totals(HashMap<Arc<Edge>, (Total, u64)>);
+pub(super) struct Totals(HashMap<Arc<TrafficEdge>, (EdgeTotal, u64)>);
 
 /// Returns an edge as metrics name it. `caller` and `account` belong to the proxy that has reported it.
-pub(super) fn exported(edge: &Arc<Edge>, caller: &Caller, account: Option<&String>) -> Arc<Edge> {
+pub(super) fn exported(edge: &Arc<TrafficEdge>, caller: &CallingWorkload, account: Option<&String>) -> Arc<TrafficEdge> {
     let mut edge = edge.clone();
     if let Some(account) = account.filter(|_| edge.from == *caller) {
         Arc::make_mut(&mut edge).from.workload.clone_from(account);
@@ -32,15 +32,15 @@ pub(super) fn exported(edge: &Arc<Edge>, caller: &Caller, account: Option<&Strin
 }
 
 impl Totals {
-    pub(super) fn add(&mut self, now: u64, edge: Arc<Edge>, counts: &Counts) {
+    pub(super) fn add(&mut self, now: u64, edge: Arc<TrafficEdge>, counts: &CallCounts) {
         let edge = match self.0.len() < MAX_EDGES || self.0.contains_key(&edge) {
             true => edge,
-            false => Arc::new(Edge::clone(&edge).into_others()),
+            false => Arc::new(TrafficEdge::clone(&edge).into_others()),
         };
-        let new = |edge: &Arc<Edge>| Total {
+        let new = |edge: &Arc<TrafficEdge>| EdgeTotal {
             edge: edge.clone(),
             since: now,
-            counts: Counts::default(),
+            counts: CallCounts::default(),
             open: 0,
         };
         let (total, last) = self.0.entry(edge).or_insert_with_key(|edge| (new(edge), now));
@@ -53,9 +53,9 @@ impl Totals {
     }
 }
 
-impl Ledger {
+impl TrafficCounters {
     /// Returns a copy of the totals, for metrics.
-    pub fn totals(&self, now: u64) -> Vec<Total> {
+    pub fn totals(&self, now: u64) -> Vec<EdgeTotal> {
         let mut all = self.totals.0.clone();
         for reporter in self.reporters.values().filter(|reporter| reporter.at + SILENT > now) {
             for (edge, open) in &reporter.open {
@@ -73,38 +73,38 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Callee, Report, ledger::Source, report::Cluster};
+    use crate::{CalledServicePort, TrafficReport, ledger::ReportingProxy, report::ClusterTraffic};
 
     #[test]
     fn workloads_sharing_an_account_have_two_edges_and_one_monotonic_counter() {
-        let call = |ledger: &mut Ledger, now: u64, name: &str| {
+        let call = |ledger: &mut TrafficCounters, now: u64, name: &str| {
             let caller = serde_json::from_value(json!({"zone": "east", "namespace": "shop", "workload": name})).unwrap();
-            let source = Source {
+            let source = ReportingProxy {
                 caller,
                 account: Some("default".into()),
-                ..Source::default()
+                ..ReportingProxy::default()
             };
-            let counts = Counts {
+            let counts = CallCounts {
                 requests: 5,
-                ..Counts::default()
+                ..CallCounts::default()
             };
-            let clusters = vec![Cluster {
+            let clusters = vec![ClusterTraffic {
                 name: "web".into(),
                 open: 1,
                 counts,
             }];
-            let report = Report {
+            let report = TrafficReport {
                 name: name.into(),
                 number: now,
                 clusters,
-                ..Report::default()
+                ..TrafficReport::default()
             };
-            ledger.take(now, &source, &report, |_| Some(Callee::default()));
+            ledger.take(now, &source, &report, |_| Some(CalledServicePort::default()));
             ledger.forget(now);
-            let line = |total: Total| format!("{} {} {}", total.edge.from, total.counts.requests, total.open);
+            let line = |total: EdgeTotal| format!("{} {} {}", total.edge.from, total.counts.requests, total.open);
             (ledger.edges().count(), String::from_iter(ledger.totals(now).into_iter().map(line)))
         };
-        let mut ledger = Ledger::default();
+        let mut ledger = TrafficCounters::default();
         call(&mut ledger, 1000, "db");
         assert_eq!(call(&mut ledger, 1001, "agent"), (2, "default.shop 10 2".to_owned()));
         assert_eq!(call(&mut ledger, 1000 + KEPT, "agent"), (1, "default.shop 15 1".to_owned()));

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{KEPT, MINUTE, Monitor};
+use super::{KEPT, MINUTE, TrafficMonitor};
 use crate::callers::RETENTION;
-use crate::counts::Counts;
-use crate::deploys::Deploys;
-use crate::detector::{Kind, Level, Trouble, Watch};
-use crate::edge::{Callee, Edge};
-use crate::findings::{Acceptance, Ended};
-use crate::ledger::Ledger;
-use crate::outage::Outage;
+use crate::counts::CallCounts;
+use crate::deploys::DeployTracker;
+use crate::detector::{AlarmKind, AnomalyDetector, EdgeTrouble, TroubleLevel};
+use crate::edge::{CalledServicePort, TrafficEdge};
+use crate::findings::{BaselineAcceptance, EndedAlarm};
+use crate::ledger::TrafficCounters;
+use crate::outage::EdgeOutage;
 use crate::reason::Reason;
-use crate::verdict::{Proof, UNKNOWN_SECONDS};
+use crate::verdict::{HealthProof, UNKNOWN_SECONDS};
 
-/// Maximum number of edges in a [`Memory`]. Those with an open alarm come first.
+/// Maximum number of edges in a [`AlarmMemory`]. Those with an open alarm come first.
 const MAX_REMEMBERED: usize = 1000;
 /// Maximum number of acceptances that are reported.
 const MAX_ACCEPTED: usize = 100;
@@ -43,7 +43,7 @@ impl AcceptedRefusals {
 }
 
 /// Counts the calls that were refused, and the TCP connections that were closed without an answer.
-fn refusals(counts: &Counts) -> u64 {
+fn refusals(counts: &CallCounts) -> u64 {
     match counts.requests {
         0 => counts.calls_with(|reason| reason == Reason::Closed),
         _ => counts.refused(),
@@ -56,7 +56,7 @@ pub(super) struct End {
     pub(super) at: u64,
     /// The usual share of bad calls before the alarm.
     pub(super) usual: f64,
-    pub(super) proof: Option<Proof>,
+    pub(super) proof: Option<HealthProof>,
 }
 
 /// The newest calls of a degraded edge.
@@ -64,7 +64,7 @@ pub(super) struct End {
 pub(super) struct LastCalls {
     pub(super) at: u64,
     /// The counts of the minute before `at`.
-    pub(super) counts: Counts,
+    pub(super) counts: CallCounts,
 }
 
 impl LastCalls {
@@ -75,43 +75,46 @@ impl LastCalls {
 
 /// The open and recent alarms with their baselines. A zone stores them, because it would learn their failures as usual after a restart.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Memory {
+pub struct AlarmMemory {
     edges: Vec<RememberedEdge>,
-    accepted: Vec<Acceptance>,
+    accepted: Vec<BaselineAcceptance>,
     #[serde(default)]
-    accepted_refusals: Vec<(Edge, AcceptedRefusals)>,
-    deploys: Deploys,
+    accepted_refusals: Vec<(TrafficEdge, AcceptedRefusals)>,
+    deploys: DeployTracker,
     since: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct RememberedEdge {
-    edge: Edge,
-    watch: Watch,
-    outages: Vec<Outage>,
-    ends: Vec<(Kind, End)>,
+    edge: TrafficEdge,
+    watch: AnomalyDetector,
+    outages: Vec<EdgeOutage>,
+    ends: Vec<(AlarmKind, End)>,
     last_calls: Option<LastCalls>,
 }
 
-impl Monitor {
+impl TrafficMonitor {
     /// Returns what must survive a restart. `None` if there was no trouble in the last hour.
-    pub fn memory(&self) -> Option<Memory> {
+    pub fn memory(&self) -> Option<AlarmMemory> {
         let ended = self.ends.keys().map(|(edge, _)| edge);
         let ended: HashSet<_> = ended.filter(|edge| !self.last_calls.contains_key(*edge)).collect();
-        let remember = |edge: &Arc<Edge>| {
+        let remember = |edge: &Arc<TrafficEdge>| {
             let end = |kind| Some((kind, *self.ends.get(&(edge.clone(), kind))?));
             Some(RememberedEdge {
-                edge: Edge::clone(edge),
+                edge: TrafficEdge::clone(edge),
                 watch: self.watches.get(edge)?.clone(),
                 outages: self.outages.get(edge).cloned().unwrap_or_default(),
-                ends: [Kind::Failed, Kind::Refused, Kind::Slow].into_iter().filter_map(end).collect(),
+                ends: [AlarmKind::Failed, AlarmKind::Refused, AlarmKind::Slow]
+                    .into_iter()
+                    .filter_map(end)
+                    .collect(),
                 last_calls: self.last_calls.get(edge).cloned(),
             })
         };
         let edges = Vec::from_iter(self.last_calls.keys().chain(ended).filter_map(remember).take(MAX_REMEMBERED));
         let refusals = self.accepted_refusals.iter().take(MAX_REMEMBERED);
-        let accepted_refusals = Vec::from_iter(refusals.map(|(edge, accepted)| (Edge::clone(edge), *accepted)));
-        (!edges.is_empty() || !accepted_refusals.is_empty()).then(|| Memory {
+        let accepted_refusals = Vec::from_iter(refusals.map(|(edge, accepted)| (TrafficEdge::clone(edge), *accepted)));
+        (!edges.is_empty() || !accepted_refusals.is_empty()).then(|| AlarmMemory {
             edges,
             accepted_refusals,
             accepted: self.accepted.clone(),
@@ -120,8 +123,8 @@ impl Monitor {
         })
     }
 
-    /// Takes over the alarms of an earlier process. Their baselines replace those from [`Monitor::recall`].
-    pub fn restore(&mut self, now: u64, ledger: &mut Ledger, memory: Memory) {
+    /// Takes over the alarms of an earlier process. Their baselines replace those from [`TrafficMonitor::recall`].
+    pub fn restore(&mut self, now: u64, ledger: &mut TrafficCounters, memory: AlarmMemory) {
         (self.accepted, self.deploys, self.since) = (memory.accepted, memory.deploys, memory.since);
         let refusals = memory.accepted_refusals.into_iter();
         self.accepted_refusals = refusals.map(|(edge, accepted)| (Arc::new(edge), accepted)).collect();
@@ -139,11 +142,11 @@ impl Monitor {
     }
 
     /// Ends the alarms of a service, and takes its calls of the last minute as usual.
-    pub fn accept(&mut self, acceptance: Acceptance) {
+    pub fn accept(&mut self, acceptance: BaselineAcceptance) {
         let own = self.last_calls.iter().filter(|(edge, _)| acceptance.covers(&edge.mesh, &edge.to));
         let own = own.map(|(edge, last)| (edge.clone(), refusals(&last.counts).saturating_mul(2) > last.counts.calls()));
         for (edge, is_mostly_refused) in Vec::from_iter(own) {
-            self.learn_as_usual(acceptance.at, &edge, Some(Proof::Accepted));
+            self.learn_as_usual(acceptance.at, &edge, Some(HealthProof::Accepted));
             if is_mostly_refused {
                 let last = acceptance.at;
                 self.accepted_refusals.insert(edge, AcceptedRefusals { last, let_in: 0 });
@@ -154,12 +157,12 @@ impl Monitor {
     }
 
     /// The edges whose refusals a user has accepted.
-    pub fn accepted_refusals(&self) -> impl Iterator<Item = &Edge> {
+    pub fn accepted_refusals(&self) -> impl Iterator<Item = &TrafficEdge> {
         self.accepted_refusals.keys().map(|edge| &**edge)
     }
 
     /// Takes an edge's newest counts. Returns whether the monitor must ignore them, because a user has accepted the edge's refusals.
-    pub(super) fn follow_accepted_refusals(&mut self, now: u64, edge: &Arc<Edge>, counts: &Counts) -> bool {
+    pub(super) fn follow_accepted_refusals(&mut self, now: u64, edge: &Arc<TrafficEdge>, counts: &CallCounts) -> bool {
         let Some(accepted) = self.accepted_refusals.get_mut(edge) else {
             return false;
         };
@@ -171,33 +174,33 @@ impl Monitor {
         if accepted.let_in >= CALLS_LET_IN {
             self.accepted_refusals.remove(edge);
             // The ledger still has the accepted refusals. They must not start an outage.
-            let (usual, proof) = (0.0, Some(Proof::Accepted));
+            let (usual, proof) = (0.0, Some(HealthProof::Accepted));
             self.ends
-                .extend([Kind::Failed, Kind::Refused].map(|kind| ((edge.clone(), kind), End { at: now, usual, proof })));
+                .extend([AlarmKind::Failed, AlarmKind::Refused].map(|kind| ((edge.clone(), kind), End { at: now, usual, proof })));
         }
         true
     }
 
-    fn learn_as_usual(&mut self, now: u64, edge: &Arc<Edge>, proof: Option<Proof>) {
+    fn learn_as_usual(&mut self, now: u64, edge: &Arc<TrafficEdge>, proof: Option<HealthProof>) {
         for trouble in self.troubles_of(edge) {
             self.end(now, edge, &trouble, proof);
         }
         if let Some(last) = self.last_calls.remove(edge).filter(|last| !last.is_quiet(now)) {
-            self.watches.insert(edge.clone(), Watch::used_to(&last.counts));
+            self.watches.insert(edge.clone(), AnomalyDetector::used_to(&last.counts));
         }
     }
 
-    fn troubles_of(&self, edge: &Edge) -> Vec<Trouble> {
+    fn troubles_of(&self, edge: &TrafficEdge) -> Vec<EdgeTrouble> {
         self.watches.get(edge).map(|watch| self.troubles(edge, watch)).unwrap_or_default()
     }
 
-    fn end(&mut self, at: u64, edge: &Arc<Edge>, trouble: &Trouble, proof: Option<Proof>) {
-        let Trouble { kind, usual, .. } = *trouble;
+    fn end(&mut self, at: u64, edge: &Arc<TrafficEdge>, trouble: &EdgeTrouble, proof: Option<HealthProof>) {
+        let EdgeTrouble { kind, usual, .. } = *trouble;
         self.discard(edge, kind);
         self.ends.insert((edge.clone(), kind), End { at, usual, proof });
     }
 
-    fn discard(&mut self, edge: &Arc<Edge>, kind: Kind) {
+    fn discard(&mut self, edge: &Arc<TrafficEdge>, kind: AlarmKind) {
         let mut outages = self.outages.remove(edge).unwrap_or_default();
         outages.retain(|outage| outage.trouble.kind != kind);
         if !outages.is_empty() {
@@ -209,16 +212,16 @@ impl Monitor {
     }
 
     /// Records the newest calls of the degraded edges, and ends the troubles that need no good call of their own.
-    pub(super) fn follow_callers(&mut self, now: u64, ledger: &Ledger) {
+    pub(super) fn follow_callers(&mut self, now: u64, ledger: &TrafficCounters) {
         let noticed = self.watches.iter().filter(|(_, watch)| watch.troubles().next().is_some());
-        let degraded: HashSet<Arc<Edge>> = noticed.map(|(edge, _)| edge).chain(self.outages.keys()).cloned().collect();
+        let degraded: HashSet<Arc<TrafficEdge>> = noticed.map(|(edge, _)| edge).chain(self.outages.keys()).cloned().collect();
         self.last_calls.retain(|edge, _| degraded.contains(edge));
         if degraded.is_empty() {
             return;
         }
-        let mut recovered = Vec::from_iter(self.ends.iter().filter(|(_, end)| matches!(end.proof, Some(Proof::Calls(_)))));
+        let mut recovered = Vec::from_iter(self.ends.iter().filter(|(_, end)| matches!(end.proof, Some(HealthProof::Calls(_)))));
         recovered.sort_by_key(|(_, end)| end.at);
-        let port = |edge: &Edge, kind: Kind| (edge.mesh.clone(), edge.to.clone(), kind);
+        let port = |edge: &TrafficEdge, kind: AlarmKind| (edge.mesh.clone(), edge.to.clone(), kind);
         let recovered: HashMap<_, End> = recovered.into_iter().map(|((edge, kind), end)| (port(edge, *kind), *end)).collect();
         for edge in degraded {
             let troubles = self.troubles_of(&edge);
@@ -234,12 +237,12 @@ impl Monitor {
                 (last.at, last.counts) = (at, ledger.counts(&edge, at, at.saturating_sub(since).min(MINUTE)));
             }
             let (last_at, is_quiet, has_denials) = (last.at, last.is_quiet(now), last.counts.has_denials());
-            for trouble in troubles.iter().filter(|trouble| trouble.level == Level::Alarm) {
+            for trouble in troubles.iter().filter(|trouble| trouble.level == TroubleLevel::Alarm) {
                 // Answers such as 404 are only a notice.
-                let is_harmless = trouble.kind == Kind::Refused && !has_denials;
+                let is_harmless = trouble.kind == AlarmKind::Refused && !has_denials;
                 // Another caller's recovery speaks for one that has stopped, except for denials, which differ between callers.
                 let by_others = recovered.get(&port(&edge, trouble.kind));
-                match by_others.filter(|end| is_quiet && end.at > last_at && trouble.kind != Kind::Refused) {
+                match by_others.filter(|end| is_quiet && end.at > last_at && trouble.kind != AlarmKind::Refused) {
                     Some(end) => self.end(now, &edge, trouble, end.proof),
                     None if last_at + UNKNOWN_SECONDS <= now || (is_harmless && is_quiet) => self.end(now, &edge, trouble, None),
                     None if is_harmless && troubles.len() == 1 && trouble.since + KEPT <= now => self.learn_as_usual(now, &edge, None),
@@ -250,11 +253,11 @@ impl Monitor {
     }
 
     /// Drops the trouble of a caller's sum of outside calls, if one host has an alarm for the same failures or is about to get one.
-    pub(super) fn leave_to_hosts(&mut self, now: u64, ledger: &Ledger) {
+    pub(super) fn leave_to_hosts(&mut self, now: u64, ledger: &TrafficCounters) {
         for (host, _) in ledger.with_bad_calls(now).filter(|(edge, _)| edge.to.is_host()) {
-            let sum = Arc::new(Edge {
-                to: Callee::passthrough(),
-                ..Edge::clone(host)
+            let sum = Arc::new(TrafficEdge {
+                to: CalledServicePort::passthrough(),
+                ..TrafficEdge::clone(host)
             });
             let (own, all) = (ledger.counts(host, now, MINUTE), ledger.counts(&sum, now, MINUTE));
             // Blocked calls stay with the sum, whose alarm names the MeshPassthrough that has changed.
@@ -262,7 +265,7 @@ impl Monitor {
                 continue;
             }
             let of_host = self.troubles_of(host);
-            for trouble in of_host.iter().filter(|trouble| trouble.level == Level::Alarm) {
+            for trouble in of_host.iter().filter(|trouble| trouble.level == TroubleLevel::Alarm) {
                 self.end(now, &sum, trouble, None);
             }
             for trouble in self.troubles_of(&sum).iter().filter(|trouble| now < trouble.since + HOST_LATER) {
@@ -272,7 +275,7 @@ impl Monitor {
     }
 
     /// Returns the newest end of each kind for each service.
-    pub(super) fn ended(&self, wanted: impl Fn(&Edge) -> bool) -> Vec<Ended> {
+    pub(super) fn ended(&self, wanted: impl Fn(&TrafficEdge) -> bool) -> Vec<EndedAlarm> {
         let mut ends = Vec::from_iter(self.ends.iter().filter(|((edge, _), _)| wanted(edge)));
         ends.sort_by_key(|(_, end)| end.at);
         let newest = ends
@@ -280,7 +283,7 @@ impl Monitor {
             .map(|((edge, kind), end)| ((edge.mesh.clone(), edge.to.without_port(), *kind), *end));
         let newest = BTreeMap::from_iter(newest).into_iter();
         newest
-            .map(|((mesh, service, kind), End { at, proof, .. })| Ended {
+            .map(|((mesh, service, kind), End { at, proof, .. })| EndedAlarm {
                 mesh,
                 service,
                 kind,

@@ -1,29 +1,29 @@
 //! Tests when the alarms of one zone begin and end.
 use super::*;
-use crate::ledger::Source;
-use crate::report::{Cluster, Report};
+use crate::ledger::ReportingProxy;
+use crate::report::{ClusterTraffic, TrafficReport};
 
 const START: u64 = 1_800_000_000;
 
 /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the monitor, and the seconds at which the edge was
 /// degraded.
-fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
+fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (TrafficMonitor, Vec<u64>) {
     play_counts(seconds, |second| {
         requests(failed(second), if failed(second) > 0 { 2.0 } else { 50.0 })
     })
 }
 
-fn requests(status_5xx: u64, milliseconds: f64) -> Counts {
-    let mut counts = Counts {
+fn requests(status_5xx: u64, milliseconds: f64) -> CallCounts {
+    let mut counts = CallCounts {
         requests: 20,
         status_5xx,
-        ..Counts::default()
+        ..CallCounts::default()
     };
     counts.latency.count(milliseconds, 20);
     counts
 }
 
-fn play_counts(seconds: u64, counts: impl Fn(u64) -> Counts) -> (Monitor, Vec<u64>) {
+fn play_counts(seconds: u64, counts: impl Fn(u64) -> CallCounts) -> (TrafficMonitor, Vec<u64>) {
     let mut zone = Zone::default();
     let troubled = zone.play(seconds - 2, counts);
     (zone.monitor, troubled)
@@ -32,27 +32,27 @@ fn play_counts(seconds: u64, counts: impl Fn(u64) -> Counts) -> (Monitor, Vec<u6
 /// A zone with one caller, and a simulated clock.
 #[derive(Default)]
 struct Zone {
-    ledger: Ledger,
-    monitor: Monitor,
-    source: Source,
+    ledger: TrafficCounters,
+    monitor: TrafficMonitor,
+    source: ReportingProxy,
     cluster: &'static str,
     second: u64,
 }
 
 impl Zone {
     /// Reports `counts` every two seconds. Returns the seconds at which an edge was degraded.
-    fn play(&mut self, seconds: u64, counts: impl Fn(u64) -> Counts) -> Vec<u64> {
+    fn play(&mut self, seconds: u64, counts: impl Fn(u64) -> CallCounts) -> Vec<u64> {
         let mut troubled = Vec::new();
         for _ in 0..seconds / 2 {
             self.second += 2;
             let (now, name, counts) = (START + self.second, self.cluster.to_owned(), counts(self.second));
-            let clusters = Vec::from_iter((!counts.is_empty()).then_some(Cluster { name, open: 0, counts }));
-            let report = Report {
+            let clusters = Vec::from_iter((!counts.is_empty()).then_some(ClusterTraffic { name, open: 0, counts }));
+            let report = TrafficReport {
                 number: self.second,
                 clusters,
-                ..Report::default()
+                ..TrafficReport::default()
             };
-            self.ledger.take(now, &self.source, &report, |_| Some(Callee::others()));
+            self.ledger.take(now, &self.source, &report, |_| Some(CalledServicePort::others()));
             if self.second.is_multiple_of(STEP) {
                 self.ledger.forget(now);
                 self.monitor.observe(now, self.ledger.drain());
@@ -77,13 +77,13 @@ impl Zone {
             .restore(START + self.second, &mut self.ledger, serde_json::from_str(&stored).unwrap());
     }
 
-    fn findings(&self) -> Findings {
+    fn findings(&self) -> DegradationReport {
         self.monitor
             .findings(START + self.second, &self.ledger, |_| true, |_, _| Vec::new())
     }
 
     fn has_proof(&self) -> bool {
-        !self.monitor.is_troubled() && matches!(self.findings().ended[0].proof, Some(Proof::Calls(1..)))
+        !self.monitor.is_troubled() && matches!(self.findings().ended[0].proof, Some(HealthProof::Calls(1..)))
     }
 }
 
@@ -91,12 +91,12 @@ impl Zone {
 fn only_successful_calls_resolve_an_alarm_across_hours_and_restarts() {
     for failed in [2, 5, 20] {
         let mut zone = Zone::failing(failed);
-        let pings = Counts {
+        let pings = CallCounts {
             sent_bytes: 17,
             received_bytes: 17,
-            ..Counts::default()
+            ..CallCounts::default()
         };
-        for counts in [requests(failed, 5.0), pings, Counts::default()] {
+        for counts in [requests(failed, 5.0), pings, CallCounts::default()] {
             zone.restart();
             assert_eq!(zone.play(8000, |_| counts.clone()).len(), 4000, "{failed} of 20");
             let edge = zone.findings().edges.remove(0);
@@ -113,9 +113,9 @@ fn only_successful_calls_resolve_an_alarm_across_hours_and_restarts() {
 #[test]
 fn idle_alarm_ends_with_rare_calls_another_caller_or_unproven() {
     let mut rare = Zone::failing(20);
-    rare.play(1600, |second| Counts {
+    rare.play(1600, |second| CallCounts {
         requests: second.is_multiple_of(300).into(),
-        ..Counts::default()
+        ..CallCounts::default()
     });
     assert!(rare.has_proof());
     for has_failed_too in [true, false] {
@@ -125,7 +125,7 @@ fn idle_alarm_ends_with_rare_calls_another_caller_or_unproven() {
         assert_eq!(zone.has_proof(), has_failed_too);
     }
     let mut left = Zone::failing(20);
-    left.play(crate::verdict::UNKNOWN_SECONDS + 10, |_| Counts::default());
+    left.play(crate::verdict::UNKNOWN_SECONDS + 10, |_| CallCounts::default());
     assert!(!left.monitor.is_troubled() && !left.has_proof());
 }
 
@@ -133,7 +133,7 @@ fn idle_alarm_ends_with_rare_calls_another_caller_or_unproven() {
 fn accepted_failures_raise_no_alarm_until_they_get_worse() {
     let mut zone = Zone::failing(5);
     for (service, lasts) in [("another", true), ("others", false)] {
-        zone.monitor.accept(Acceptance {
+        zone.monitor.accept(BaselineAcceptance {
             mesh: String::new(),
             service: service.to_owned(),
             at: START + zone.second,
@@ -152,7 +152,7 @@ fn dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
             ..Zone::default()
         };
         let counts = |second| {
-            let host = |name: &str, connections, failed| crate::outside::Host {
+            let host = |name: &str, connections, failed| crate::outside::OutsideHost {
                 host: name.to_owned(),
                 port: 443,
                 connections,
@@ -160,11 +160,11 @@ fn dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
                 ..Default::default()
             };
             let failed = if (60..300).contains(&second) { 4 } else { 0 };
-            Counts {
+            CallCounts {
                 requests: 4 + others,
                 status_5xx: failed,
                 hosts: vec![host("dead", 4, failed), host("well", others, 0)],
-                ..Counts::default()
+                ..CallCounts::default()
             }
         };
         let mut named = std::collections::BTreeSet::new();
@@ -198,9 +198,9 @@ fn stalled_pool_is_an_outage_until_its_old_connections_respond() {
     let troubled = |others_get| {
         let counts = |second| {
             let is_stalled = (100..200).contains(&second);
-            let mut counts = Counts {
+            let mut counts = CallCounts {
                 received_bytes: if is_stalled { others_get } else { 500 },
-                ..Counts::default()
+                ..CallCounts::default()
             };
             counts.add_reason(Reason::Stalled, is_stalled.into());
             counts
@@ -216,7 +216,7 @@ fn outage_ends_soon_after_repair_and_stays_out_of_the_baseline() {
     let (lookout, troubled) = play(900, |second| if (150..600).contains(&second) { 20 } else { 0 });
     assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
     let watch = lookout.watches.values().next().unwrap();
-    assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
+    assert!(watch.usual(AlarmKind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
 }
 
 #[test]
@@ -254,14 +254,14 @@ fn earlier_404s_or_a_partial_outage_do_not_dilute_a_total_outage() {
 
 #[test]
 fn stall_begins_and_ends_although_its_sidecar_reports_only_every_thirty_seconds() {
-    let pool = std::cell::RefCell::new(crate::pool::Pool::default());
+    let pool = std::cell::RefCell::new(crate::pool::TcpPoolDetector::default());
     let (_, troubled) = play_counts(1000, |second| {
-        let (mut pool, mut counts, is_locked) = (pool.borrow_mut(), Counts::default(), (300..600).contains(&second));
+        let (mut pool, mut counts, is_locked) = (pool.borrow_mut(), CallCounts::default(), (300..600).contains(&second));
         if second.is_multiple_of(30) {
             counts.received_bytes = if is_locked { 0 } else { 500 };
             pool.judge(
                 &mut counts,
-                crate::pool::Reading {
+                crate::pool::TcpActivitySample {
                     seconds: 30.0,
                     open: 4,
                     brief: 0,
@@ -275,8 +275,8 @@ fn stall_begins_and_ends_although_its_sidecar_reports_only_every_thirty_seconds(
 }
 
 /// Returns 20 calls that all end as a permission refuses them.
-fn refused(is_http: bool) -> Counts {
-    let mut counts = Counts::default();
+fn refused(is_http: bool) -> CallCounts {
+    let mut counts = CallCounts::default();
     match is_http {
         true => (counts.requests, counts.status_4xx) = (20, 20),
         false => (counts.connections, counts.connect_failures) = (20, 20),
@@ -289,17 +289,17 @@ fn refused(is_http: bool) -> Counts {
 fn accepted_refusals_raise_no_alarm_until_calls_have_worked_again() {
     for is_http in [true, false] {
         let mut zone = Zone::default();
-        let mut good = Counts::default();
+        let mut good = CallCounts::default();
         *if is_http { &mut good.requests } else { &mut good.connections } = 20;
         zone.play(600, |_| good.clone());
         assert!(!zone.play(60, |_| refused(is_http)).is_empty());
-        zone.monitor.accept(Acceptance {
+        zone.monitor.accept(BaselineAcceptance {
             mesh: String::new(),
             service: "others".to_owned(),
             at: START + zone.second,
         });
         assert_eq!(zone.play(4000, |_| refused(is_http)), [0; 0]);
-        zone.play(8000, |_| Counts::default());
+        zone.play(8000, |_| CallCounts::default());
         zone.restart();
         assert_eq!(zone.play(600, |_| refused(is_http)), [0; 0], "after a pause and a restart");
         assert_eq!(zone.play(60, |_| good.clone()), [0; 0]);
@@ -326,9 +326,9 @@ fn usual_share_of_an_alarm_is_the_counted_one() {
         zone.monitor.means.insert(String::new(), mean);
         zone.play(good_seconds, |_| requests(before, 5.0));
         zone.play(200, |_| requests(failed, 5.0));
-        let window = crate::Window {
+        let window = crate::TrafficWindow {
             findings: Some(zone.findings()),
-            ..crate::Window::default()
+            ..crate::TrafficWindow::default()
         };
         let alarm = crate::alarms::of(&[window]).remove(0);
         assert!(

@@ -2,37 +2,37 @@
 
 use super::*;
 
-fn flow(workload: &str, service: &str, port: &str, requests: u64, failed: u64) -> Flow {
-    let mut counts = Counts {
+fn flow(workload: &str, service: &str, port: &str, requests: u64, failed: u64) -> EdgeTraffic {
+    let mut counts = CallCounts {
         requests,
         status_5xx: failed,
-        ..Counts::default()
+        ..CallCounts::default()
     };
     counts.latency.count(12.0, requests);
-    Flow {
-        edge: Edge {
+    EdgeTraffic {
+        edge: TrafficEdge {
             mesh: "default".to_owned(),
-            from: Caller {
+            from: CallingWorkload {
                 zone: "east".to_owned(),
                 namespace: String::new(),
                 workload: workload.to_owned(),
             },
-            to: Callee {
+            to: CalledServicePort {
                 kind: "MeshService".to_owned(),
                 zone: "west".to_owned(),
                 name: service.to_owned(),
                 port: port.to_owned(),
-                ..Callee::default()
+                ..CalledServicePort::default()
             },
         },
         open: 1,
         counts,
-        ..Flow::default()
+        ..EdgeTraffic::default()
     }
 }
 
-fn window() -> Window {
-    Window {
+fn window() -> TrafficWindow {
+    TrafficWindow {
         until: 1,
         seconds: 10,
         flows: vec![
@@ -40,7 +40,7 @@ fn window() -> Window {
             flow("web", "payments", "http", 100, 5),
             flow("shop", "payments", "grpc", 20, 0),
         ],
-        ..Window::default()
+        ..TrafficWindow::default()
     }
 }
 
@@ -58,7 +58,7 @@ fn summary_ranks_the_worst_edge_first_and_totals_all_calls() {
     assert!((picture.edges[0].figures.failed_share - 0.05).abs() < 1e-9);
     assert!((picture.total.calls_per_second - 112.0).abs() < 1e-9);
     let shown = ListOptions {
-        sort: Sort::Calls,
+        sort: TrafficSortOrder::Calls,
         size: 1,
     };
     let most = TrafficSummary::of(&[window()], Vec::new(), shown);
@@ -73,8 +73,8 @@ fn calls_to_a_service_of_several_zones_are_in_the_zones_that_they_went_to() {
     let mut window = window();
     let mut both = flow("web", "both", "http", 30, 1);
     both.edge.to.zone.clear();
-    both.counts.add_tries("east", Tries { calls: 20, failed: 0 });
-    both.counts.add_tries("west", Tries { calls: 10, failed: 1 });
+    both.counts.add_tries("east", AttemptCounts { calls: 20, failed: 0 });
+    both.counts.add_tries("west", AttemptCounts { calls: 10, failed: 1 });
     window.flows.push(both);
     let picture = TrafficSummary::of(&[window], Vec::new(), ListOptions::default());
     let zones: Vec<_> = picture
@@ -87,28 +87,28 @@ fn calls_to_a_service_of_several_zones_are_in_the_zones_that_they_went_to() {
 
 #[test]
 fn service_query_matches_inbound_and_outbound_edges() {
-    let wanted = |query: Query| {
+    let wanted = |query: TrafficQuery| {
         let window = window();
         window.flows.iter().filter(|flow| query.wants(&flow.edge)).count()
     };
-    let query = Query::default;
+    let query = TrafficQuery::default;
     assert_eq!(wanted(query()), 3);
-    let service = |name: &str| Query {
+    let service = |name: &str| TrafficQuery {
         service: Some(name.to_owned()),
         ..query()
     };
     assert_eq!((wanted(service("shop")), wanted(service("web")), wanted(service("x"))), (2, 2, 0));
-    let zone = |name: &str| Query {
+    let zone = |name: &str| TrafficQuery {
         zone: Some(name.to_owned()),
         ..query()
     };
     assert_eq!((wanted(zone("west")), wanted(zone("north"))), (3, 0));
-    let between = |from: &str, port: &str| Query {
+    let between = |from: &str, port: &str| TrafficQuery {
         from: Some(from.to_owned()).filter(|from| !from.is_empty()),
-        to: Some(Box::new(Callee {
+        to: Some(Box::new(CalledServicePort {
             name: "payments".to_owned(),
             port: port.to_owned(),
-            ..Callee::default()
+            ..CalledServicePort::default()
         })),
         ..query()
     };

@@ -3,9 +3,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Call, CallResult};
-use crate::counts::Counts;
-use crate::picture::{Figures, ListOptions, sorted};
+use super::{CallResult, TappedCall};
+use crate::counts::CallCounts;
+use crate::picture::{ListOptions, TrafficFigures, sorted};
 
 /// The longest period that is summed, in seconds.
 pub const MAX_WINDOW: u64 = 120;
@@ -22,29 +22,27 @@ pub enum GroupBy {
 /// The sums of a tap's newest calls.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[schemars(rename = "TapSummary")]
-pub struct Summary {
+pub struct TapSummary {
     /// Seconds that the sums cover.
     pub seconds: u64,
     /// The number of groups. `groups` lists only the first ones.
     pub group_count: usize,
-    pub groups: Vec<Group>,
+    pub groups: Vec<TapGroup>,
 }
 
 /// The calls with one path, instance or caller.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "TapGroup")]
-pub struct Group {
+pub struct TapGroup {
     pub name: String,
     #[serde(flatten)]
-    pub figures: Figures,
+    pub figures: TrafficFigures,
     /// Why the newest bad call went wrong.
     pub reason: String,
 }
 
 /// The sums of a tap, second by second.
 #[derive(Debug)]
-pub struct Top {
+pub struct TapAggregator {
     by: GroupBy,
     window: u64,
     options: ListOptions,
@@ -52,9 +50,9 @@ pub struct Top {
     rounds: VecDeque<(u64, Sums)>,
 }
 
-type Sums = BTreeMap<String, (Counts, String)>;
+type Sums = BTreeMap<String, (CallCounts, String)>;
 
-fn add_to(sums: &mut Sums, name: String, counts: &Counts, reason: &str) {
+fn add_to(sums: &mut Sums, name: String, counts: &CallCounts, reason: &str) {
     let (sum, newest) = sums.entry(name).or_default();
     sum.add(counts);
     if !reason.is_empty() {
@@ -71,7 +69,7 @@ fn pattern(path: &str) -> String {
     Vec::from_iter(path.split('/').map(|segment| if is_id(segment) { "{id}" } else { segment })).join("/")
 }
 
-impl Top {
+impl TapAggregator {
     /// Creates sums over the last `window` seconds.
     pub fn new(by: GroupBy, window: u64, options: ListOptions) -> Self {
         Self {
@@ -83,7 +81,7 @@ impl Top {
     }
 
     /// Adds the calls that have arrived `now` seconds after the start of the tap, and returns the new sums.
-    pub fn add(&mut self, now: u64, calls: &[Call]) -> Summary {
+    pub fn add(&mut self, now: u64, calls: &[TappedCall]) -> TapSummary {
         let mut round = Sums::new();
         for call in calls {
             let name = match self.by {
@@ -94,13 +92,13 @@ impl Top {
                 GroupBy::Caller => format!("{} in {}", call.from, call.from.zone),
             };
             let with = |result| if call.result == result { call.weight } else { 0 };
-            let mut counts = Counts {
+            let mut counts = CallCounts {
                 requests: call.weight,
                 status_4xx: with(CallResult::Refused),
                 status_5xx: with(CallResult::Failed),
                 sent_bytes: call.sent_bytes.saturating_mul(call.weight),
                 received_bytes: call.received_bytes.saturating_mul(call.weight),
-                ..Counts::default()
+                ..CallCounts::default()
             };
             counts
                 .latency
@@ -119,13 +117,13 @@ impl Top {
             add_to(&mut sums, name.clone(), counts, reason);
         }
         let (seconds, group_count) = (now.min(self.window), sums.len());
-        let group = |(name, (counts, reason))| Group {
+        let group = |(name, (counts, reason))| TapGroup {
             name,
-            figures: Figures::of(&counts, 0, seconds),
+            figures: TrafficFigures::of(&counts, 0, seconds),
             reason,
         };
         let groups = sorted(sums.into_iter().map(group).collect(), self.options, |group| &group.figures);
-        Summary {
+        TapSummary {
             seconds,
             group_count,
             groups,
@@ -139,15 +137,15 @@ mod tests {
 
     #[test]
     fn paths_with_ids_are_one_group_until_they_leave_the_window() {
-        let call = |path: &str, result, weight| Call {
+        let call = |path: &str, result, weight| TappedCall {
             method: "GET".to_owned(),
             path: path.to_owned(),
             result,
             weight,
-            ..Call::default()
+            ..TappedCall::default()
         };
-        let mut top = Top::new(GroupBy::Path, 10, ListOptions::default());
-        let rows = |summary: Summary| {
+        let mut top = TapAggregator::new(GroupBy::Path, 10, ListOptions::default());
+        let rows = |summary: TapSummary| {
             Vec::from_iter(
                 summary
                     .groups

@@ -1,5 +1,5 @@
 //! Runs four rules on all edges of a mesh, for comparison: this crate's notices, its alarms, fixed limits, and three standard deviations.
-use ursa_traffic::detector::{Kind, Level, MeanShares, Step, Watch};
+use ursa_traffic::detector::{AlarmKind, AnomalyDetector, DetectorSample, MeanShares, TroubleLevel};
 
 use crate::mesh::Counts;
 use crate::plain::Plain;
@@ -9,13 +9,13 @@ pub const SECONDS: u64 = 10;
 /// When the first step begins, in seconds since 1970.
 pub const BEGIN: u64 = 1_800_000_000;
 /// Kinds of trouble, and the share of calls that the fixed limit allows: 5 % failed, 25 % refused, 5 % over 500 ms.
-const KINDS: [(Kind, f64); 3] = [(Kind::Failed, 0.05), (Kind::Refused, 0.25), (Kind::Slow, 0.05)];
+const KINDS: [(AlarmKind, f64); 3] = [(AlarmKind::Failed, 0.05), (AlarmKind::Refused, 0.25), (AlarmKind::Slow, 0.05)];
 
 /// For each rule and kind of trouble, whether the rule reports it.
 pub type Verdict = [[bool; 3]; 4];
 
 pub struct Rules {
-    pub watches: Vec<Watch>,
+    pub watches: Vec<AnomalyDetector>,
     plain: Vec<[Plain; 3]>,
     usual: MeanShares,
     steps: u64,
@@ -24,7 +24,7 @@ pub struct Rules {
 impl Rules {
     pub fn new(edges: usize) -> Self {
         Self {
-            watches: vec![Watch::default(); edges],
+            watches: vec![AnomalyDetector::default(); edges],
             plain: (0..edges).map(|_| Default::default()).collect(),
             usual: MeanShares::default(),
             steps: 0,
@@ -38,7 +38,7 @@ impl Rules {
             self.usual = MeanShares::of(&self.watches);
         }
         for (index, count) in counts.iter().enumerate() {
-            let step = Step {
+            let step = DetectorSample {
                 at: BEGIN + self.steps * SECONDS,
                 seconds: SECONDS,
                 calls: count.calls,
@@ -53,13 +53,13 @@ impl Rules {
             for trouble in watch.troubles() {
                 let kind = KINDS.iter().position(|(kind, _)| *kind == trouble.kind).expect("it has all kinds");
                 verdict[0][kind] = true;
-                verdict[1][kind] = trouble.level == Level::Alarm;
+                verdict[1][kind] = trouble.level == TroubleLevel::Alarm;
             }
             for (at, (kind, limit)) in KINDS.into_iter().enumerate() {
                 let (bad, over, calls) = match kind {
-                    Kind::Failed => (count.failed, count.failed, count.calls),
-                    Kind::Refused => (count.refused, count.refused, count.calls),
-                    Kind::Slow => (count.slow, count.over, count.answered),
+                    AlarmKind::Failed => (count.failed, count.failed, count.calls),
+                    AlarmKind::Refused => (count.refused, count.refused, count.calls),
+                    AlarmKind::Slow => (count.slow, count.over, count.answered),
                 };
                 [verdict[2][at], verdict[3][at]] = self.plain[index][at].step(bad, over, calls, limit);
             }

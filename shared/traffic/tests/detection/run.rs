@@ -1,8 +1,8 @@
 //! Simulates a mesh for a day or through an incident, and scores the rules' reports.
 use std::collections::HashMap;
 
-use ursa_traffic::cause::{self, Affected, Change, Others, Revision};
-use ursa_traffic::detector::Watch;
+use ursa_traffic::cause::{self, AffectedEdge, ChangeId, ChangedEdgeCounts, ConfigChange};
+use ursa_traffic::detector::AnomalyDetector;
 
 use crate::incident::{Commit, Incident, Kind, commits};
 use crate::mesh::{DAY, HOUR, LAG, Mesh};
@@ -88,7 +88,7 @@ pub fn outcome(seed: u64, kind: Kind, edges: usize) -> Outcome {
 }
 
 /// Whether the cause that is found at this step is the right one.
-fn is_right(mesh: &Mesh, watches: &[Watch], incident: &Incident, commits: &[Commit], now: u64) -> bool {
+fn is_right(mesh: &Mesh, watches: &[AnomalyDetector], incident: &Incident, commits: &[Commit], now: u64) -> bool {
     let troubled = watches.iter().zip(&mesh.edges).enumerate();
     let troubled = troubled.filter(|(_, (watch, _))| watch.troubles().next().is_some());
     // An alarm is about one service. Use the first service that the incident hit.
@@ -96,7 +96,7 @@ fn is_right(mesh: &Mesh, watches: &[Watch], incident: &Incident, commits: &[Comm
     let service = hit.map(|(_, (_, ends))| ends.called);
     let affected = troubled.filter(|(_, (_, ends))| Some(ends.called) == service);
     let affected: Vec<_> = affected
-        .map(|(edge, (_, ends))| Affected {
+        .map(|(edge, (_, ends))| AffectedEdge {
             edge,
             caller: ends.caller,
             callee: ends.called,
@@ -109,17 +109,17 @@ fn is_right(mesh: &Mesh, watches: &[Watch], incident: &Incident, commits: &[Comm
     let changes: Vec<_> = known
         .map(|(revision, commit)| {
             let touched = (0..watches.len()).filter(|edge| commit.touched[*edge]);
-            Change {
-                revision: Revision {
+            ConfigChange {
+                revision: ChangeId {
                     revision: revision as u64,
-                    ..Revision::default()
+                    ..ChangeId::default()
                 },
-                others: Others::default(),
+                others: ChangedEdgeCounts::default(),
                 touched: touched.map(|edge| (edge, BEGIN + commit.at as u64)).collect(),
             }
         })
         .collect();
-    let found = cause::find(&affected, &changes, |edge| watches.get(*edge).map(Watch::health));
+    let found = cause::find(&affected, &changes, |edge| watches.get(*edge).map(AnomalyDetector::health));
     match found.causes.first() {
         Some(cause) => commits[cause.revision.revision as usize].guilty,
         None => !incident.kind.is_caused_by_change(),

@@ -2,54 +2,54 @@
 
 use ursa_model::kind::{
     caller::{ANY_DOMAIN, SpiffeIdMatchType},
-    mesh_traffic_permission::Access,
+    mesh_traffic_permission::PermissionMatch,
 };
-use ursa_zone_xds::admission::{Admission, Caller, Callers};
+use ursa_zone_xds::admission::{AdmittedCallers, CallerMatcher, CallerSet};
 
 use crate::plan::{
     RouteConfig,
-    permission::{Permission, Permissions},
+    permission::{RbacPlan, RbacRule},
 };
 
 /// Returns the callers that these permissions let in. `trusted` has the prefixes of the trust domains.
-pub(super) fn of_permissions(permissions: &Permissions, trusted: &[String]) -> Admission {
-    let domains: Callers = trusted.iter().map(|prefix| Caller::under(prefix)).collect();
-    let trusted_part = |caller: Caller| -> Vec<Caller> {
+pub(super) fn of_permissions(permissions: &RbacPlan, trusted: &[String]) -> AdmittedCallers {
+    let domains: CallerSet = trusted.iter().map(|prefix| CallerMatcher::under(prefix)).collect();
+    let trusted_part = |caller: CallerMatcher| -> Vec<CallerMatcher> {
         if domains.around(&caller).next().is_some() {
             return vec![caller];
         }
-        let whole_domain = |domain: &Caller| Caller {
+        let whole_domain = |domain: &CallerMatcher| CallerMatcher {
             id: domain.id.clone(),
             ..caller.clone()
         };
         domains.below(&caller.id).filter(|_| caller.is_prefix).map(whole_domain).collect()
     };
-    Admission {
+    AdmittedCallers {
         allowed: callers(&permissions.allow).flat_map(trusted_part).collect(),
         denied: denied(permissions, trusted),
-        tolerated: Callers::default(),
+        tolerated: CallerSet::default(),
     }
 }
 
 /// Returns the trust domains that may have connections at an HTTP port. The routes list single callers, but only since 0.7. This list is
 /// the one that a proxy has from earlier releases too.
-pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> Admission {
+pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> AdmittedCallers {
     let permissions = routes.and_then(|routes| routes.routes.first()?.permissions.as_ref());
-    let allowed: Option<Callers> = permissions.map(|permissions| callers(&permissions.allow).collect());
-    let is_allowed = |domain: &Caller| allowed.as_ref().is_none_or(|allowed| allowed.overlaps(domain));
-    let (allowed, tolerated): (Vec<_>, Vec<_>) = trusted.iter().map(|prefix| Caller::under(prefix)).partition(is_allowed);
-    Admission {
+    let allowed: Option<CallerSet> = permissions.map(|permissions| callers(&permissions.allow).collect());
+    let is_allowed = |domain: &CallerMatcher| allowed.as_ref().is_none_or(|allowed| allowed.overlaps(domain));
+    let (allowed, tolerated): (Vec<_>, Vec<_>) = trusted.iter().map(|prefix| CallerMatcher::under(prefix)).partition(is_allowed);
+    AdmittedCallers {
         allowed: allowed.into_iter().collect(),
-        denied: Callers::default(),
+        denied: CallerSet::default(),
         tolerated: tolerated.into_iter().collect(),
     }
 }
 
 /// Returns the denied callers. A denial for all zones counts once for each trust domain.
-fn denied(permissions: &Permissions, trusted: &[String]) -> Callers {
-    let in_each_domain = |caller: Caller| match caller.id.strip_prefix(ANY_DOMAIN) {
+fn denied(permissions: &RbacPlan, trusted: &[String]) -> CallerSet {
+    let in_each_domain = |caller: CallerMatcher| match caller.id.strip_prefix(ANY_DOMAIN) {
         None => vec![caller],
-        Some(path) => Vec::from_iter(trusted.iter().map(|domain| Caller {
+        Some(path) => Vec::from_iter(trusted.iter().map(|domain| CallerMatcher {
             id: format!("{}{path}", domain.trim_end_matches('/')),
             ..caller.clone()
         })),
@@ -57,8 +57,8 @@ fn denied(permissions: &Permissions, trusted: &[String]) -> Callers {
     callers(&permissions.deny).flat_map(in_each_domain).collect()
 }
 
-fn callers(lists: &[Permission]) -> impl Iterator<Item = Caller> {
-    let caller = |entry @ Access { spiffe_id, sni, .. }: &Access| Caller {
+fn callers(lists: &[RbacRule]) -> impl Iterator<Item = CallerMatcher> {
+    let caller = |entry @ PermissionMatch { spiffe_id, sni, .. }: &PermissionMatch| CallerMatcher {
         id: spiffe_id.as_ref().map(|id| id.value.clone()).unwrap_or_default(),
         is_prefix: spiffe_id.as_ref().is_none_or(|id| id.kind == SpiffeIdMatchType::Prefix),
         sni: sni.as_ref().map(|sni| sni.value.clone()),

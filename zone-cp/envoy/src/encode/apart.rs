@@ -31,7 +31,7 @@ use envoy_types::{
 use prost::Name;
 use serde::Serialize;
 use ursa_zone_xds::{
-    admission::Admission,
+    admission::AdmittedCallers,
     names::{self as xds_names, GUARD},
 };
 
@@ -43,9 +43,9 @@ use super::{
 use crate::{
     names,
     plan::{
-        Extension, Listener, Plan,
-        listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
-        permission::Permissions,
+        FilterExtension, ListenerPlan, ProxyConfigPlan,
+        listener::{ConnectionHandler, ConnectionSource, FilterChain, HttpManager, ListenerDirection, TcpProxy},
+        permission::RbacPlan,
     },
 };
 
@@ -56,17 +56,17 @@ pub(crate) const CONNECTION_LIMIT: &str = "envoy.filters.network.local_ratelimit
 #[derive(Clone, Serialize)]
 pub(super) enum Part {
     /// The limit of new connections. Without a limit, the filter does nothing.
-    Limit(Option<Extension>),
+    Limit(Option<FilterExtension>),
     /// Chooses the cluster by this expression, right after the TLS handshake.
     Gate(String),
     /// The permissions of a TCP port.
     Permissions {
-        permissions: Permissions,
+        permissions: RbacPlan,
         stat_prefix: String,
-        admission: Admission,
+        admission: AdmittedCallers,
     },
     /// Stores the caller's identity for the routes of an HTTP port.
-    Identity(Admission),
+    Identity(AdmittedCallers),
     /// The text of a zone ingress' table.
     Table(String),
     /// Finds a connection's address in the table.
@@ -81,7 +81,7 @@ pub(super) enum Part {
 
 impl Part {
     /// Returns the callers that the chain admits, if this filter is its guard.
-    pub(super) fn admission(&self) -> Option<&Admission> {
+    pub(super) fn admission(&self) -> Option<&AdmittedCallers> {
         match self {
             Self::Permissions { admission, .. } | Self::Identity(admission) => Some(admission),
             Self::Limit(_) | Self::Gate(_) | Self::Table(_) | Self::Lookup | Self::Tcp(_) | Self::Http { .. } => None,
@@ -130,7 +130,9 @@ impl Part {
 
     pub(super) fn encode(&self, name: &str) -> TypedExtensionConfig {
         let config = match self {
-            Self::Limit(limit) => limit.as_ref().map_or_else(|| pack_any(SetState::default()), Extension::message),
+            Self::Limit(limit) => limit
+                .as_ref()
+                .map_or_else(|| pack_any(SetState::default()), FilterExtension::message),
             Self::Gate(expression) => handshake::choose_by(expression),
             Self::Permissions {
                 permissions, stat_prefix, ..
@@ -149,24 +151,25 @@ impl Part {
 }
 
 /// A listener whose filters have been taken out.
-pub(super) struct Apart {
+pub(super) struct EcdsListener {
     /// The listener without its discovered filters. It decides their names and types.
-    pub(super) fixed: Listener,
+    pub(super) fixed: ListenerPlan,
     /// The named filters of each chain, in order.
     chains: Vec<Vec<(String, Part)>>,
 }
 
-impl Apart {
+impl EcdsListener {
     /// Takes the listener `name` of a plan apart.
-    pub(super) fn new(name: &str, listener: &Listener, plan: &Plan) -> Self {
+    pub(super) fn new(name: &str, listener: &ListenerPlan, plan: &ProxyConfigPlan) -> Self {
         let mut fixed = listener.clone();
         // A change of a listener's own fields closes all its connections, so they follow neither labels nor policies.
-        if fixed.direction != Direction::Outbound && !may_read_tags(listener) {
+        if fixed.direction != ListenerDirection::Outbound && !may_read_tags(listener) {
             fixed.tags = names::unified(name);
         }
         fixed.tls_inspector |= fixed.chains.iter().any(|chain| chain.tls.is_some());
-        let is_one_port = fixed.public.is_none() && fixed.source != Source::Redirected && fixed.direction != Direction::Unspecified;
-        let has_limit = fixed.direction != Direction::Outbound && fixed.source != Source::Redirected;
+        let is_one_port =
+            fixed.public.is_none() && fixed.source != ConnectionSource::Redirected && fixed.direction != ListenerDirection::Unspecified;
+        let has_limit = fixed.direction != ListenerDirection::Outbound && fixed.source != ConnectionSource::Redirected;
         let take = |chain: &mut FilterChain| {
             let limit = chain
                 .filters
@@ -207,7 +210,7 @@ impl Apart {
     }
 
     /// Encodes `fixed`, which is [`Self::fixed`] or a fallback for it, with references to the filters.
-    pub(super) fn encode(&self, name: &str, fixed: &Listener) -> Message {
+    pub(super) fn encode(&self, name: &str, fixed: &ListenerPlan) -> Message {
         let mut message = listener::encode(name, fixed);
         for ((encoded, chain), parts) in message.filter_chains.iter_mut().zip(&fixed.chains).zip(&self.chains) {
             let has_handler = matches!(parts.last(), Some((_, Part::Tcp(_) | Part::Http { .. })));
@@ -216,7 +219,7 @@ impl Apart {
             let discovered = parts.iter().map(|(name, part)| {
                 // Envoy subscribes to routes only while it starts a listener. So the chain needs a manager even if Envoy refuses the first one.
                 let default = match (part, &chain.handler) {
-                    (Part::Http { .. }, Handler::Http(http)) => Some(renewal::manager(http, None)),
+                    (Part::Http { .. }, ConnectionHandler::Http(http)) => Some(renewal::manager(http, None)),
                     _ => None,
                 };
                 reference(name, part, default)
@@ -228,13 +231,13 @@ impl Apart {
 }
 
 /// Whether a format of a log or of a gateway's header may read the listener's tags, by `%METADATA(LISTENER:io.kuma.tags:…)%`.
-fn may_read_tags(listener: &Listener) -> bool {
+fn may_read_tags(listener: &ListenerPlan) -> bool {
     let mut logs = listener.chains.iter().flat_map(|chain| chain.handler.logs());
     listener.public.is_some() || logs.any(|log| log.sink.mentions("io.kuma.tags"))
 }
 
 /// Takes the guard and the handler out of a chain. An HTTP handler stays unless the listener `is_one_port` of a sidecar.
-fn take_handler(chain: &mut FilterChain, plan: &Plan, is_one_port: bool) -> Vec<Part> {
+fn take_handler(chain: &mut FilterChain, plan: &ProxyConfigPlan, is_one_port: bool) -> Vec<Part> {
     // The trust bundle has the trust domains too, and Envoy's SPIFFE validator refuses all others.
     let trusted = chain
         .tls
@@ -242,9 +245,9 @@ fn take_handler(chain: &mut FilterChain, plan: &Plan, is_one_port: bool) -> Vec<
         .map(|tls| mem::replace(&mut tls.prefixes, vec!["spiffe://".into()]));
     let trusted = trusted.unwrap_or_default();
     match &mut chain.handler {
-        Handler::Tcp(tcp) if tcp.waits_for_cluster.is_some() => Vec::new(),
-        Handler::Tcp(tcp) => take_tcp(tcp, &trusted),
-        Handler::Http(http) => {
+        ConnectionHandler::Tcp(tcp) if tcp.waits_for_cluster.is_some() => Vec::new(),
+        ConnectionHandler::Tcp(tcp) => take_tcp(tcp, &trusted),
+        ConnectionHandler::Http(http) => {
             let routes = plan.routes.get(&http.routes);
             let identity = http.remember_caller.then(|| Part::Identity(admission::of_http(routes, &trusted)));
             identity.into_iter().chain(is_one_port.then(|| take_http(http))).collect()
@@ -256,7 +259,7 @@ fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
     let gate = handshake::choice(tcp).map(Part::Gate);
     let refuses = |cluster: &str| [names::GUARD_REFUSAL, names::NO_DESTINATION].contains(&cluster);
     let mut fixed = TcpProxy {
-        permissions: tcp.permissions.as_ref().map(|_| Permissions::default()),
+        permissions: tcp.permissions.as_ref().map(|_| RbacPlan::default()),
         decides_at_handshake: tcp.decides_at_handshake,
         ..TcpProxy::to(&tcp.stat_prefix)
     };

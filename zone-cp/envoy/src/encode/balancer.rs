@@ -18,23 +18,23 @@ use envoy_types::pb::{
 };
 
 use super::common::{duration, uint};
-use crate::plan::balancer::{Balancer, HashPolicy, Hashed};
+use crate::plan::balancer::{BalancerPlan, HashPolicyPlan, HashSource};
 
 /// Encodes the load balancing algorithm and its settings. With slow start, a new host begins with a tenth of its weight. Source:
 /// <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/slow_start>.
-pub(super) fn algorithm(plan: &Balancer, slow_start: Option<Duration>) -> (LbPolicy, Option<LbConfig>) {
+pub(super) fn algorithm(plan: &BalancerPlan, slow_start: Option<Duration>) -> (LbPolicy, Option<LbConfig>) {
     let slow_start_config = slow_start.map(|window| SlowStartConfig {
         slow_start_window: Some(duration(window)),
         ..SlowStartConfig::default()
     });
     let size = |n: &Option<u32>| n.map(|n| UInt64Value { value: n.into() });
     match plan {
-        Balancer::RoundRobin => {
+        BalancerPlan::RoundRobin => {
             let conf = slow_start.map(|_| RoundRobinLbConfig { slow_start_config });
             (LbPolicy::RoundRobin, conf.map(LbConfig::RoundRobinLbConfig))
         }
-        Balancer::Random => (LbPolicy::Random, None),
-        Balancer::LeastRequest { choices, bias } => {
+        BalancerPlan::Random => (LbPolicy::Random, None),
+        BalancerPlan::LeastRequest { choices, bias } => {
             let conf = LeastRequestLbConfig {
                 choice_count: choices.map(uint),
                 active_request_bias: bias.map(|millionths| RuntimeDouble {
@@ -45,7 +45,7 @@ pub(super) fn algorithm(plan: &Balancer, slow_start: Option<Duration>) -> (LbPol
             };
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(conf)))
         }
-        Balancer::RingHash {
+        BalancerPlan::RingHash {
             is_murmur,
             smallest,
             largest,
@@ -62,28 +62,28 @@ pub(super) fn algorithm(plan: &Balancer, slow_start: Option<Duration>) -> (LbPol
             };
             (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(conf)))
         }
-        Balancer::Maglev { table } => {
+        BalancerPlan::Maglev { table } => {
             let conf = MaglevLbConfig { table_size: size(table) };
             (LbPolicy::Maglev, Some(LbConfig::MaglevLbConfig(conf)))
         }
     }
 }
 
-pub(super) fn hash(plan: &HashPolicy) -> HashMessage {
+pub(super) fn hash(plan: &HashPolicyPlan) -> HashMessage {
     let specifier = match &plan.of {
-        Hashed::Header(name) => PolicySpecifier::Header(Header {
+        HashSource::Header(name) => PolicySpecifier::Header(Header {
             header_name: name.clone(),
             ..Header::default()
         }),
-        Hashed::Cookie { name, ttl, path } => PolicySpecifier::Cookie(Cookie {
+        HashSource::Cookie { name, ttl, path } => PolicySpecifier::Cookie(Cookie {
             name: name.clone(),
             ttl: ttl.map(duration),
             path: path.clone(),
             ..Cookie::default()
         }),
-        Hashed::SourceIp => PolicySpecifier::ConnectionProperties(ConnectionProperties { source_ip: true }),
-        Hashed::QueryParameter(name) => PolicySpecifier::QueryParameter(QueryParameter { name: name.clone() }),
-        Hashed::FilterState(key) => PolicySpecifier::FilterState(FilterState { key: key.clone() }),
+        HashSource::SourceIp => PolicySpecifier::ConnectionProperties(ConnectionProperties { source_ip: true }),
+        HashSource::QueryParameter(name) => PolicySpecifier::QueryParameter(QueryParameter { name: name.clone() }),
+        HashSource::FilterState(key) => PolicySpecifier::FilterState(FilterState { key: key.clone() }),
     };
     HashMessage {
         terminal: plan.terminal,

@@ -12,11 +12,11 @@ use envoy_types::{
 };
 use ursa_traffic::{call_log, outcome, outside};
 
-use crate::plan::{Listener, listener::Counting};
+use crate::plan::{ListenerPlan, listener::CallStatsPlan};
 
 /// Builds the logger for taps. It logs nothing until the sidecar sets a value in Envoy's runtime, so a tap changes no listener.
 /// Source: Envoy, `RuntimeFilter` in `config/accesslog/v3/accesslog.proto`.
-pub(super) fn of_calls(counting: &Counting, is_http: bool) -> Option<AccessLog> {
+pub(super) fn of_calls(counting: &CallStatsPlan, is_http: bool) -> Option<AccessLog> {
     let switch = FilterSpecifier::RuntimeFilter(RuntimeFilter {
         runtime_key: call_log::SWITCH.into(),
         percent_sampled: None,
@@ -33,7 +33,7 @@ pub(super) fn of_calls(counting: &Counting, is_http: bool) -> Option<AccessLog> 
 
 /// Builds the logger for connections to the outside, if this listener takes them. Only a listener's own logger sees a connection that
 /// matches no chain.
-pub(super) fn of_outside(listener: &Listener) -> Option<AccessLog> {
+pub(super) fn of_outside(listener: &ListenerPlan) -> Option<AccessLog> {
     listener.logs_outside.then(|| logger([outside::LINE, outside::FIELDS].concat()))
 }
 

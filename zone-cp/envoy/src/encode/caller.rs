@@ -26,7 +26,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_model::kind::caller::{Match, SpiffeIdMatch, SpiffeIdMatchType};
+use ursa_model::kind::caller::{CallerMatch, SpiffeIdMatch, SpiffeIdMatchType};
 
 use super::{
     common::{inline_text, text},
@@ -100,7 +100,7 @@ pub(super) fn value(key: &str, format: &str) -> FilterStateValue {
 }
 
 /// Builds a route's matchers for a caller. All of them must match.
-pub(super) fn matchers(caller: &Match) -> Vec<FilterStateMatcher> {
+pub(super) fn matchers(caller: &CallerMatch) -> Vec<FilterStateMatcher> {
     let matcher = |key: &str, test: TextMatch| FilterStateMatcher {
         key: key.into(),
         matcher: Some(Matcher::StringMatch(text(&test))),

@@ -37,7 +37,7 @@ use super::{
     common::range,
     predicate::{act, custom, join, single},
 };
-use crate::plan::listener::{FilterChain, Ports, Prefix, Speaks, Traffic};
+use crate::plan::listener::{CidrPrefix, FilterChain, FilterChainCondition, PortFilter, SniffedProtocol};
 
 /// The values that Envoy's HTTP inspector reports for plaintext HTTP. The quotes are part of the value.
 const HTTP: [&str; 3] = ["'http/1.0'", "'http/1.1'", "'h2c'"];
@@ -60,7 +60,7 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
 }
 
 /// Builds the condition that the destination address is in one of these ranges. Returns `None` if `ranges` is empty.
-fn is_within(ranges: &[Prefix]) -> Option<Predicate> {
+fn is_within(ranges: &[CidrPrefix]) -> Option<Predicate> {
     let networks = Ip {
         cidr_ranges: ranges.iter().map(|prefix| range(&prefix.ip.to_string(), prefix.bits)).collect(),
         stat_prefix: "destination".into(),
@@ -82,7 +82,7 @@ fn is_set(key: &str) -> Predicate {
     )
 }
 
-fn conditions(traffic: &Traffic) -> Vec<Predicate> {
+fn conditions(traffic: &FilterChainCondition) -> Vec<Predicate> {
     let mut all = Vec::new();
     all.extend(is_within(&traffic.to));
     let exceptions = is_within(&traffic.except).into_iter().chain(traffic.unless.map(is_set));
@@ -95,7 +95,7 @@ fn conditions(traffic: &Traffic) -> Vec<Predicate> {
     let transport = |name: &str| single("transport", pack_any(TransportProtocolInput {}), MatchPattern::Exact(name.into()));
     match &traffic.speaks {
         None => {}
-        Some(Speaks::Tls(name)) => {
+        Some(SniffedProtocol::Tls(name)) => {
             all.push(transport("tls"));
             // Envoy reports the SNI in lower case.
             let name = name.as_ref().map(|name| name.to_ascii_lowercase());
@@ -107,7 +107,7 @@ fn conditions(traffic: &Traffic) -> Vec<Predicate> {
                 single("sni", pack_any(ServerNameInput {}), pattern)
             }));
         }
-        Some(Speaks::Http) => {
+        Some(SniffedProtocol::Http) => {
             all.push(transport("raw_buffer"));
             let http = HTTP.map(|name| single("http", pack_any(ApplicationProtocolInput {}), MatchPattern::Exact(name.into())));
             all.extend(join(http.into(), MatchType::OrMatcher));
@@ -117,7 +117,7 @@ fn conditions(traffic: &Traffic) -> Vec<Predicate> {
 }
 
 /// Builds the listener filters that inspect the first bytes of connections to these ports. They must run after the original port is known.
-pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
+pub(super) fn inspectors(ports: &PortFilter) -> Vec<ListenerFilter> {
     let filter = |name: &str, config: Any, filter_disabled: Option<PortMatch>| ListenerFilter {
         name: name.into(),
         filter_disabled,
@@ -135,9 +135,9 @@ pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
 }
 
 /// Builds a predicate that matches all ports except `ports`. It tells Envoy where to disable a TLS or HTTP inspector.
-fn but(ports: &Ports) -> Option<PortMatch> {
+fn but(ports: &PortFilter) -> Option<PortMatch> {
     let rule = |rule: Rule| PortMatch { rule: Some(rule) };
-    let (Ports::Only(listed) | Ports::AllBut(listed)) = ports;
+    let (PortFilter::Only(listed) | PortFilter::AllBut(listed)) = ports;
     let one = |port: &u16| {
         let port = i32::from(*port);
         rule(Rule::DestinationPortRange(Int32Range {
@@ -152,7 +152,7 @@ fn but(ports: &Ports) -> Option<PortMatch> {
         _ => rule(Rule::OrMatch(MatchSet { rules })),
     };
     Some(match ports {
-        Ports::Only(_) => rule(Rule::NotMatch(Box::new(any))),
-        Ports::AllBut(_) => any,
+        PortFilter::Only(_) => rule(Rule::NotMatch(Box::new(any))),
+        PortFilter::AllBut(_) => any,
     })
 }

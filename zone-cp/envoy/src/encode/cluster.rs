@@ -34,8 +34,8 @@ use envoy_types::{
     pb::google::protobuf::{Struct, Value, value::Kind},
     util::pack_any,
 };
-use ursa_model::kind::mesh_circuit_breaker::FailurePercentage;
-use ursa_zone_world::addresses::Socket;
+use ursa_model::kind::mesh_circuit_breaker::FailurePercentageDetector;
+use ursa_zone_world::addresses::IpAndPort;
 
 use super::{
     balancer,
@@ -43,10 +43,10 @@ use super::{
     crossing, defaults, health_check, on_demand, outside, retry_budget, retry_marks,
 };
 use crate::plan::{
-    Cluster, TextMatch,
-    balancer::Balancer,
-    circuit_breaker::Outliers,
-    cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
+    ClusterPlan, TextMatch,
+    balancer::BalancerPlan,
+    circuit_breaker::OutlierDetectionPlan,
+    cluster::{ClusterDiscovery, CrossZoneHop, HttpVersion, UpstreamHttp, UpstreamTls},
     endpoint::PLAIN_TEXT,
 };
 
@@ -57,9 +57,9 @@ pub(super) const ALPN: &str = "kuma";
 /// How long a sidecar keeps its connection to a Pod that it no longer calls. With Envoy's 5 s, each scrape would need a TLS handshake.
 const UNUSED_POD: Duration = Duration::from_secs(120);
 
-pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
+pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
     let (kind, eds, load) = match &cluster.members {
-        Members::Eds => (
+        ClusterDiscovery::Eds => (
             DiscoveryType::Eds,
             Some(EdsClusterConfig {
                 eds_config: Some(ads()),
@@ -67,10 +67,10 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             }),
             None,
         ),
-        Members::Static(_) | Members::Pipe(_) => {
+        ClusterDiscovery::Static(_) | ClusterDiscovery::Pipe(_) => {
             let at = match &cluster.members {
-                Members::Static(socket) => Some(address(socket)),
-                Members::Pipe(path) => Some(pipe(path)),
+                ClusterDiscovery::Static(socket) => Some(address(socket)),
+                ClusterDiscovery::Pipe(path) => Some(pipe(path)),
                 _ => None,
             };
             let endpoint = EndpointMessage {
@@ -92,9 +92,9 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             };
             (DiscoveryType::Static, None, Some(load))
         }
-        Members::OriginalDestination => (DiscoveryType::OriginalDst, None, None),
-        Members::Nobody => (DiscoveryType::Static, None, None),
-        Members::Outside(servers) => {
+        ClusterDiscovery::OriginalDestination => (DiscoveryType::OriginalDst, None, None),
+        ClusterDiscovery::Nobody => (DiscoveryType::Static, None, None),
+        ClusterDiscovery::Outside(servers) => {
             let has_names = servers.iter().any(|server| server.address.parse::<IpAddr>().is_err());
             let kind = if has_names {
                 DiscoveryType::StrictDns
@@ -105,9 +105,9 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         }
     };
     let (lb_policy, lb_config) = match &cluster.balancer {
-        _ if cluster.members == Members::OriginalDestination => (LbPolicy::ClusterProvided, None),
+        _ if cluster.members == ClusterDiscovery::OriginalDestination => (LbPolicy::ClusterProvided, None),
         Some(balancer) => balancer::algorithm(balancer, cluster.slow_start),
-        None => balancer::algorithm(&Balancer::RoundRobin, cluster.slow_start),
+        None => balancer::algorithm(&BalancerPlan::RoundRobin, cluster.slow_start),
     };
     let mut message = Message {
         name: name.into(),
@@ -126,11 +126,11 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         lb_config,
         cleanup_interval: (kind == DiscoveryType::OriginalDst && cluster.tls.is_some()).then(|| duration(UNUSED_POD)),
         upstream_bind_config: cluster.source.map(|ip| BindConfig {
-            source_address: Some(ip_and_port(&Socket { ip, port: 0 })),
+            source_address: Some(ip_and_port(&IpAndPort { ip, port: 0 })),
             ..BindConfig::default()
         }),
         connect_timeout: Some(duration(cluster.connect_timeout)),
-        per_connection_buffer_limit_bytes: (cluster.members == Members::Eds).then(|| uint(crossing::QUEUE)),
+        per_connection_buffer_limit_bytes: (cluster.members == ClusterDiscovery::Eds).then(|| uint(crossing::QUEUE)),
         circuit_breakers: Some(defaults::circuit_breakers(&cluster.breaker)),
         outlier_detection: cluster.breaker.outliers.as_ref().map(outliers),
         common_lb_config: load_balancing(cluster),
@@ -145,12 +145,12 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         transport_socket: cluster
             .tls
             .as_ref()
-            .map(|plan| tls(plan, cluster.leg == Some(Leg::ToIngress)))
+            .map(|plan| tls(plan, cluster.leg == Some(CrossZoneHop::ToIngress)))
             .or_else(|| cluster.server_tls.as_ref().map(outside::tls))
             .or_else(|| {
                 cluster
                     .sends_addresses
-                    .then(|| on_demand::send_addresses(cluster.leg == Some(Leg::ToTunnel)))
+                    .then(|| on_demand::send_addresses(cluster.leg == Some(CrossZoneHop::ToTunnel)))
             }),
         ..Message::default()
     };
@@ -181,7 +181,7 @@ fn plain_text() -> TransportSocketMatch {
 }
 
 /// Builds the settings for unhealthy hosts that differ from Envoy's defaults.
-fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
+fn load_balancing(cluster: &ClusterPlan) -> Option<CommonLbConfig> {
     let outliers = cluster.breaker.outliers.as_ref();
     let panic = outliers.and_then(|outliers| outliers.healthy_panic_millionths);
     let at_once = outliers.is_some_and(|outliers| outliers.at_once);
@@ -209,10 +209,10 @@ fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
 
 /// Encodes outlier detection. Each configured detector gets an enforcement of 100 %. The others explicitly get 0 %, because Envoy enables
 /// some detectors by default.
-fn outliers(plan: &Outliers) -> OutlierMessage {
+fn outliers(plan: &OutlierDetectionPlan) -> OutlierMessage {
     let on = |present: bool| Some(uint(if present { 100 } else { 0 }));
     let rate = plan.success_rate.as_ref();
-    let all_failed = FailurePercentage {
+    let all_failed = FailurePercentageDetector {
         minimum_hosts: Some(1),
         request_volume: Some(1),
         threshold: Some(100),
@@ -244,7 +244,7 @@ fn outliers(plan: &Outliers) -> OutlierMessage {
     }
 }
 
-fn http(name: &str, plan: &UpstreamHttp, cluster: &Cluster) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
+fn http(name: &str, plan: &UpstreamHttp, cluster: &ClusterPlan) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
     let breaker = &cluster.breaker;
     let http2 = || Http2ProtocolOptions {
         connection_keepalive: plan.pings.map(|pings| KeepaliveSettings {

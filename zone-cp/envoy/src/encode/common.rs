@@ -27,11 +27,11 @@ use envoy_types::pb::{
     google::protobuf,
 };
 use ursa_model::kind::mesh_external_service::TlsVersion;
-use ursa_zone_world::addresses::Socket;
+use ursa_zone_world::addresses::IpAndPort;
 
 use crate::{
     names,
-    plan::{TextMatch, tls::TlsTerms},
+    plan::{TextMatch, tls::TlsParams},
 };
 
 /// Returns the config source for everything from the control plane: the ADS stream.
@@ -71,7 +71,7 @@ fn spire_agent() -> ConfigSource {
     }
 }
 
-pub(super) fn address(socket: &Socket) -> Address {
+pub(super) fn address(socket: &IpAndPort) -> Address {
     Address {
         address: Some(address::Address::SocketAddress(ip_and_port(socket))),
     }
@@ -84,7 +84,7 @@ pub(super) fn range(address: &str, bits: u32) -> CidrRange {
     }
 }
 
-pub(super) fn ip_and_port(socket: &Socket) -> SocketAddress {
+pub(super) fn ip_and_port(socket: &IpAndPort) -> SocketAddress {
     SocketAddress {
         address: socket.ip.to_string(),
         port_specifier: Some(socket_address::PortSpecifier::PortValue(u32::from(socket.port))),
@@ -214,7 +214,7 @@ pub(super) fn tls_version(version: TlsVersion) -> i32 {
 pub(super) fn mesh_tls(
     identity: &str,
     trust: &str,
-    terms: &TlsTerms,
+    terms: &TlsParams,
     accept: impl Iterator<Item = TextMatch>,
     alpn: &[&str],
 ) -> CommonTlsContext {

@@ -34,12 +34,12 @@ use envoy_types::{
     util::pack_any,
 };
 use sha2::{Digest, Sha256};
-use ursa_zone_world::addresses::Socket;
+use ursa_zone_world::addresses::IpAndPort;
 
 use super::common::{inline_text, uint};
 use crate::plan::{
     self,
-    cluster::{Leg, Members},
+    cluster::{ClusterDiscovery, CrossZoneHop},
 };
 
 /// Maximum bytes that Envoy may queue for a connection. The kernel's queue of unsent bytes gets the same limit.
@@ -74,8 +74,8 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
 
 /// Adds TCP keep-alive to a cluster that makes TCP connections. The proxy answers the keep-alive probes of its application, so only its own
 /// probes can detect a peer that has vanished.
-pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::Cluster) {
-    if matches!(cluster.members, Members::Pipe(_) | Members::Nobody) {
+pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::ClusterPlan) {
+    if matches!(cluster.members, ClusterDiscovery::Pipe(_) | ClusterDiscovery::Nobody) {
         return;
     }
     message.upstream_connection_options = Some(UpstreamConnectionOptions {
@@ -89,19 +89,19 @@ pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::Cluster) {
 }
 
 /// Adds the buffer and socket settings to a cluster, according to the hop (`leg`) that it serves.
-pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
+pub(super) fn cluster(message: &mut Cluster, leg: CrossZoneHop) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options: &[_] = match leg {
         // The hop to the application needs only the buffer limit that is set above. That limit bounds how much data Envoy queues from the
         // application before it stops reading.
-        Leg::ToApplication => return,
+        CrossZoneHop::ToApplication => return,
         // Socket options of a cluster have no effect on a Unix socket.
-        Leg::ToTunnel => {
+        CrossZoneHop::ToTunnel => {
             message.per_connection_buffer_limit_bytes = Some(uint(TUNNEL_QUEUE));
             return;
         }
-        Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
-        Leg::ToIngress => &[(TCP_NOTSENT_LOWAT, QUEUE)],
+        CrossZoneHop::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
+        CrossZoneHop::ToIngress => &[(TCP_NOTSENT_LOWAT, QUEUE)],
     };
     let bind = message.upstream_bind_config.get_or_insert_default();
     bind.socket_options.extend(options.iter().copied().map(option));
@@ -129,9 +129,9 @@ pub(super) fn listener(message: &mut Listener, has_socket: bool) {
 ///
 /// The dummy is a multicast address. Linux refuses a TCP connection to it without sending a packet
 /// (`tcp_v4_connect`), and Envoy immediately tries the next, real address.
-pub(super) fn lane_address(ingress: &Socket, lane: &str) -> Socket {
+pub(super) fn lane_address(ingress: &IpAndPort, lane: &str) -> IpAndPort {
     let digest: [u8; 32] = Sha256::digest(format!("{ingress} {lane}")).into();
-    Socket {
+    IpAndPort {
         ip: Ipv4Addr::new(239, digest[0], digest[1], digest[2]).into(),
         port: u16::from_be_bytes([digest[3], digest[4]]).max(1),
     }

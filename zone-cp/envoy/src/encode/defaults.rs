@@ -1,5 +1,5 @@
 //! Decides each default of Envoy that can change how a call ends. Many of them suit a proxy that faces the internet, so each is decided for
-//! three kinds of [`Peer`]. `chaos differential` tests the result, and `docs/reference/limits.md` lists the limits that remain.
+//! three kinds of [`PeerKind`]. `chaos differential` tests the result, and `docs/reference/limits.md` lists the limits that remain.
 //!
 //! The constants below are the defaults that Ursa replaces, each with its reason. These defaults stay for all peers:
 //!
@@ -47,10 +47,10 @@ use ursa_policy::defaults::CONNECTION_LIMIT;
 
 use super::common::{boolean, duration, text, uint};
 use crate::plan::{
-    Cluster, Peer, TextMatch,
-    circuit_breaker::CircuitBreakerConf,
+    ClusterPlan, PeerKind, TextMatch,
+    circuit_breaker::CircuitBreakerPlan,
     listener::HttpManager,
-    retry::{BackOff, RetryPolicy},
+    retry::{BackOffPlan, RetryPolicy},
 };
 
 // All peers.
@@ -185,17 +185,17 @@ fn http2(window: Option<u32>, is_trusted: bool) -> Http2ProtocolOptions {
 }
 
 /// Returns the HTTP/2 options of the connections that a proxy opens to the hosts of a cluster.
-pub(super) fn http2_client(cluster: &Cluster, window: u32) -> Http2ProtocolOptions {
+pub(super) fn http2_client(cluster: &ClusterPlan, window: u32) -> Http2ProtocolOptions {
     let peer = cluster.peer();
     Http2ProtocolOptions {
-        max_concurrent_streams: (peer != Peer::Proxy).then(|| uint(STREAMS_TO_A_SERVER)),
-        ..http2(Some(window), peer != Peer::Stranger)
+        max_concurrent_streams: (peer != PeerKind::Proxy).then(|| uint(STREAMS_TO_A_SERVER)),
+        ..http2(Some(window), peer != PeerKind::Stranger)
     }
 }
 
 /// Returns the HTTP/2 options of a connection that a sidecar or an egress accepts.
 fn http2_server(http: &HttpManager) -> Http2ProtocolOptions {
-    let is_stranger = http.peer == Some(Peer::Stranger);
+    let is_stranger = http.peer == Some(PeerKind::Stranger);
     let cancelled = Some(UInt64Value {
         value: if is_stranger {
             STRANGERS_CANCELLED_STREAMS
@@ -233,7 +233,7 @@ pub(crate) fn refused_stream_retries() -> RetryPolicy {
     RetryPolicy {
         retry_on: "refused-stream".into(),
         num_retries: Some(REFUSED_STREAM_RETRIES),
-        back_off: Some(BackOff {
+        back_off: Some(BackOffPlan {
             base: Duration::from_millis(25),
             max: Some(Duration::from_millis(250)),
         }),
@@ -242,7 +242,7 @@ pub(crate) fn refused_stream_retries() -> RetryPolicy {
 }
 
 /// Encodes a cluster's limits. Envoy's defaults of 1,024 are lifted. Retries get a budget, unless a policy sets `maxRetries`.
-pub(super) fn circuit_breakers(CircuitBreakerConf { limits, budget, .. }: &CircuitBreakerConf) -> CircuitBreakers {
+pub(super) fn circuit_breakers(CircuitBreakerPlan { limits, budget, .. }: &CircuitBreakerPlan) -> CircuitBreakers {
     let (percent, minimum) = if budget.limits_concurrency {
         STRICT_BUDGET
     } else {

@@ -9,12 +9,12 @@ use envoy_types::pb::envoy::config::{
         lb_endpoint::HostIdentifier,
     },
 };
-use ursa_zone_world::addresses::Socket;
+use ursa_zone_world::addresses::IpAndPort;
 
 use super::common::{address, metadata, uint};
 use crate::plan::{
-    Endpoints,
-    endpoint::{Endpoint, Group, PLAIN_TEXT},
+    LoadAssignmentPlan,
+    endpoint::{EndpointPlan, LocalityGroup, PLAIN_TEXT},
 };
 
 /// The metadata namespace that Envoy reads when it picks a host.
@@ -23,7 +23,7 @@ const BALANCER: &str = "envoy.lb";
 const TRANSPORT: &str = "envoy.transport_socket_match";
 
 /// Encodes the endpoints. With `has_labels`, all tags are in both namespaces, where Kuma has them and where patches expect them.
-pub(super) fn encode(name: &str, endpoints: &Endpoints, has_labels: bool) -> ClusterLoadAssignment {
+pub(super) fn encode(name: &str, endpoints: &LoadAssignmentPlan, has_labels: bool) -> ClusterLoadAssignment {
     ClusterLoadAssignment {
         cluster_name: name.into(),
         endpoints: endpoints.groups.iter().map(|one| group(one, has_labels)).collect(),
@@ -35,7 +35,7 @@ pub(super) fn encode(name: &str, endpoints: &Endpoints, has_labels: bool) -> Clu
     }
 }
 
-fn group(group: &Group, has_labels: bool) -> LocalityLbEndpoints {
+fn group(group: &LocalityGroup, has_labels: bool) -> LocalityLbEndpoints {
     LocalityLbEndpoints {
         locality: Some(Locality {
             zone: group.zone.clone(),
@@ -49,8 +49,8 @@ fn group(group: &Group, has_labels: bool) -> LocalityLbEndpoints {
     }
 }
 
-fn host(endpoint: &Endpoint, has_labels: bool) -> LbEndpoint {
-    let other = endpoint.other.map(|ip| Socket { ip, ..endpoint.socket });
+fn host(endpoint: &EndpointPlan, has_labels: bool) -> LbEndpoint {
+    let other = endpoint.other.map(|ip| IpAndPort { ip, ..endpoint.socket });
     let lane = endpoint
         .lane_id()
         .map(|lane| super::crossing::lane_address(&endpoint.socket, &lane));

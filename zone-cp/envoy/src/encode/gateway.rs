@@ -31,11 +31,11 @@ use super::{
     common::{boolean, duration, sds, uint},
     defaults::{GATEWAY_BUFFER, SLOW_CLIENT},
 };
-use crate::plan::gateway::{Carried, PublicHttp, PublicTls, Transport};
+use crate::plan::gateway::{ListenerTransport, PublicHttp, PublicTls, TlsInnerProtocol};
 
-pub(super) fn listener(mut message: Listener, transport: Transport) -> Listener {
+pub(super) fn listener(mut message: Listener, transport: ListenerTransport) -> Listener {
     message.per_connection_buffer_limit_bytes = Some(uint(GATEWAY_BUFFER));
-    if transport == Transport::Quic {
+    if transport == ListenerTransport::Quic {
         if let Some(Address::SocketAddress(socket)) = message.address.as_mut().and_then(|address| address.address.as_mut()) {
             socket.protocol = Protocol::Udp.into();
         }
@@ -59,7 +59,7 @@ pub(super) fn listener(mut message: Listener, transport: Transport) -> Listener 
     for chain in message.filter_chains.iter_mut().filter(|chain| chain.transport_socket.is_some()) {
         chain.transport_socket_connect_timeout = Some(duration(SLOW_CLIENT));
     }
-    if transport == Transport::ProxyProtocol {
+    if transport == ListenerTransport::ProxyProtocol {
         let filter = ListenerFilter {
             name: "envoy.filters.listener.proxy_protocol".into(),
             config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(ProxyProtocol::default()))),
@@ -71,7 +71,11 @@ pub(super) fn listener(mut message: Listener, transport: Transport) -> Listener 
 }
 
 pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
-    let offered: &[&str] = if plan.carries == Carried::Http { &["h2", "http/1.1"] } else { &[] };
+    let offered: &[&str] = if plan.carries == TlsInnerProtocol::Http {
+        &["h2", "http/1.1"]
+    } else {
+        &[]
+    };
     let context = DownstreamTlsContext {
         common_tls_context: Some(CommonTlsContext {
             tls_certificate_sds_secret_configs: plan.certificates.iter().map(|name| sds(name)).collect(),
@@ -81,8 +85,8 @@ pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
         ..DownstreamTlsContext::default()
     };
     let (name, config) = match plan.carries {
-        Carried::Bytes | Carried::Http => ("envoy.transport_sockets.tls", pack_any(context)),
-        Carried::Http3 => {
+        TlsInnerProtocol::Bytes | TlsInnerProtocol::Http => ("envoy.transport_sockets.tls", pack_any(context)),
+        TlsInnerProtocol::Http3 => {
             let quic = QuicDownstreamTransport {
                 downstream_tls_context: Some(context),
                 // Disable TLS early data (0-RTT), because an attacker can replay it.

@@ -13,7 +13,7 @@ use envoy_types::{
     util::pack_any,
 };
 
-use crate::plan::Extension;
+use crate::plan::FilterExtension;
 
 /// Name of the slot for the guards of an inbound, of an egress' external service, or of a gateway's host.
 pub(crate) const GUARDS: &str = "ursa.guards";
@@ -21,17 +21,17 @@ pub(crate) const GUARDS: &str = "ursa.guards";
 pub(crate) const AUTHORIZATION: &str = "ursa.route_authorization";
 
 /// Returns the listener's filter for a slot.
-pub(crate) fn empty(slot: &'static str) -> Extension {
-    Extension::new(slot, (), |()| pack_any(FilterChainConfig::default()))
+pub(crate) fn empty(slot: &'static str) -> FilterExtension {
+    FilterExtension::new(slot, (), |()| pack_any(FilterChainConfig::default()))
 }
 
 /// Returns the setting by which routes run `filters` in a slot. Returns `None` if there are no filters, because Envoy refuses an empty list.
-pub(crate) fn filled(slot: &'static str, filters: Vec<Extension>) -> Option<Extension> {
-    (!filters.is_empty()).then(|| Extension::new(slot, filters, |filters| chain(filters)))
+pub(crate) fn filled(slot: &'static str, filters: Vec<FilterExtension>) -> Option<FilterExtension> {
+    (!filters.is_empty()).then(|| FilterExtension::new(slot, filters, |filters| chain(filters)))
 }
 
-fn chain(filters: &[Extension]) -> Any {
-    let filter = |filter: &Extension| TypedExtensionConfig {
+fn chain(filters: &[FilterExtension]) -> Any {
+    let filter = |filter: &FilterExtension| TypedExtensionConfig {
         name: filter.name.into(),
         typed_config: Some(filter.message()),
     };

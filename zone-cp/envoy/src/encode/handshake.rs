@@ -15,7 +15,7 @@ use envoy_types::pb::{
 };
 use ursa_model::kind::{
     caller::{SpiffeIdMatch, SpiffeIdMatchType},
-    mesh_traffic_permission::Access,
+    mesh_traffic_permission::PermissionMatch,
 };
 
 use super::{
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::plan::{
     listener::TcpProxy,
-    permission::{Permission, Permissions},
+    permission::{RbacPlan, RbacRule},
 };
 
 /// The name of a cluster that does not exist. Denied callers are sent to it.
@@ -55,9 +55,9 @@ fn has_path(path: &str) -> String {
 
 /// Builds the CEL condition that the caller matches one of these lists. Exact SPIFFE IDs go into a
 /// single `in [...]` test, because there may be hundreds.
-fn is_in(lists: &[Permission]) -> String {
+fn is_in(lists: &[RbacRule]) -> String {
     let (mut ids, mut conditions) = (Vec::new(), Vec::new());
-    for Access { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
+    for PermissionMatch { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
         let path = spiffe_id.as_ref().and_then(SpiffeIdMatch::path_in_any_domain);
         let id = match spiffe_id {
             Some(_) if path.is_some() => path.map(has_path),
@@ -79,7 +79,7 @@ fn is_in(lists: &[Permission]) -> String {
 
 /// Builds the CEL expression that chooses a connection's cluster. It gives `cluster` for an allowed
 /// caller, and [`DENIED`] for any other.
-pub(crate) fn expression(permissions: &Permissions, cluster: &str) -> String {
+pub(crate) fn expression(permissions: &RbacPlan, cluster: &str) -> String {
     let (deny, allow) = (is_in(&permissions.deny), is_in(&permissions.allow));
     format!("!({deny}) && ({allow}) ? {} : '{DENIED}'", literal(cluster))
 }

@@ -29,9 +29,9 @@ use super::{
     route::header_options,
 };
 use crate::plan::{
-    Cluster, TextMatch,
-    cluster::{HttpVersion, Leg},
-    health_check::{HealthCheck, Probe},
+    ClusterPlan, TextMatch,
+    cluster::{CrossZoneHop, HttpVersion},
+    health_check::{HealthCheckPlan, HealthCheckProbe},
 };
 
 /// Name of the transport socket of checks that stop at the endpoint's proxy.
@@ -43,8 +43,8 @@ const PROXY_ONLY: &str = "ursa.io/proxy-only";
 /// An inbound connects to its application only after a complete TLS handshake, so the check presents no certificate. In TLS 1.3 the client
 /// finishes first (RFC 8446, section 2), so the check still verifies the proxy, also behind an ingress. If the mesh allows TLS 1.2, or a
 /// host has no sidecar, the check only opens a TCP connection.
-pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &Cluster) {
-    let is_bare = |check: &HealthCheck| matches!(&check.question, Probe::Tcp { send: None, receive } if receive.is_empty());
+pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &ClusterPlan) {
+    let is_bare = |check: &HealthCheckPlan| matches!(&check.question, HealthCheckProbe::Tcp { send: None, receive } if receive.is_empty());
     let Some(tls) = cluster.tls.as_ref().filter(|_| cluster.check.as_ref().is_some_and(is_bare)) else {
         return;
     };
@@ -54,7 +54,7 @@ pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &Cluster) {
         common.tls_certificate_sds_secret_configs.clear();
         let context = UpstreamTlsContext {
             sni: tls.sni.clone(),
-            auto_host_sni: cluster.leg == Some(Leg::ToIngress),
+            auto_host_sni: cluster.leg == Some(CrossZoneHop::ToIngress),
             common_tls_context: Some(common),
             ..UpstreamTlsContext::default()
         };
@@ -83,7 +83,7 @@ pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &Cluster) {
 }
 
 /// Encodes a health check for hosts that speak this HTTP `version`.
-pub(super) fn encode(check: &HealthCheck, version: HttpVersion) -> Message {
+pub(super) fn encode(check: &HealthCheckPlan, version: HttpVersion) -> Message {
     let log = check.event_log.as_ref().map(|path| TypedExtensionConfig {
         name: "envoy.health_check.event_sinks.file".into(),
         typed_config: Some(pack_any(HealthCheckEventFileSink {
@@ -106,17 +106,17 @@ pub(super) fn encode(check: &HealthCheck, version: HttpVersion) -> Message {
     }
 }
 
-fn checker(question: &Probe, version: HttpVersion) -> HealthChecker {
+fn checker(question: &HealthCheckProbe, version: HttpVersion) -> HealthChecker {
     let bytes = |hexadecimal: &String| Payload {
         payload: Some(payload::Payload::Text(hexadecimal.clone())),
     };
     match question {
-        Probe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(TcpHealthCheck {
+        HealthCheckProbe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(TcpHealthCheck {
             send: send.as_ref().map(bytes),
             receive: receive.iter().map(bytes).collect(),
             ..TcpHealthCheck::default()
         }),
-        Probe::Http { path, headers, statuses } => HealthChecker::HttpHealthCheck(HttpHealthCheck {
+        HealthCheckProbe::Http { path, headers, statuses } => HealthChecker::HttpHealthCheck(HttpHealthCheck {
             path: path.clone(),
             request_headers_to_add: header_options(headers),
             expected_statuses: statuses.iter().map(|status| range(i64::from(*status))).collect(),
@@ -127,7 +127,7 @@ fn checker(question: &Probe, version: HttpVersion) -> HealthChecker {
             .into(),
             ..HttpHealthCheck::default()
         }),
-        Probe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
+        HealthCheckProbe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
             service_name: service.clone(),
             authority: authority.clone(),
             ..GrpcHealthCheck::default()

@@ -48,7 +48,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_model::kind::mesh_trace::Tag;
+use ursa_model::kind::mesh_trace::SpanTag;
 
 use super::{
     call_log, caller, choice,
@@ -57,8 +57,10 @@ use super::{
     connection_filters, defaults, gateway, guard_slot, handshake, on_demand, outcomes, rbac,
 };
 use crate::plan::{
-    Listener, Target, TextMatch,
-    listener::{AccessLog, Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy, Tracing},
+    ListenerPlan, TextMatch, WeightedTarget,
+    listener::{
+        AccessLog, ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, HttpManager, ListenerDirection, TcpProxy, TracingPlan,
+    },
 };
 
 /// The address ranges that Envoy treats as internal. They are Kuma's defaults without the IPv6
@@ -70,7 +72,7 @@ const INTERNAL: [(&str, u32); 4] = [("10.0.0.0", 8), ("192.168.0.0", 16), ("172.
 /// HTTP. On a port with protocol detection, this also delays calls to a mesh service whose server speaks first.
 const FIRST_BYTES: Duration = Duration::from_secs(1);
 
-pub(super) fn encode(name: &str, listener: &Listener) -> Message {
+pub(super) fn encode(name: &str, listener: &ListenerPlan) -> Message {
     // In protocols where the server speaks first, the client sends nothing at the start. Protocol detection then times out, which must not
     // close the connection.
     let may_stay_silent = listener.first_bytes.is_some() || listener.chains.iter().any(|chain| chain.of_mesh);
@@ -78,16 +80,16 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         name: name.into(),
         address: Some(address(&listener.socket)),
         traffic_direction: match listener.direction {
-            Direction::Inbound => TrafficDirection::Inbound,
-            Direction::Outbound => TrafficDirection::Outbound,
-            Direction::Unspecified => TrafficDirection::Unspecified,
+            ListenerDirection::Inbound => TrafficDirection::Inbound,
+            ListenerDirection::Outbound => TrafficDirection::Outbound,
+            ListenerDirection::Unspecified => TrafficDirection::Unspecified,
         }
         .into(),
         per_connection_buffer_limit_bytes: listener.has_short_queue.then(|| uint(super::crossing::QUEUE)),
         per_connection_buffer_high_watermark_timeout: listener.closes_stalled_readers.then(|| duration(defaults::STALLED_READER)),
         enable_reuse_port: Some(boolean(false)),
-        bind_to_port: (listener.source == Source::HandedOver).then(|| boolean(false)),
-        use_original_dst: (listener.source == Source::Redirected).then(|| boolean(true)),
+        bind_to_port: (listener.source == ConnectionSource::HandedOver).then(|| boolean(false)),
+        use_original_dst: (listener.source == ConnectionSource::Redirected).then(|| boolean(true)),
         listener_filters: listener
             .tls_inspector
             .then(|| ListenerFilter {
@@ -110,7 +112,10 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         on_demand::listen_at_pipe(&mut message, path);
     }
     if listener.crosses_zones {
-        super::crossing::listener(&mut message, listener.source != Source::HandedOver && listener.pipe.is_none());
+        super::crossing::listener(
+            &mut message,
+            listener.source != ConnectionSource::HandedOver && listener.pipe.is_none(),
+        );
     }
     match listener.public {
         Some(transport) => gateway::listener(message, transport),
@@ -150,16 +155,16 @@ fn matching(chain: &FilterChain) -> Option<FilterChainMatch> {
     })
 }
 
-fn handler(handler: &Handler) -> Vec<Filter> {
+fn handler(handler: &ConnectionHandler) -> Vec<Filter> {
     match handler {
-        Handler::Http(http) => {
+        ConnectionHandler::Http(http) => {
             let remember = http
                 .remember_caller
                 .then(|| filter("envoy.filters.network.set_filter_state", caller::remember()));
             let manager = filter("envoy.filters.network.http_connection_manager", pack_any(manager(http)));
             remember.into_iter().chain([manager]).collect()
         }
-        Handler::Tcp(tcp) => {
+        ConnectionHandler::Tcp(tcp) => {
             let guard = tcp
                 .permissions
                 .as_ref()
@@ -281,7 +286,7 @@ pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
     }
 }
 
-fn tracing(plan: &Tracing) -> TracingMessage {
+fn tracing(plan: &TracingPlan) -> TracingMessage {
     let percent = |millionths: i64| Percent {
         value: millionths as f64 / 1_000_000.0,
     };
@@ -299,7 +304,7 @@ fn tracing(plan: &Tracing) -> TracingMessage {
     }
 }
 
-fn tag(plan: &Tag) -> CustomTag {
+fn tag(plan: &SpanTag) -> CustomTag {
     let value = match &plan.header {
         Some(header) => custom_tag::Type::RequestHeader(custom_tag::Header {
             name: header.name.clone(),
@@ -342,7 +347,7 @@ pub(super) fn http_filter(name: &str, config: Any) -> HttpFilter {
 
 pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
     let specifier = match tcp.targets.as_slice() {
-        [Target { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
+        [WeightedTarget { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
             clusters: many
                 .iter()

@@ -31,7 +31,7 @@ use super::{
     common::{address, ads, boolean, duration, pipe},
     listener,
 };
-use crate::plan::metrics::{MetricsListener, Tls};
+use crate::plan::metrics::{MetricsListener, MetricsListenerTls};
 
 /// The path at which the sidecar process serves metrics. Source: Kuma, `PrometheusDataplaneStatsPath` in
 /// `pkg/plugins/policies/meshmetric/plugin/v1alpha1/plugin.go`.
@@ -111,10 +111,10 @@ pub(super) fn http_listener(name: &str, at: Address, routes: RouteSpecifier) -> 
     }
 }
 
-fn secured(tls: &Tls) -> TransportSocket {
+fn secured(tls: &MetricsListenerTls) -> TransportSocket {
     let secret = match tls {
-        Tls::Mesh(mesh) => return listener::tls(mesh),
-        Tls::Own(secret) => secret,
+        MetricsListenerTls::Mesh(mesh) => return listener::tls(mesh),
+        MetricsListenerTls::Own(secret) => secret,
     };
     let context = DownstreamTlsContext {
         common_tls_context: Some(CommonTlsContext {

@@ -1,4 +1,4 @@
-//! Encodes a [`Plan`] as Envoy's messages, and caches the bytes, so that proxies with an equal resource share one encoding. Invariant: versions are
+//! Encodes a [`ProxyConfigPlan`] as Envoy's messages, and caches the bytes, so that proxies with an equal resource share one encoding. Invariant: versions are
 //! hashes of the plan, never of encoded bytes, because the messages hold hash maps and equal ones encode differently.
 
 use std::{
@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use ursa_zone_xds::admission::{Admission, list_in};
+use ursa_zone_xds::admission::{AdmittedCallers, list_in};
 
-use self::apart::{Apart, Part};
-use super::plan::{Cluster, Listener, Plan, RouteConfig, listener::Handler};
-use crate::snapshot::{Fallbacks, Name, ProxySnapshot, XdsResource, XdsType};
+use self::apart::{EcdsListener, Part};
+use super::plan::{ClusterPlan, ListenerPlan, ProxyConfigPlan, RouteConfig, listener::ConnectionHandler};
+use crate::snapshot::{ProxySnapshot, ResourceFallbacks, XdsName, XdsResource, XdsType};
 
 mod admission;
 mod apart;
@@ -85,7 +85,7 @@ const USUAL_LENGTH: usize = 4096;
 type Key = (XdsType, [u8; 32]);
 
 /// Encoded resources by type and name.
-pub(super) type ByType = BTreeMap<XdsType, BTreeMap<Name, XdsResource>>;
+pub(super) type ByType = BTreeMap<XdsType, BTreeMap<XdsName, XdsResource>>;
 
 /// Encodes resources, and caches the bytes for other proxies. The cache is bounded, so an entry
 /// that was not used for a while is dropped.
@@ -118,8 +118,8 @@ impl fmt::Debug for EncodingCache {
 impl EncodingCache {
     /// For each listener or filter with access logs, encodes a copy without them. The copy is sent if Envoy rejects the original, because
     /// the control plane cannot know which log files an Envoy can open.
-    pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
-        let mut fallbacks = Fallbacks::new();
+    pub(super) fn without_logs(&self, plan: &ProxyConfigPlan) -> ResourceFallbacks {
+        let mut fallbacks = ResourceFallbacks::new();
         for (name, listener) in plan
             .listeners
             .iter()
@@ -130,7 +130,7 @@ impl EncodingCache {
                 let resource = self.listener(None, name, &plain, apart.as_ref());
                 fallbacks.insert((XdsType::Listener, name.clone()), vec![resource]);
             }
-            for (name, part) in apart.iter().flat_map(Apart::parts) {
+            for (name, part) in apart.iter().flat_map(EcdsListener::parts) {
                 for plain in part.fallbacks() {
                     let resource = self.shared(None, XdsType::Filter, name, &plain, || plain.encode(name));
                     fallbacks.entry((XdsType::Filter, name.clone())).or_default().push(resource);
@@ -141,7 +141,13 @@ impl EncodingCache {
     }
 
     /// Encodes the last two fallbacks of a listener with guards: the listener without patches and logs, and then that one after `close`.
-    pub(super) fn closed_listener(&self, name: &str, listener: &Listener, plan: &Plan, close: fn(&mut Listener)) -> [XdsResource; 2] {
+    pub(super) fn closed_listener(
+        &self,
+        name: &str,
+        listener: &ListenerPlan,
+        plan: &ProxyConfigPlan,
+        close: fn(&mut ListenerPlan),
+    ) -> [XdsResource; 2] {
         let apart = apart(name, listener, plan);
         let fixed = apart.as_ref().map_or(listener, |apart| &apart.fixed);
         let mut plain = fixed.without_logs().unwrap_or_else(|| fixed.clone());
@@ -167,12 +173,17 @@ impl EncodingCache {
     }
 
     /// Encodes a plan.
-    pub(super) fn resources(&self, plan: &Plan) -> ByType {
+    pub(super) fn resources(&self, plan: &ProxyConfigPlan) -> ByType {
         self.resources_after(plan, [], None)
     }
 
     /// Encodes the clusters and routes of an outbound.
-    pub(super) fn outbound(&self, name: &str, clusters: &[(String, Cluster)], routes: Option<&RouteConfig>) -> Vec<(XdsType, XdsResource)> {
+    pub(super) fn outbound(
+        &self,
+        name: &str,
+        clusters: &[(String, ClusterPlan)],
+        routes: Option<&RouteConfig>,
+    ) -> Vec<(XdsType, XdsResource)> {
         let clusters = clusters.iter().map(|(name, cluster)| {
             let resource = self.shared(None, XdsType::Cluster, name, cluster, || cluster::encode(name, cluster));
             (XdsType::Cluster, resource)
@@ -188,7 +199,7 @@ impl EncodingCache {
     /// wins. Unchanged resources are reused from the earlier snapshot `before`.
     pub(super) fn resources_after<'a>(
         &self,
-        plan: &Plan,
+        plan: &ProxyConfigPlan,
         encoded: impl IntoIterator<Item = &'a (XdsType, XdsResource)>,
         before: Option<&ProxySnapshot>,
     ) -> ByType {
@@ -222,14 +233,14 @@ impl EncodingCache {
         let mut generations: BTreeMap<String, BTreeSet<Option<Arc<str>>>> = BTreeMap::new();
         for (name, listener) in &plan.listeners {
             for chain in &listener.chains {
-                if let (Handler::Http(http), Some(tls)) = (&chain.handler, &chain.tls) {
+                if let (ConnectionHandler::Http(http), Some(tls)) = (&chain.handler, &chain.tls) {
                     trusted.insert(&http.routes, &tls.prefixes);
                 }
             }
             let apart = apart(name, listener, plan);
             let fixed = apart.as_ref().map_or(listener, |apart| &apart.fixed);
             put(XdsType::Listener, self.listener(before, name, fixed, apart.as_ref()));
-            for (name, part) in apart.iter().flat_map(Apart::parts) {
+            for (name, part) in apart.iter().flat_map(EcdsListener::parts) {
                 put(XdsType::Filter, self.filter(before, name, part, guards));
                 if let Part::Http { manager, generation } = part {
                     generations.entry(manager.routes.clone()).or_default().insert(generation.clone());
@@ -264,7 +275,7 @@ impl EncodingCache {
     }
 
     /// Encodes a listener. With `apart`, `listener` is what stays of it.
-    fn listener(&self, before: Option<&ProxySnapshot>, name: &str, listener: &Listener, apart: Option<&Apart>) -> XdsResource {
+    fn listener(&self, before: Option<&ProxySnapshot>, name: &str, listener: &ListenerPlan, apart: Option<&EcdsListener>) -> XdsResource {
         let encode = || apart.map_or_else(|| listener::encode(name, listener), |apart| apart.encode(name, listener));
         self.shared(before, XdsType::Listener, name, &(listener, apart.is_some()), encode)
     }
@@ -288,7 +299,7 @@ impl EncodingCache {
         before: Option<&ProxySnapshot>,
         name: &str,
         routes: &RouteConfig,
-        admission: &Admission,
+        admission: &AdmittedCallers,
         guards: usize,
     ) -> XdsResource {
         // A hash takes the place of a list that is too long. Otherwise a new timeout would close connections.
@@ -364,12 +375,12 @@ impl Cache {
 }
 
 /// Takes a listener of a plan apart, unless it must keep its filters.
-fn apart(name: &str, listener: &Listener, plan: &Plan) -> Option<Apart> {
-    (!plan.whole_listeners.contains(name)).then(|| Apart::new(name, listener, plan))
+fn apart(name: &str, listener: &ListenerPlan, plan: &ProxyConfigPlan) -> Option<EcdsListener> {
+    (!plan.whole_listeners.contains(name)).then(|| EcdsListener::new(name, listener, plan))
 }
 
 /// Encodes the endpoints of a plan. Each endpoint set caches its own encoding, so the shared cache is not used.
-pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
+pub(super) fn endpoints(plan: &ProxyConfigPlan) -> impl Iterator<Item = (XdsName, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
         let has_labels = plan.has_endpoint_labels;
         let resource = endpoints.encoded(name, has_labels, |all| {

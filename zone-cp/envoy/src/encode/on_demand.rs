@@ -34,12 +34,12 @@ use super::{
     caller,
     common::{ads, boolean, duration, uint},
 };
-use crate::plan::Extension;
+use crate::plan::FilterExtension;
 
 /// Builds the filter that selects a connection's cluster. The cluster name is a fixed prefix followed by the connection's destination IP
 /// address.
-pub(crate) fn name_cluster() -> Extension {
-    Extension::new("envoy.filters.network.set_filter_state", WANTED, |prefix| {
+pub(crate) fn name_cluster() -> FilterExtension {
+    FilterExtension::new("envoy.filters.network.set_filter_state", WANTED, |prefix| {
         let name = format!("{prefix}%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%");
         pack_any(Config {
             on_new_connection: vec![caller::value("envoy.tcp_proxy.cluster", &name)],
@@ -61,8 +61,8 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    pub(crate) fn filter(self) -> Extension {
-        Extension::new("envoy.filters.network.local_ratelimit", self, |limit| {
+    pub(crate) fn filter(self) -> FilterExtension {
+        FilterExtension::new("envoy.filters.network.local_ratelimit", self, |limit| {
             pack_any(LocalRateLimit {
                 stat_prefix: limit.stat_prefix.into(),
                 token_bucket: Some(TokenBucket {

@@ -42,7 +42,7 @@ use super::{
     common::uint,
     predicate::{act, single},
 };
-use crate::plan::listener::Counting;
+use crate::plan::listener::CallStatsPlan;
 
 /// The action that a stats logger takes when the value of a counter's tag matches a rule.
 #[derive(Clone, Copy)]
@@ -53,7 +53,7 @@ enum Action {
 }
 
 /// Builds the loggers of an HTTP connection manager.
-pub(super) fn of_requests(counted: &Counting) -> Vec<AccessLog> {
+pub(super) fn of_requests(counted: &CallStatsPlan) -> Vec<AccessLog> {
     let (listener, cluster) = (&counted.listener, cluster(counted));
     let call = tag("call", &format!("{HTTP_RESULT} {cluster} {}", escape(listener)));
     let rules = HTTP_NO_FAILURE.map(|start| (MatchPattern::Prefix(start.into()), Action::DropCounter));
@@ -106,7 +106,7 @@ pub(super) fn with_starts(listener: Option<&str>, mut proxy: TcpProxy) -> TcpPro
 }
 
 /// Builds the loggers of a TCP proxy.
-pub(super) fn of_connections(counted: &Counting) -> Vec<AccessLog> {
+pub(super) fn of_connections(counted: &CallStatsPlan) -> Vec<AccessLog> {
     let (listener, cluster) = (&counted.listener, cluster(counted));
     let call = tag("call", &format!("{TCP_RESULT} {cluster} {}", escape(listener)));
     let brief = MatchPattern::SafeRegex(RegexMatcher {
@@ -132,7 +132,7 @@ fn loggers(listener: &str, cluster: &str, calls: AccessLog, filter: Tag) -> Vec<
 }
 
 /// Returns the log format for the name of the called cluster.
-pub(super) fn cluster(counted: &Counting) -> &'static str {
+pub(super) fn cluster(counted: &CallStatsPlan) -> &'static str {
     if counted.by_stat_name { "%UPSTREAM_CLUSTER%" } else { CLUSTER }
 }
 

@@ -21,10 +21,10 @@ use envoy_types::{
 };
 
 use super::common::{sds, text, tls_version, uint};
-use crate::plan::cluster::{Authorities, Server, ServerTls};
+use crate::plan::cluster::{ExternalServer, ExternalServerTls, TrustedCaSource};
 
 /// Encodes `servers`, which are sorted by priority. With `is_checked`, health checks use the same host name as requests.
-pub(super) fn load(name: &str, servers: &[Server], is_checked: bool) -> ClusterLoadAssignment {
+pub(super) fn load(name: &str, servers: &[ExternalServer], is_checked: bool) -> ClusterLoadAssignment {
     let groups = servers.chunk_by(|a, b| a.priority == b.priority).filter_map(|group| {
         let priority = group.first()?.priority;
         Some(LocalityLbEndpoints {
@@ -44,7 +44,7 @@ pub(super) fn load(name: &str, servers: &[Server], is_checked: bool) -> ClusterL
     }
 }
 
-fn server(plan: &Server, is_checked: bool) -> LbEndpoint {
+fn server(plan: &ExternalServer, is_checked: bool) -> LbEndpoint {
     let socket = SocketAddress {
         address: plan.address.clone(),
         port_specifier: Some(PortSpecifier::PortValue(u32::from(plan.port))),
@@ -68,7 +68,7 @@ fn server(plan: &Server, is_checked: bool) -> LbEndpoint {
 }
 
 /// Builds the validation of the server's certificate. Returns `None` if the certificate is not checked.
-fn validation(plan: &ServerTls) -> Option<ValidationContextType> {
+fn validation(plan: &ExternalServerTls) -> Option<ValidationContextType> {
     let authorities = plan.authorities.as_ref()?;
     // Match each value both as a DNS name and as an IP address, because users may write either.
     let types = [SanType::Dns, SanType::IpAddress];
@@ -84,14 +84,14 @@ fn validation(plan: &ServerTls) -> Option<ValidationContextType> {
         ..CertificateValidationContext::default()
     };
     Some(match authorities {
-        Authorities::File(path) => ValidationContextType::ValidationContext(CertificateValidationContext {
+        TrustedCaSource::File(path) => ValidationContextType::ValidationContext(CertificateValidationContext {
             trusted_ca: Some(DataSource {
                 specifier: Some(Specifier::Filename(path.clone())),
                 ..DataSource::default()
             }),
             ..names
         }),
-        Authorities::Secret(name) => ValidationContextType::CombinedValidationContext(CombinedCertificateValidationContext {
+        TrustedCaSource::Secret(name) => ValidationContextType::CombinedValidationContext(CombinedCertificateValidationContext {
             default_validation_context: Some(names),
             validation_context_sds_secret_config: Some(sds(name)),
             ..CombinedCertificateValidationContext::default()
@@ -99,7 +99,7 @@ fn validation(plan: &ServerTls) -> Option<ValidationContextType> {
     })
 }
 
-pub(super) fn tls(plan: &ServerTls) -> TransportSocket {
+pub(super) fn tls(plan: &ExternalServerTls) -> TransportSocket {
     let context = UpstreamTlsContext {
         sni: plan.sni.clone(),
         allow_renegotiation: plan.renegotiates,

@@ -27,14 +27,14 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_model::kind::mesh_traffic_permission::Access;
+use ursa_model::kind::mesh_traffic_permission::PermissionMatch;
 
 use super::{
     caller,
     predicate::{act, join, single},
     request_patterns::{self, ASCII_PATH, Spelling, UNCLEAR_PATH, UNNORMALIZED_PATH},
 };
-use crate::plan::permission::{Permission, Permissions, RequestCheck};
+use crate::plan::permission::{RbacPlan, RbacRule, RequestCheck};
 
 /// Name of the RBAC action for a caller that matches no allow list and no deny list.
 const DEFAULT: &str = "default";
@@ -50,7 +50,7 @@ pub(super) fn deny_all() -> Any {
     })
 }
 
-pub(super) fn per_route(permissions: &Permissions) -> Any {
+pub(super) fn per_route(permissions: &RbacPlan) -> Any {
     pack_any(RbacPerRoute {
         rbac: Some(HttpRbac {
             matcher: Some(decisions(permissions, &[], Verdict::Deny)),
@@ -60,7 +60,7 @@ pub(super) fn per_route(permissions: &Permissions) -> Any {
     })
 }
 
-pub(super) fn network(permissions: &Permissions, stat_prefix: &str) -> Any {
+pub(super) fn network(permissions: &RbacPlan, stat_prefix: &str) -> Any {
     pack_any(NetworkRbac {
         matcher: Some(decisions(permissions, &[], Verdict::Deny)),
         shadow_matcher: shadow(permissions),
@@ -87,7 +87,7 @@ pub(crate) fn refuse_server_names(regex: &str) -> Any {
 }
 
 /// Builds the RBAC filter for callers without an identity. It applies the denials, and lets every other request pass.
-pub(crate) fn denials(permissions: &Permissions) -> Any {
+pub(crate) fn denials(permissions: &RbacPlan) -> Any {
     pack_any(HttpRbac {
         matcher: Some(decisions(permissions, &[], Verdict::Allow)),
         ..HttpRbac::default()
@@ -120,12 +120,12 @@ pub(crate) fn request_check(check: &RequestCheck) -> Any {
 
 /// Builds the RBAC shadow matcher, which also treats the `shadow_deny` entries as denials. Envoy logs and counts this matcher's decisions,
 /// but does not enforce them.
-fn shadow(permissions: &Permissions) -> Option<Matcher> {
+fn shadow(permissions: &RbacPlan) -> Option<Matcher> {
     (!permissions.shadow_deny.is_empty()).then(|| decisions(permissions, &permissions.shadow_deny, Verdict::Deny))
 }
 
 /// Builds the matcher that checks, in this order: ambiguous paths, the deny lists, `shadow_deny`, and the allow lists.
-fn decisions(permissions: &Permissions, shadow_deny: &[Permission], otherwise: Verdict) -> Matcher {
+fn decisions(permissions: &RbacPlan, shadow_deny: &[RbacRule], otherwise: Verdict) -> Matcher {
     let unclear = permissions.look_at_paths().then(|| FieldMatcher {
         predicate: Some(header(":path", UNCLEAR_PATH.to_owned())),
         on_match: Some(action(UNCLEAR, Verdict::Deny)),
@@ -171,7 +171,7 @@ fn action(name: &str, verdict: Verdict) -> OnMatch {
     act(name, pack_any(action))
 }
 
-fn predicate(entry: &Access, spelling: Spelling) -> Option<Predicate> {
+fn predicate(entry: &PermissionMatch, spelling: Spelling) -> Option<Predicate> {
     let id = entry.spiffe_id.as_ref().and_then(|id| {
         let test = |pattern| single("envoy.matching.inputs.uri_san", pack_any(UriSanInput {}), pattern);
         join(caller::patterns(id, spelling).into_iter().map(test).collect(), MatchType::OrMatcher)

@@ -4,8 +4,8 @@
 
 use ursa_model::{
     kind::{
-        mesh_http_route::Method,
-        mesh_traffic_permission::{RequestPath, RequestPathType},
+        mesh_http_route::HttpMethod,
+        mesh_traffic_permission::{RequestPathMatch, RequestPathType},
     },
     re2,
 };
@@ -41,16 +41,16 @@ pub(crate) enum Spelling {
 }
 
 /// Returns the pattern of a method.
-pub(crate) fn method(method: Method, spelling: Spelling) -> String {
+pub(crate) fn method(method: HttpMethod, spelling: Spelling) -> String {
     match (spelling, method) {
         (Spelling::Strict, _) => method.as_str().to_owned(),
-        (Spelling::Lenient, Method::Get) => "(?i)GET|HEAD".to_owned(),
+        (Spelling::Lenient, HttpMethod::Get) => "(?i)GET|HEAD".to_owned(),
         (Spelling::Lenient, _) => format!("(?i){}", method.as_str()),
     }
 }
 
 /// Returns the pattern of a path.
-pub(crate) fn path(path: &RequestPath, spelling: Spelling) -> String {
+pub(crate) fn path(path: &RequestPathMatch, spelling: Spelling) -> String {
     let (flags, parameters) = match spelling {
         Spelling::Strict => ("", ""),
         Spelling::Lenient => ("(?i)", PARAMETERS),

@@ -34,7 +34,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::{
-    header_format::{self, Reading},
+    header_format::{self, HeaderValueSyntax},
     kind::{
         mesh_http_route::{HeaderMatch, HeaderMatchType},
         mesh_retry::ResetFormat,
@@ -49,9 +49,11 @@ use super::{
 };
 use crate::names;
 use crate::plan::{
-    Extension, RouteConfig, Target, TextMatch, gateway,
+    FilterExtension, RouteConfig, TextMatch, WeightedTarget, gateway,
     retry::{BROKEN_HEADER, HostPredicate, IDEMPOTENT_METHODS, RetryPolicy, UNDELIVERED_HEADER},
-    route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
+    route::{
+        ForwardAction, HeaderEdits, PathMatchPlan, PathRewritePlan, RedirectPath, RedirectPlan, RouteActionPlan, RouteMatch, RoutePlan,
+    },
 };
 
 pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
@@ -89,7 +91,7 @@ fn path_refusals(config: &RouteConfig) -> impl Iterator<Item = RouteMessage> {
                 invert_match,
                 ..HeaderMatcher::default()
             }],
-            ..matcher(&RouteMatch::all(PathMatch::Prefix("/".into())))
+            ..matcher(&RouteMatch::all(PathMatchPlan::Prefix("/".into())))
         }),
         action: Some(route::Action::DirectResponse(DirectResponseAction {
             status: 400,
@@ -103,7 +105,7 @@ fn path_refusals(config: &RouteConfig) -> impl Iterator<Item = RouteMessage> {
 }
 
 /// Encodes the setting by which a virtual host runs its guards.
-fn guards(filters: &[Extension]) -> impl Iterator<Item = (String, Any)> + use<> {
+fn guards(filters: &[FilterExtension]) -> impl Iterator<Item = (String, Any)> + use<> {
     let slot = guard_slot::filled(guard_slot::GUARDS, filters.to_vec());
     slot.into_iter().map(|slot| (slot.name.to_owned(), slot.message()))
 }
@@ -131,20 +133,20 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     }
 }
 
-fn retries(plan: &Route) -> Option<&RetryPolicy> {
+fn retries(plan: &RoutePlan) -> Option<&RetryPolicy> {
     match &plan.action {
-        Action::Forward(forward) => forward.retry.as_ref(),
-        Action::Redirect(_) | Action::Respond { .. } => None,
+        RouteActionPlan::Forward(forward) => forward.retry.as_ref(),
+        RouteActionPlan::Redirect(_) | RouteActionPlan::Respond { .. } => None,
     }
 }
 
-fn numbers_attempts(routes: &[Route]) -> bool {
+fn numbers_attempts(routes: &[RoutePlan]) -> bool {
     routes.iter().filter_map(retries).any(RetryPolicy::numbers_attempts)
 }
 
 /// Encodes a route. If its retries depend on the method, it becomes two routes: one for idempotent
 /// methods, and one for all other methods.
-fn routes(plan: &Route) -> Vec<RouteMessage> {
+fn routes(plan: &RoutePlan) -> Vec<RouteMessage> {
     let mut idempotent = route(plan);
     if retries(plan).is_some_and(|policy| policy.repeats_answers) {
         idempotent.response_headers_to_remove.push(super::retry_budget::STOP_HEADER.into());
@@ -168,22 +170,22 @@ fn routes(plan: &Route) -> Vec<RouteMessage> {
     }
 }
 
-fn route(plan: &Route) -> RouteMessage {
+fn route(plan: &RoutePlan) -> RouteMessage {
     RouteMessage {
         name: plan.name.clone(),
         r#match: Some(matcher(&plan.matcher)),
         action: Some(match &plan.action {
-            Action::Forward(forward) => route::Action::Route(action(forward)),
-            Action::Redirect(to) => route::Action::Redirect(redirect(to)),
-            Action::Respond { status, body } => route::Action::DirectResponse(DirectResponseAction {
+            RouteActionPlan::Forward(forward) => route::Action::Route(action(forward)),
+            RouteActionPlan::Redirect(to) => route::Action::Redirect(redirect(to)),
+            RouteActionPlan::Respond { status, body } => route::Action::DirectResponse(DirectResponseAction {
                 status: *status,
                 body: (!body.is_empty()).then(|| inline_text(body)),
                 ..DirectResponseAction::default()
             }),
         }),
         request_body_buffer_limit: match &plan.action {
-            Action::Forward(forward) => forward.buffer_limit.map(|value| UInt64Value { value }),
-            Action::Redirect(_) | Action::Respond { .. } => None,
+            RouteActionPlan::Forward(forward) => forward.buffer_limit.map(|value| UInt64Value { value }),
+            RouteActionPlan::Redirect(_) | RouteActionPlan::Respond { .. } => None,
         },
         typed_per_filter_config: filters(plan),
         request_headers_to_add: header_options(&plan.request_headers),
@@ -194,7 +196,7 @@ fn route(plan: &Route) -> RouteMessage {
     }
 }
 
-fn filters(plan: &Route) -> HashMap<String, Any> {
+fn filters(plan: &RoutePlan) -> HashMap<String, Any> {
     let permissions = plan
         .permissions
         .as_ref()
@@ -206,9 +208,9 @@ fn filters(plan: &Route) -> HashMap<String, Any> {
 pub(crate) fn matcher(plan: &RouteMatch) -> MatchMessage {
     MatchMessage {
         path_specifier: Some(match &plan.path {
-            PathMatch::Exact(path) => PathSpecifier::Path(path.clone()),
-            PathMatch::Prefix(path) => PathSpecifier::Prefix(path.clone()),
-            PathMatch::Regex(pattern) => PathSpecifier::SafeRegex(regex(pattern)),
+            PathMatchPlan::Exact(path) => PathSpecifier::Path(path.clone()),
+            PathMatchPlan::Prefix(path) => PathSpecifier::Prefix(path.clone()),
+            PathMatchPlan::Regex(pattern) => PathSpecifier::SafeRegex(regex(pattern)),
         }),
         headers: plan
             .headers
@@ -276,14 +278,14 @@ pub(crate) fn header_options(edits: &HeaderEdits) -> Vec<HeaderValueOption> {
 /// strings, and one invalid value makes it reject the whole route configuration.
 fn format_safe(value: &str) -> Cow<'_, str> {
     match header_format::read(value) {
-        Reading::Formatted => Cow::Borrowed(value),
-        Reading::Literal | Reading::Unknown(_) => Cow::Owned(value.replace('%', "%%")),
+        HeaderValueSyntax::Formatted => Cow::Borrowed(value),
+        HeaderValueSyntax::Literal | HeaderValueSyntax::Unknown(_) => Cow::Owned(value.replace('%', "%%")),
     }
 }
 
-fn action(plan: &Forward) -> RouteAction {
+fn action(plan: &ForwardAction) -> RouteAction {
     let clusters = match plan.targets.as_slice() {
-        [Target { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
+        [WeightedTarget { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
             clusters: many
                 .iter()
@@ -321,8 +323,8 @@ fn action(plan: &Forward) -> RouteAction {
         ..RouteAction::default()
     };
     match &plan.path_rewrite {
-        Some(PathRewrite::Prefix(path)) => action.prefix_rewrite = path.clone(),
-        Some(PathRewrite::Regex { pattern, with }) => action.regex_rewrite = Some(substitution(pattern, with)),
+        Some(PathRewritePlan::Prefix(path)) => action.prefix_rewrite = path.clone(),
+        Some(PathRewritePlan::Regex { pattern, with }) => action.regex_rewrite = Some(substitution(pattern, with)),
         None => {}
     }
     action
@@ -335,7 +337,7 @@ fn substitution(pattern: &str, with: &str) -> RegexMatchAndSubstitute {
     }
 }
 
-fn redirect(plan: &Redirect) -> RedirectAction {
+fn redirect(plan: &RedirectPlan) -> RedirectAction {
     RedirectAction {
         host_redirect: plan.host.clone().unwrap_or_default(),
         port_redirect: plan.port.unwrap_or_default(),
@@ -350,8 +352,10 @@ fn redirect(plan: &Redirect) -> RedirectAction {
         scheme_rewrite_specifier: plan.scheme.clone().map(SchemeRewriteSpecifier::SchemeRedirect),
         path_rewrite_specifier: plan.path.as_ref().map(|path| match path {
             RedirectPath::Full(path) => PathRewriteSpecifier::PathRedirect(path.clone()),
-            RedirectPath::Rewrite(PathRewrite::Prefix(path)) => PathRewriteSpecifier::PrefixRewrite(path.clone()),
-            RedirectPath::Rewrite(PathRewrite::Regex { pattern, with }) => PathRewriteSpecifier::RegexRewrite(substitution(pattern, with)),
+            RedirectPath::Rewrite(PathRewritePlan::Prefix(path)) => PathRewriteSpecifier::PrefixRewrite(path.clone()),
+            RedirectPath::Rewrite(PathRewritePlan::Regex { pattern, with }) => {
+                PathRewriteSpecifier::RegexRewrite(substitution(pattern, with))
+            }
         }),
         ..RedirectAction::default()
     }

@@ -12,31 +12,31 @@ use envoy_types::{
 };
 
 use super::common::{file, inline_text};
-use crate::plan::Secret;
+use crate::plan::SdsSecret;
 
-pub(super) fn encode(name: &str, secret: &Secret) -> Message {
+pub(super) fn encode(name: &str, secret: &SdsSecret) -> Message {
     let content = match secret {
-        Secret::Identity { chain_pem, key_pem } => Type::TlsCertificate(TlsCertificate {
+        SdsSecret::Identity { chain_pem, key_pem } => Type::TlsCertificate(TlsCertificate {
             certificate_chain: Some(inline_text(chain_pem)),
             private_key: Some(inline_text(key_pem)),
             ..TlsCertificate::default()
         }),
-        Secret::Authorities { pem } => Type::ValidationContext(CertificateValidationContext {
+        SdsSecret::Authorities { pem } => Type::ValidationContext(CertificateValidationContext {
             trusted_ca: Some(inline_text(pem)),
             ..CertificateValidationContext::default()
         }),
-        Secret::Text(text) => Type::GenericSecret(GenericSecret {
+        SdsSecret::Text(text) => Type::GenericSecret(GenericSecret {
             secret: Some(inline_text(text.expose())),
             ..GenericSecret::default()
         }),
-        Secret::Files { chain, key } => Type::TlsCertificate(TlsCertificate {
+        SdsSecret::Files { chain, key } => Type::TlsCertificate(TlsCertificate {
             certificate_chain: Some(file(chain)),
             private_key: Some(file(key)),
             ..TlsCertificate::default()
         }),
         // The SPIFFE validator picks the bundle by the peer's trust domain, so the CA of one domain
         // cannot sign identities of another.
-        Secret::Trust { domains } => Type::ValidationContext(CertificateValidationContext {
+        SdsSecret::Trust { domains } => Type::ValidationContext(CertificateValidationContext {
             custom_validator_config: Some(TypedExtensionConfig {
                 name: "envoy.tls.cert_validator.spiffe".into(),
                 typed_config: Some(pack_any(SpiffeCertValidatorConfig {

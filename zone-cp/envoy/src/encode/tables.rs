@@ -38,7 +38,7 @@ use super::{
     common::{duration, grpc},
     predicate::{act, extension},
 };
-use crate::plan::{Endpoints, Extension, endpoint::HASH_KEY, listener::FilterChain};
+use crate::plan::{FilterExtension, LoadAssignmentPlan, endpoint::HASH_KEY, listener::FilterChain};
 
 /// The format command that gives the name of the service that a connection calls.
 pub(crate) const SERVICE: &str = "%FILTER_STATE(ursa.service:PLAIN)%";
@@ -66,7 +66,7 @@ pub(crate) fn head(server_names: &[String], service: &str) -> String {
 }
 
 /// Returns a port's row.
-pub(crate) fn row(head: &str, endpoints: &Endpoints) -> String {
+pub(crate) fn row(head: &str, endpoints: &LoadAssignmentPlan) -> String {
     let hosts = endpoints.groups.iter().flat_map(|group| &group.endpoints).map(|host| {
         // A label of the Dataplane may have this key too.
         let id = host.tags.get(HASH_KEY).and_then(|lane| lane.get(..ID_LENGTH));
@@ -110,9 +110,9 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
 }
 
 /// Builds the filter that asks the control plane for the cluster of a connection's port.
-pub(crate) fn question(mesh: &str, proxy: &str, instance: &str) -> Extension {
+pub(crate) fn question(mesh: &str, proxy: &str, instance: &str) -> FilterExtension {
     let texts = [mesh, proxy, instance].map(|text| text.replace('%', "%%"));
-    Extension::new(QUESTION, texts, |[mesh, proxy, instance]| {
+    FilterExtension::new(QUESTION, texts, |[mesh, proxy, instance]| {
         let entries = ingress::KEYS
             .into_iter()
             .zip([proxy.as_str(), instance.as_str(), "%REQUESTED_SERVER_NAME%"]);

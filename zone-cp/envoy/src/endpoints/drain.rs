@@ -11,41 +11,43 @@
 use std::collections::BTreeSet;
 
 use ursa_model::drain::DRAINED;
-use ursa_policy::zones::{self, Standing};
+use ursa_policy::zones::{self, EndpointDrainState};
 
 use super::remote::greatest_common_divisor;
-use crate::plan::{Endpoints, Socket, endpoint::Group};
+use crate::plan::{IpAndPort, LoadAssignmentPlan, endpoint::LocalityGroup};
 
 /// Upper limit for the sum of the weights in one priority. A hash ring grows with the ratio of this sum to the smallest weight.
 const MAX_TOTAL_WEIGHT: u128 = 100_000;
 
 /// The ingresses, each with its zone, that do not respond or lead to no ready instance. Calls are never moved to them.
-pub(crate) type Unusable = BTreeSet<(String, Socket)>;
+pub(crate) type Unusable = BTreeSet<(String, IpAndPort)>;
 
 /// Returns the endpoints with each zone's `percent` of calls moved to other zones, or `None` if nothing changes.
-pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn(&str) -> u8) -> Option<Endpoints> {
+pub(crate) fn shift(endpoints: &LoadAssignmentPlan, unusable: &Unusable, percent: impl Fn(&str) -> u8) -> Option<LoadAssignmentPlan> {
     // Returns the percentage of a group's calls that move to other zones, or `None` if all endpoints of the group are unusable.
-    let moved = |group: &Group| {
+    let moved = |group: &LocalityGroup| {
         let mut sockets = group.endpoints.iter().map(|host| (group.zone.clone(), host.socket.clone()));
         sockets.any(|socket| !unusable.contains(&socket)).then(|| percent(&group.zone))
     };
     if endpoints.groups.iter().all(|group| percent(&group.zone) == 0) {
         return None;
     }
-    let standing = |group: &Group| Standing {
+    let standing = |group: &LocalityGroup| EndpointDrainState {
         moved: moved(group),
         priority: group.priority,
     };
     let standings = zones::after_full_drains(&Vec::from_iter(endpoints.groups.iter().map(standing)))?;
     let first = standings.iter().map(|standing| standing.priority).min()?;
-    let renumbered = |(&Standing { moved, priority }, group): (&Standing, &Group)| (moved, Group { priority, ..group.clone() });
-    let mut groups: Vec<(Option<u8>, Group)> = standings.iter().zip(&endpoints.groups).map(renumbered).collect();
+    let renumbered = |(&EndpointDrainState { moved, priority }, group): (&EndpointDrainState, &LocalityGroup)| {
+        (moved, LocalityGroup { priority, ..group.clone() })
+    };
+    let mut groups: Vec<(Option<u8>, LocalityGroup)> = standings.iter().zip(&endpoints.groups).map(renumbered).collect();
     if let Some(best) = zones::taking_priority(&standings) {
         share_first_priority(&mut groups, first, best);
     }
-    let mut groups: Vec<Group> = groups.into_iter().map(|(_, group)| group).collect();
+    let mut groups: Vec<LocalityGroup> = groups.into_iter().map(|(_, group)| group).collect();
     groups.sort_by(|a, b| (a.priority, &a.zone, &a.sub_zone).cmp(&(b.priority, &b.zone, &b.sub_zone)));
-    let shifted = Endpoints {
+    let shifted = LoadAssignmentPlan {
         groups,
         overprovisioning: endpoints.overprovisioning,
     };
@@ -54,8 +56,8 @@ pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn
 
 /// Moves calls away from the partly drained zones in the highest priority, `first`. The drained share of their calls goes to the undrained
 /// endpoint groups of priority `best`. Those groups are moved into priority `first`.
-fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32, best: u32) {
-    let is_taker = |moved: Option<u8>, group: &Group| moved == Some(0) && group.priority == best;
+fn share_first_priority(groups: &mut [(Option<u8>, LocalityGroup)], first: u32, best: u32) {
+    let is_taker = |moved: Option<u8>, group: &LocalityGroup| moved == Some(0) && group.priority == best;
     let (mut given, mut of_takers) = (0, 0);
     for (moved, group) in groups.iter_mut() {
         let weight: u128 = weights(group).map(|weight| u128::from(*weight)).sum();
@@ -93,7 +95,7 @@ fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32, best: u3
 
 /// Returns the weights that decide a group's share of the calls. That is the group's own weight if the cluster uses locality weights, and
 /// otherwise the weights of its hosts.
-fn weights(group: &mut Group) -> impl Iterator<Item = &mut u32> {
+fn weights(group: &mut LocalityGroup) -> impl Iterator<Item = &mut u32> {
     let hosts = if group.weight.is_some() {
         &mut []
     } else {
@@ -105,11 +107,11 @@ fn weights(group: &mut Group) -> impl Iterator<Item = &mut u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::endpoint::Endpoint;
+    use crate::plan::endpoint::EndpointPlan;
 
-    fn group(zone: &str, priority: u32, hosts: u16) -> Group {
-        let host = |port| Endpoint {
-            socket: Socket {
+    fn group(zone: &str, priority: u32, hosts: u16) -> LocalityGroup {
+        let host = |port| EndpointPlan {
+            socket: IpAndPort {
                 ip: [192, 0, 2, 1].into(),
                 port,
             },
@@ -119,7 +121,7 @@ mod tests {
             weight: 1,
             tags: [].into(),
         };
-        Group {
+        LocalityGroup {
             zone: zone.to_owned(),
             sub_zone: String::new(),
             priority,
@@ -129,8 +131,8 @@ mod tests {
     }
 
     /// Applies the drains, and describes the result as text: for each priority, the percentage of calls that each zone gets.
-    fn after(groups: &[Group], drains: &[(&str, u8)], unusable: &[&str]) -> String {
-        let endpoints = Endpoints {
+    fn after(groups: &[LocalityGroup], drains: &[(&str, u8)], unusable: &[&str]) -> String {
+        let endpoints = LoadAssignmentPlan {
             groups: groups.to_vec(),
             overprovisioning: None,
         };
@@ -142,10 +144,10 @@ mod tests {
         };
         assert_eq!(shifted.len(), endpoints.len(), "no endpoint is removed");
         assert_eq!(shifted.groups[0].priority, groups[0].priority);
-        let weight = |group: &Group| weights(&mut group.clone()).map(|weight| f64::from(*weight)).sum::<f64>();
+        let weight = |group: &LocalityGroup| weights(&mut group.clone()).map(|weight| f64::from(*weight)).sum::<f64>();
         let priorities = shifted.groups.chunk_by(|a, b| a.priority == b.priority).map(|groups| {
             let total: f64 = groups.iter().map(weight).sum();
-            let share = |group: &Group| format!("{} {:.0}", group.zone, weight(group) * 100.0 / total);
+            let share = |group: &LocalityGroup| format!("{} {:.0}", group.zone, weight(group) * 100.0 / total);
             groups.iter().map(share).collect::<Vec<_>>().join(", ")
         });
         priorities.collect::<Vec<_>>().join(" > ")
@@ -191,11 +193,11 @@ mod tests {
             let digit = |place: usize| case / 3_usize.pow(place as u32) % 3;
             let drains = [0, 1, 2].map(|at| (names[at], [0, 50, 100][digit(at)]));
             let groups = [0, 1, 2].map(|at| group(names[at], digit(3 + at) as u32, 1));
-            let standings = [0, 1, 2].map(|at| Standing {
+            let standings = [0, 1, 2].map(|at| EndpointDrainState {
                 moved: Some(drains[at].1),
                 priority: groups[at].priority,
             });
-            let endpoints = Endpoints {
+            let endpoints = LoadAssignmentPlan {
                 groups: groups.to_vec(),
                 overprovisioning: None,
             };
@@ -209,7 +211,7 @@ mod tests {
 
     #[test]
     fn weighted_localities_keep_their_ratio_and_large_weights_fit() {
-        let weighted = |zone, priority, weight| Group {
+        let weighted = |zone, priority, weight| LocalityGroup {
             weight: Some(weight),
             ..group(zone, priority, 2)
         };

@@ -17,17 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use ursa_model::{
     Resource, instances,
     kind::{
-        mesh::{OFFLINE_ZONES, OfflineZones},
+        mesh::{OFFLINE_ZONES, OfflineZonesMode},
         mesh_service::{MeshService, ServiceState},
     },
     labels, relay,
 };
-use ursa_policy::{Backend, Parsed};
-use ursa_zone_world::world::MeshWorld;
+use ursa_policy::{DestinationPort, ParsedResource};
+use ursa_zone_world::world::MeshSnapshot;
 
 use super::{Groups, REMOTE_PRIORITY, SILENT_PRIORITY};
 use crate::plan::{
-    endpoint::{Endpoint, HASH_KEY},
+    endpoint::{EndpointPlan, HASH_KEY},
     protocol::HttpProtocol,
 };
 
@@ -39,7 +39,7 @@ const INSTANCE_WEIGHT: u32 = 840;
 
 /// Returns the suffix of the SNIs that address single instances of a port at this zone's ingress. Returns `None` if the port's instances
 /// cannot be addressed singly.
-pub(crate) fn lane_suffix(mesh: &MeshWorld, to: &Backend<'_>) -> Option<String> {
+pub(crate) fn lane_suffix(mesh: &MeshSnapshot, to: &DestinationPort<'_>) -> Option<String> {
     let sni = to.sni()?;
     with_lanes(to, relayed_sni(mesh, to, &mesh.zone, &sni).unwrap_or(sni))
 }
@@ -47,7 +47,7 @@ pub(crate) fn lane_suffix(mesh: &MeshWorld, to: &Backend<'_>) -> Option<String> 
 /// Returns the SNI for a call to `zone`, if that is a hidden zone: one that opens no port and is reached through the ingress of a relay
 /// zone. A relay and its hidden zones share one address, so the SNI must name the zone. Returns `None` if the zone is not hidden, or if
 /// `sni` already names it.
-pub(crate) fn relayed_sni(mesh: &MeshWorld, to: &Backend<'_>, zone: &str, sni: &str) -> Option<String> {
+pub(crate) fn relayed_sni(mesh: &MeshSnapshot, to: &DestinationPort<'_>, zone: &str, sni: &str) -> Option<String> {
     mesh.relays.relay_of(zone)?;
     let is_shared = to.destination.outside().is_none() && relay::zone_of_sni(sni) != Some(zone);
     Some(relay::sni_via(sni, zone)).filter(|relayed| is_shared && relayed.len() <= MAX_SNI)
@@ -55,7 +55,7 @@ pub(crate) fn relayed_sni(mesh: &MeshWorld, to: &Backend<'_>, zone: &str, sni: &
 
 /// Returns `sni` if it can be the suffix of per-instance SNIs for this port. A TCP port needs no such SNIs, because the ingress balances
 /// its connections.
-fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
+fn with_lanes(to: &DestinationPort<'_>, sni: String) -> Option<String> {
     let is_http = HttpProtocol::parse(&to.port.app_protocol).is_some() && to.destination.outside().is_none();
     (is_http && sni.len() + instances::ID_LENGTH < MAX_SNI).then_some(sni)
 }
@@ -65,7 +65,7 @@ fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
 pub(super) struct RemoteEndpoints {
     /// Each endpoint with its priority and zone. For the weights, [`INSTANCE_WEIGHT`] is divided among the ingresses of a zone. An
     /// endpoint's weight is the share of its ingress, multiplied by the number of instances that the endpoint leads to.
-    all: Vec<(u32, String, Endpoint)>,
+    all: Vec<(u32, String, EndpointPlan)>,
     /// Whether any of the services lists its instances.
     has_instances: bool,
 }
@@ -74,9 +74,9 @@ impl RemoteEndpoints {
     /// Adds a service of another zone. `service` must be its newest version, which has the current instances.
     pub(super) fn add_service(
         &mut self,
-        mesh: &MeshWorld,
-        to: &Backend<'_>,
-        service: &Parsed<MeshService>,
+        mesh: &MeshSnapshot,
+        to: &DestinationPort<'_>,
+        service: &ParsedResource<MeshService>,
         is_hashed: bool,
         warnings: &mut Vec<String>,
     ) {
@@ -98,12 +98,12 @@ impl RemoteEndpoints {
             let priority = if is_empty { SILENT_PRIORITY } else { priority };
             let Some(suffix) = suffix.as_ref().filter(|_| !ids.is_empty()) else {
                 let (weight, lane) = (ingress.weight * count, relayed.clone());
-                self.all.push((priority, zone.to_owned(), Endpoint { weight, lane, ..ingress }));
+                self.all.push((priority, zone.to_owned(), EndpointPlan { weight, lane, ..ingress }));
                 continue;
             };
             if is_spread {
                 self.all.extend((0..instances::MAX_LISTED).map(|copy| {
-                    let lane = Endpoint {
+                    let lane = EndpointPlan {
                         lane: Some(suffix.clone()),
                         copy: Some(copy),
                         weight: ingress.weight * count / number(instances::MAX_LISTED),
@@ -125,7 +125,7 @@ impl RemoteEndpoints {
     }
 
     /// Adds the ingresses of `zone` as endpoints, for an external service that is called through that zone's egress.
-    pub(super) fn add_zone(&mut self, mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Vec<String>) {
+    pub(super) fn add_zone(&mut self, mesh: &MeshSnapshot, zone: &str, service: &Resource, warnings: &mut Vec<String>) {
         let ingresses = ingresses(mesh, zone, service, warnings).into_iter();
         self.all
             .extend(ingresses.map(|(priority, ingress)| (priority, zone.to_owned(), ingress)));
@@ -160,7 +160,7 @@ pub(super) fn greatest_common_divisor(a: u32, b: u32) -> u32 {
 
 /// Returns the ingresses of another zone through which `service` is called, each with its priority. Ingresses with the same priority split
 /// [`INSTANCE_WEIGHT`] among them.
-fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Vec<String>) -> Vec<(u32, Endpoint)> {
+fn ingresses(mesh: &MeshSnapshot, zone: &str, service: &Resource, warnings: &mut Vec<String>) -> Vec<(u32, EndpointPlan)> {
     let (mut answering, mut silent) = (BTreeMap::new(), BTreeMap::new());
     for (address, port) in mesh.zone_addresses(zone) {
         let sockets = mesh.ingress_sockets(address, port);
@@ -170,14 +170,14 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Ve
             ));
         }
         for (socket, other) in sockets {
-            let is_silent = mesh.offline != OfflineZones::Keep && mesh.is_silent(zone, &socket);
+            let is_silent = mesh.offline != OfflineZonesMode::Keep && mesh.is_silent(zone, &socket);
             if is_silent { &mut silent } else { &mut answering }.insert(socket, other);
         }
     }
     if answering.is_empty() && silent.is_empty() {
         warnings.push(format!("zone {zone} has no ingress address, so {} has no endpoints", service.key));
     }
-    if answering.is_empty() && !silent.is_empty() && mesh.offline == OfflineZones::Withdraw {
+    if answering.is_empty() && !silent.is_empty() && mesh.offline == OfflineZonesMode::Withdraw {
         warnings.push(format!(
             "{} is withdrawn: no ingress of zone {zone} answers, and the Mesh's label {OFFLINE_ZONES} asks for this",
             service.key
@@ -189,10 +189,10 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Ve
         let weight = (INSTANCE_WEIGHT / u32::try_from(sockets.len()).unwrap_or(u32::MAX).max(1)).max(1);
         all.extend(sockets.into_iter().map(|(socket, other)| {
             let tags = BTreeMap::from([(labels::ZONE.to_owned(), zone.to_owned())]);
-            let endpoint = Endpoint {
+            let endpoint = EndpointPlan {
                 other,
                 weight,
-                ..Endpoint::at(socket, tags)
+                ..EndpointPlan::at(socket, tags)
             };
             (priority, endpoint)
         }));

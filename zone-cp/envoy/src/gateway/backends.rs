@@ -12,23 +12,23 @@ use ursa_model::{
     kind::{
         common::TargetKind,
         external_auth::{AuthProtocol, ExternalAuth},
-        mesh_external_service::{Endpoint, Match, MeshExternalService},
+        mesh_external_service::{ExternalEndpoint, ExternalServiceMatch, MeshExternalService},
         mesh_gateway::{self, GatewayBackend, MeshGateway},
         mesh_http_route::{BackendRef, UNRESOLVED},
     },
     labels,
 };
-use ursa_policy::{Backend, Destination, Destinations, Parsed, Unresolved, resolve_backend};
-use ursa_zone_world::changes::Topic;
+use ursa_policy::{DestinationIndex, DestinationPort, ParsedResource, ServiceDestination, UnresolvedAuthService, resolve_backend};
+use ursa_zone_world::changes::DependencyTopic;
 
 use crate::{
     Builder, CONNECT_TIMEOUT,
     guard::authorization,
     names, outbound, outside,
     plan::{
-        Cluster,
-        cluster::{HttpVersion, Members, UpstreamHttp, UpstreamTls},
-        listener::{FilterChain, Handler, TcpProxy},
+        ClusterPlan,
+        cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp, UpstreamTls},
+        listener::{ConnectionHandler, FilterChain, TcpProxy},
         protocol::HttpProtocol,
     },
     policy,
@@ -39,11 +39,11 @@ pub(super) struct Backends<'a> {
     gateway: Kri,
     own: BTreeMap<&'a str, &'a GatewayBackend>,
     /// The backends that are defined in the MeshGateway itself and whose cluster has been built. Policies treat them as external services.
-    built: BTreeMap<Kri, Destination>,
+    built: BTreeMap<Kri, ServiceDestination>,
 }
 
 impl<'a> Backends<'a> {
-    pub(super) fn of(gateway: &'a Parsed<MeshGateway>) -> Self {
+    pub(super) fn of(gateway: &'a ParsedResource<MeshGateway>) -> Self {
         Self {
             gateway: gateway.kri(),
             own: gateway
@@ -97,13 +97,13 @@ impl<'a> Backends<'a> {
         builder: &mut Builder<'_>,
         auth: &ExternalAuth,
         route: &Kri,
-    ) -> Result<String, Unresolved> {
+    ) -> Result<String, UnresolvedAuthService> {
         if auth.backend_ref.kind != TargetKind::GatewayBackend {
             return authorization::connect(builder, auth, route);
         }
         let kri = self.cluster(builder, &auth.backend_ref, route);
         let found = kri.and_then(|kri| Some((builder.plan.clusters.get(&kri.to_string())?.clone(), kri)));
-        let (mut cluster, kri) = found.ok_or(Unresolved::Missing)?;
+        let (mut cluster, kri) = found.ok_or(UnresolvedAuthService::Missing)?;
         if auth.protocol == AuthProtocol::Http {
             return Ok(kri.to_string());
         }
@@ -115,7 +115,7 @@ impl<'a> Backends<'a> {
     }
 
     /// Returns the destination of a cluster, which is needed to look up its policies.
-    pub(super) fn destination<'s>(&'s self, destinations: &'s Destinations, cluster: &Kri) -> Option<Backend<'s>> {
+    pub(super) fn destination<'s>(&'s self, destinations: &'s DestinationIndex, cluster: &Kri) -> Option<DestinationPort<'s>> {
         match self.built.get(cluster) {
             Some(destination) => only_port(destination),
             None => destinations.port(cluster),
@@ -130,20 +130,21 @@ impl<'a> Backends<'a> {
         let backend = *self.own.get(name)?;
         let (endpoints, tls) = callable(builder, backend);
         let service = Arc::new(as_external(&builder.mesh.mesh, backend.http2, &endpoints)?);
-        let destination = Destinations::default().with_external([service.clone()]).iter().next()?.clone();
+        let destination = DestinationIndex::default().with_external([service.clone()]).iter().next()?.clone();
         let name = kri.to_string();
         let mut way = policy::Inbound {
             protocol: HttpProtocol::parse(&service.spec.matching.protocol),
-            chain: FilterChain::new(Handler::Tcp(TcpProxy::to(&name))),
+            chain: FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to(&name))),
             // If the cluster cannot be built, use one without endpoints, so that requests get status 503.
-            cluster: outside::cluster(builder, &service, &name).unwrap_or_else(|_| Cluster::new(Members::Nobody, CONNECT_TIMEOUT)),
+            cluster: outside::cluster(builder, &service, &name)
+                .unwrap_or_else(|_| ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT)),
             routes: None,
             sni: None,
             is_open: false,
             at_gateway: true,
         };
         policy::outside(builder.matched, &only_port(&destination)?, &mut way);
-        builder.plan.clusters.insert(name, Cluster { tls, ..way.cluster });
+        builder.plan.clusters.insert(name, ClusterPlan { tls, ..way.cluster });
         self.built.insert(kri.clone(), destination);
         Some(kri)
     }
@@ -151,10 +152,10 @@ impl<'a> Backends<'a> {
 
 /// Returns the endpoints of a backend that the gateway calls, and the TLS settings for those calls. If some endpoints have a sidecar that
 /// accepts TLS, the gateway calls only those endpoints.
-fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<&'a mesh_gateway::Endpoint>, Option<UpstreamTls>) {
+fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<&'a mesh_gateway::GatewayEndpoint>, Option<UpstreamTls>) {
     let (mut secured, mut all_ids) = (Vec::new(), BTreeSet::new());
     for endpoint in backend.endpoints.iter().filter(|endpoint| !endpoint.dataplane.is_empty()) {
-        builder.reads.add(&Topic::Dataplane(endpoint.dataplane.as_str().into()));
+        builder.reads.add(&DependencyTopic::Dataplane(endpoint.dataplane.as_str().into()));
         let dataplane = builder.mesh.dataplanes.get(endpoint.dataplane.as_str());
         let sidecar = dataplane.filter(|found| found.spec.networking.inbound.iter().any(|inbound| inbound.port == endpoint.port));
         let ids = sidecar.map(|sidecar| tls::ids_of(builder.mesh, sidecar)).unwrap_or_default();
@@ -180,25 +181,25 @@ fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<
     }
 }
 
-fn only_port(destination: &Destination) -> Option<Backend<'_>> {
-    destination.ports().first().map(|port| Backend { destination, port })
+fn only_port(destination: &ServiceDestination) -> Option<DestinationPort<'_>> {
+    destination.ports().first().map(|port| DestinationPort { destination, port })
 }
 
 /// Represents a gateway's backend as a MeshExternalService. No policy can target this service by name, so only mesh-wide policies apply to
 /// it.
-fn as_external(mesh: &str, http2: bool, endpoints: &[&mesh_gateway::Endpoint]) -> Option<Parsed<MeshExternalService>> {
+fn as_external(mesh: &str, http2: bool, endpoints: &[&mesh_gateway::GatewayEndpoint]) -> Option<ParsedResource<MeshExternalService>> {
     let key = ResourceKey::new(Kind::MeshExternalService, mesh, "gateway.backend").ok()?;
-    let endpoints = endpoints.iter().map(|endpoint| Endpoint {
+    let endpoints = endpoints.iter().map(|endpoint| ExternalEndpoint {
         address: endpoint.address.clone(),
         port: endpoint.port,
         priority: None,
     });
-    Some(Parsed {
+    Some(ParsedResource {
         resource: Arc::new(Resource::unstored(key, BTreeMap::new(), Value::Null)),
         spec: MeshExternalService {
-            matching: Match {
+            matching: ExternalServiceMatch {
                 protocol: if http2 { "http2" } else { "http" }.into(),
-                ..Match::default()
+                ..ExternalServiceMatch::default()
             },
             endpoints: endpoints.collect(),
             ..MeshExternalService::default()

@@ -17,13 +17,13 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_http_route::{
-    FilterType, RuleConf,
-    cors::{ALL, Cors, Origin},
+    FilterType, HttpRouteConf,
+    cors::{ALL, CorsConf, CorsOrigin},
 };
 
 use crate::{
     encode::{boolean, guard_slot, inline_text, text},
-    plan::{Extension, TextMatch},
+    plan::{FilterExtension, TextMatch},
 };
 
 const CORS: &str = "envoy.filters.http.cors";
@@ -45,20 +45,23 @@ const MAX_AGE: u32 = 5;
 
 /// Returns the listener's filters, which are disabled until a route configures them. CORS comes
 /// first, so that error responses of later filters get CORS headers and browsers can read them.
-pub(super) fn of_listener() -> [Extension; 2] {
-    [Extension::new(CORS, (), |()| pack_any(CorsFilter {})), guard_slot::empty(CHAIN)]
+pub(super) fn of_listener() -> [FilterExtension; 2] {
+    [
+        FilterExtension::new(CORS, (), |()| pack_any(CorsFilter {})),
+        guard_slot::empty(CHAIN),
+    ]
 }
 
-pub(super) fn of_rule(conf: &RuleConf) -> Vec<Extension> {
+pub(super) fn of_rule(conf: &HttpRouteConf) -> Vec<FilterExtension> {
     let filters = conf.filters.iter().flatten().filter(|filter| filter.kind == FilterType::Cors);
     let cors = filters.filter_map(|filter| filter.cors.clone()).take(1);
-    let size = conf.max_request_bytes.map(|bytes| Extension::new(CHAIN, bytes, body_limit));
-    cors.map(|conf| Extension::new(CORS, conf, cors_policy)).chain(size).collect()
+    let size = conf.max_request_bytes.map(|bytes| FilterExtension::new(CHAIN, bytes, body_limit));
+    cors.map(|conf| FilterExtension::new(CORS, conf, cors_policy)).chain(size).collect()
 }
 
 /// Returns the filter that shortens redirects. A listener has it only if one of its routes uses it.
-pub(super) fn redirect_script() -> Extension {
-    Extension::new(USUAL_PORT, (), |()| {
+pub(super) fn redirect_script() -> FilterExtension {
+    FilterExtension::new(USUAL_PORT, (), |()| {
         pack_any(Lua {
             source_codes: [(USUAL_PORT.to_owned(), inline_text(REMOVE_USUAL_PORT))].into(),
             clear_route_cache: Some(boolean(false)),
@@ -68,8 +71,8 @@ pub(super) fn redirect_script() -> Extension {
 }
 
 /// Makes a route's redirect leave out port 80 after `http` and port 443 after `https`.
-pub(super) fn without_usual_port() -> Extension {
-    Extension::new(USUAL_PORT, (), |()| {
+pub(super) fn without_usual_port() -> FilterExtension {
+    FilterExtension::new(USUAL_PORT, (), |()| {
         pack_any(LuaPerRoute {
             r#override: Some(Override::Name(USUAL_PORT.into())),
             ..LuaPerRoute::default()
@@ -89,7 +92,7 @@ fn body_limit(bytes: &u64) -> Any {
     })
 }
 
-fn cors_policy(conf: &Cors) -> Any {
+fn cors_policy(conf: &CorsConf) -> Any {
     // If the list is exactly `*`, Envoy echoes the method or headers that the browser asks for.
     let list = |items: &[String]| {
         if items.iter().any(|item| item == ALL) {
@@ -115,7 +118,7 @@ fn origin_pattern(origin: &str) -> Option<String> {
     if origin == ALL {
         return Some(".*".into());
     }
-    let Origin { scheme, host, port } = Origin::parse(origin)?;
+    let CorsOrigin { scheme, host, port } = CorsOrigin::parse(origin)?;
     let host = host.replace('.', r"\.").replace('*', "[a-z0-9.-]+");
     Some(format!(
         "(?i){scheme}://{host}{}",

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use ursa_model::kind::mesh_http_route::{HeaderMatch, HeaderMatchType, Match};
+use ursa_model::kind::mesh_http_route::{HeaderMatch, HeaderMatchType, HttpRouteMatch};
 
 use crate::{
     encode::guard_slot::{self, AUTHORIZATION},
     plan::{
-        Extension, Plan,
-        route::{Route, RouteMatch},
+        FilterExtension, ProxyConfigPlan,
+        route::{RouteMatch, RoutePlan},
     },
     policy::variants,
 };
@@ -21,17 +21,17 @@ const MAX_COPIES: usize = 16;
 pub(super) struct MatchRoutes {
     /// The name of the MeshHTTPRoute.
     pub(super) policy: String,
-    pub(super) matching: Match,
-    pub(super) routes: Vec<Route>,
+    pub(super) matching: HttpRouteMatch,
+    pub(super) routes: Vec<RoutePlan>,
     /// The filters that ask the rule's authorization services. `None` if the rule names no service.
-    pub(super) checks: Option<Vec<Extension>>,
+    pub(super) checks: Option<Vec<FilterExtension>>,
     /// The headers that these services set for the application.
     pub(super) written_headers: Vec<String>,
 }
 
 /// The routes of one host name.
 pub(super) struct HostRoutes {
-    pub(super) routes: Vec<Route>,
+    pub(super) routes: Vec<RoutePlan>,
     /// Whether a route asks an authorization service.
     pub(super) has_checks: bool,
     /// The headers that these services set for the application.
@@ -41,7 +41,7 @@ pub(super) struct HostRoutes {
 /// Joins the matches of a host, which are in order of precedence. `of_listener` has the headers that the listener's guards set.
 ///
 /// A header that a guard sets counts as absent, because a route would see only a value that the client has forged.
-pub(super) fn join(parts: &[&MatchRoutes], of_listener: &[String], plan: &mut Plan) -> HostRoutes {
+pub(super) fn join(parts: &[&MatchRoutes], of_listener: &[String], plan: &mut ProxyConfigPlan) -> HostRoutes {
     let written_headers: BTreeSet<String> = parts.iter().flat_map(|part| part.written_headers.clone()).collect();
     let is_written = |header: &HeaderMatch| {
         written_headers
@@ -72,9 +72,9 @@ pub(super) fn join(parts: &[&MatchRoutes], of_listener: &[String], plan: &mut Pl
 
 /// Returns the routes with their external authorization. A variant of a checked match keeps the route that it matches as written, but takes
 /// a copy of it that has the check too.
-fn with_checks(parts: &[&MatchRoutes]) -> Vec<Route> {
+fn with_checks(parts: &[&MatchRoutes]) -> Vec<RoutePlan> {
     let last_checked = parts.iter().rposition(|part| part.checks.is_some()).unwrap_or_default();
-    let mut copies: Vec<Vec<Route>> = vec![Vec::new(); parts.len()];
+    let mut copies: Vec<Vec<RoutePlan>> = vec![Vec::new(); parts.len()];
     let mut all = Vec::new();
     for (index, part) in parts.iter().enumerate() {
         let mut own = copies.get_mut(index).map(std::mem::take).unwrap_or_default();
@@ -89,7 +89,7 @@ fn with_checks(parts: &[&MatchRoutes]) -> Vec<Route> {
         let later = later.filter(|(other, _)| other.checks != part.checks && variants::may_overlap(&part.matching, &other.matching));
         let later: Vec<_> = later.take(MAX_COPIES + 1).collect();
         if later.len() > MAX_COPIES {
-            all.push(Route::responding(
+            all.push(RoutePlan::responding(
                 "other_spelling",
                 spellings,
                 400,
@@ -105,7 +105,7 @@ fn with_checks(parts: &[&MatchRoutes]) -> Vec<Route> {
 }
 
 /// Limits a route to the requests that are among these spellings.
-fn narrowed(mut route: Route, spellings: &RouteMatch) -> Route {
+fn narrowed(mut route: RoutePlan, spellings: &RouteMatch) -> RoutePlan {
     route.matcher.headers.extend_from_slice(&spellings.headers);
     route.matcher.query.extend_from_slice(&spellings.query);
     route
@@ -113,7 +113,7 @@ fn narrowed(mut route: Route, spellings: &RouteMatch) -> Route {
 
 impl MatchRoutes {
     /// Returns the routes with the checks in `first`, and then their own.
-    fn checked(&self, first: &[Extension]) -> Vec<Route> {
+    fn checked(&self, first: &[FilterExtension]) -> Vec<RoutePlan> {
         let checks = first.iter().chain(self.checks.iter().flatten()).cloned();
         let slot = guard_slot::filled(AUTHORIZATION, checks.collect());
         let mut routes = self.routes.clone();

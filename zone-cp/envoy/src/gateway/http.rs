@@ -1,6 +1,6 @@
 //! The filter chain for a gateway's listeners of HTTP or HTTPS, and its virtual hosts.
 
-use ursa_model::kind::mesh_gateway::{AddressSource, Listener, PathHandling};
+use ursa_model::kind::mesh_gateway::{AddressSource, GatewayListener, PathHandling};
 
 use super::{Port, backends::Backends, filters, guarded::HostRoutes, routes, upgrades, with_policies};
 use crate::{
@@ -9,11 +9,11 @@ use crate::{
     guard::{self, Entrance},
     inbound::TAGS_HEADER,
     plan::{
-        Extension, RouteConfig,
+        FilterExtension, RouteConfig,
         gateway::{PublicHttp, VirtualHost},
-        listener::{FilterChain, Handler},
+        listener::{ConnectionHandler, FilterChain},
         permission::RequestCheck,
-        route::{Action, HeaderEdits, PathMatch, Route, RouteMatch},
+        route::{HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
     },
     policy::{external_auth, forged_headers, holds},
 };
@@ -52,7 +52,7 @@ pub(super) fn chain(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
     port: &Port<'_>,
-    listeners: &[&Listener],
+    listeners: &[&GatewayListener],
     name: &str,
 ) -> Option<FilterChain> {
     let address = port.gateway.spec.client_address.unwrap_or_default();
@@ -61,7 +61,7 @@ pub(super) fn chain(
     for listener in listeners {
         let mut inbound = with_policies(builder, listener, name);
         let written = guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
-        let (Handler::Http(http), Some(mut config)) = (&mut inbound.chain.handler, inbound.routes) else {
+        let (ConnectionHandler::Http(http), Some(mut config)) = (&mut inbound.chain.handler, inbound.routes) else {
             continue;
         };
         clear_paths_only |= http.clear_paths_only;
@@ -99,8 +99,8 @@ pub(super) fn chain(
             // Reject ambiguous paths. Otherwise a request could match an unprotected route, while
             // the backend reads it as a protected path.
             if of_host.has_checks {
-                let matcher = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
-                host.routes.insert(0, Route { matcher, ..respond(400) });
+                let matcher = RouteMatch::all(PathMatchPlan::Regex(UNCLEAR_PATH.into()));
+                host.routes.insert(0, RoutePlan { matcher, ..respond(400) });
             }
             hosts.push(host);
         }
@@ -132,7 +132,7 @@ pub(super) fn chain(
         },
     );
     let mut chain = first?;
-    if let Handler::Http(http) = &mut chain.handler {
+    if let ConnectionHandler::Http(http) = &mut chain.handler {
         http.routes = routes_name;
         http.forward_client_cert = false;
         // Do not mark error responses as undelivered, which would tell the client that its request never reached the application. A gateway
@@ -161,7 +161,7 @@ pub(super) fn chain(
 
 /// Returns the filters that run first at a host that asks an authorization service. They run on the host's open routes too, so that a
 /// client cannot send the application a header that only such a service may set.
-fn before_checks(host: &HostRoutes, source: AddressSource) -> impl Iterator<Item = Extension> {
+fn before_checks(host: &HostRoutes, source: AddressSource) -> impl Iterator<Item = FilterExtension> {
     let check = guard::request_check(RequestCheck {
         paths: host.has_checks,
         upgrades: false,
@@ -175,17 +175,17 @@ fn before_checks(host: &HostRoutes, source: AddressSource) -> impl Iterator<Item
 }
 
 /// Whether one of the routes switches this filter on.
-fn uses(routes: &[Route], filter: &str) -> bool {
+fn uses(routes: &[RoutePlan], filter: &str) -> bool {
     routes.iter().flat_map(|route| &route.filters).any(|used| used.name == filter)
 }
 
 /// Whether a route matches or rewrites paths. For such a route, `..%2F` could make a backend serve
 /// a path that the route does not cover.
-fn depends_on_path(route: &Route) -> bool {
-    route.matcher.looks_at_path() || matches!(&route.action, Action::Forward(forward) if forward.path_rewrite.is_some())
+fn depends_on_path(route: &RoutePlan) -> bool {
+    route.matcher.looks_at_path() || matches!(&route.action, RouteActionPlan::Forward(forward) if forward.path_rewrite.is_some())
 }
 
-fn answering(domain: &str, routes: Vec<Route>) -> VirtualHost {
+fn answering(domain: &str, routes: Vec<RoutePlan>) -> VirtualHost {
     VirtualHost {
         domain: domain.to_owned(),
         routes,
@@ -197,8 +197,8 @@ fn answering(domain: &str, routes: Vec<Route>) -> VirtualHost {
     }
 }
 
-fn respond(status: u32) -> Route {
-    Route::responding("no_route", RouteMatch::all(PathMatch::Prefix("/".into())), status, "")
+fn respond(status: u32) -> RoutePlan {
+    RoutePlan::responding("no_route", RouteMatch::all(PathMatchPlan::Prefix("/".into())), status, "")
 }
 
 /// Makes sure that a service gets exactly one client address, which the client cannot forge.
@@ -213,7 +213,7 @@ fn request_headers(source: AddressSource) -> HeaderEdits {
     }
 }
 
-fn response_headers(listener: &Listener) -> HeaderEdits {
+fn response_headers(listener: &GatewayListener) -> HeaderEdits {
     let offer = || ("alt-svc".to_owned(), format!("h3=\":{}\"; ma={HTTP3_KNOWN_FOR}", listener.port));
     HeaderEdits {
         set: listener.http3.then(offer).into_iter().collect(),

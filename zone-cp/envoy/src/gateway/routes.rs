@@ -8,11 +8,11 @@ use ursa_model::{
     Kind, hostname,
     kind::{
         external_auth::ExternalAuth,
-        mesh_gateway::{Listener, Protocol},
-        mesh_http_route::Rule,
+        mesh_gateway::{GatewayListener, GatewayProtocol},
+        mesh_http_route::HttpRouteRule,
     },
 };
-use ursa_policy::{Matched, RuleOrigin};
+use ursa_policy::{ProxyPolicies, RuleOrigin};
 
 use super::{
     Port,
@@ -23,8 +23,8 @@ use super::{
 use crate::{
     Builder,
     guard::{self, authorization},
-    plan::route::{Action, Redirect},
-    policy::http_route::{self, Precedence},
+    plan::route::{RedirectPlan, RouteActionPlan},
+    policy::http_route::{self, MatchPrecedence},
     routes,
 };
 
@@ -45,7 +45,7 @@ struct Rules<R> {
 impl<R> HostRule<R> {
     /// Returns a pair for each host name of the rule: that name, and the host name that both it and the listener's host name match. Hosts
     /// that belong to a more specific listener are left out.
-    pub(super) fn hosts<'a>(&'a self, port: &Port<'_>, listener: &'a Listener) -> Vec<(&'a str, &'a str)> {
+    pub(super) fn hosts<'a>(&'a self, port: &Port<'_>, listener: &'a GatewayListener) -> Vec<(&'a str, &'a str)> {
         let any = self.hostnames.is_empty().then_some(hostname::ANY);
         let own = self.hostnames.iter().map(String::as_str).chain(any);
         let common = own.filter_map(|own| Some((own, hostname::intersection(own, listener.host())?)));
@@ -54,7 +54,12 @@ impl<R> HostRule<R> {
 }
 
 /// Returns a listener's rules for one route kind, highest precedence first.
-pub(super) fn rules<'a, R>(matched: &'a Matched, kind: Kind, port: &Port<'_>, listener: &Listener) -> Vec<(HostRule<R>, &'a RuleOrigin)>
+pub(super) fn rules<'a, R>(
+    matched: &'a ProxyPolicies,
+    kind: Kind,
+    port: &Port<'_>,
+    listener: &GatewayListener,
+) -> Vec<(HostRule<R>, &'a RuleOrigin)>
 where
     R: Clone + DeserializeOwned + Send + Sync + 'static,
 {
@@ -75,14 +80,14 @@ pub(super) fn by_host(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
     port: &Port<'_>,
-    listener: &Listener,
+    listener: &GatewayListener,
     written: &[String],
 ) -> BTreeMap<String, HostRoutes> {
-    let rules = rules::<Rule>(builder.matched, Kind::MeshHTTPRoute, port, listener);
+    let rules = rules::<HttpRouteRule>(builder.matched, Kind::MeshHTTPRoute, port, listener);
     let mut hosts = BTreeSet::from([listener.host()]);
     let mut all: Vec<MatchRoutes> = Vec::new();
     // Indexes into `all`, by the route's host name.
-    let mut named: BTreeMap<&str, Vec<(Precedence, usize)>> = BTreeMap::new();
+    let mut named: BTreeMap<&str, Vec<(MatchPrecedence, usize)>> = BTreeMap::new();
     for (rule, origin) in &rules {
         let own = rule.hosts(port, listener);
         if own.is_empty() {
@@ -114,17 +119,17 @@ pub(super) fn by_host(
 fn of_rule(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
-    listener: &Listener,
-    rule: &Rule,
+    listener: &GatewayListener,
+    rule: &HttpRouteRule,
     origin: &RuleOrigin,
-) -> Vec<(Precedence, MatchRoutes)> {
+) -> Vec<(MatchPrecedence, MatchRoutes)> {
     let conf = &rule.default;
     let matches = http_route::routes_of(rule, origin, |backend| backends.cluster(builder, backend, &origin.policy));
     let policy = &origin.policy;
     let check = |auth| authorization::guard(auth, policy, backends.authorization_cluster(builder, auth, policy), true);
     let checks = conf.external_auth().map(check).collect();
     let checks = guard::enforce(&mut builder.plan, &format!("route {}", policy.name), checks);
-    let of_match = |mut route: http_route::Route| {
+    let of_match = |mut route: http_route::ResolvedHttpRoute| {
         // Answer 500 for a rule without backends, because a gateway has no default destination.
         if conf.backend_refs.as_ref().is_none_or(Vec::is_empty) {
             route.error_status = 500;
@@ -134,7 +139,7 @@ fn of_rule(
         let mut routes = routes::of_policy(builder, to.as_ref(), &route);
         for route in &mut routes {
             route.filters.extend(filters::of_rule(conf));
-            if let Action::Redirect(redirect) = &mut route.action {
+            if let RouteActionPlan::Redirect(redirect) = &mut route.action {
                 redirect.port = redirect_port(redirect, listener);
                 route
                     .filters
@@ -159,11 +164,11 @@ fn of_rule(
 
 /// Returns the port that Envoy must write into `location`. If it is `None`, Envoy writes no port
 /// when the redirect sets a host name, and otherwise keeps the request's port.
-fn redirect_port(redirect: &Redirect, listener: &Listener) -> Option<u32> {
+fn redirect_port(redirect: &RedirectPlan, listener: &GatewayListener) -> Option<u32> {
     let is_https = redirect
         .scheme
         .as_deref()
-        .map_or(listener.protocol == Protocol::Https, |scheme| scheme == "https");
+        .map_or(listener.protocol == GatewayProtocol::Https, |scheme| scheme == "https");
     let usual = if is_https { 443 } else { 80 };
     let port = match (redirect.port, &redirect.scheme, &redirect.host) {
         (Some(port), ..) => port,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ursa_model::{
     Kind, hostname,
-    kind::{mesh_gateway::Listener, mesh_tcp_route::Rule},
+    kind::{mesh_gateway::GatewayListener, mesh_tcp_route::TcpRouteRule},
 };
 
 use super::{Port, backends::Backends, for_host, routes::rules, with_policies};
@@ -12,18 +12,18 @@ use crate::{
     Builder,
     guard::{self, Entrance},
     outbound,
-    plan::listener::{FilterChain, Handler},
-    policy::tcp_route::Split,
+    plan::listener::{ConnectionHandler, FilterChain},
+    policy::tcp_route::TcpTrafficSplit,
 };
 
 pub(super) fn chains(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
     port: &Port<'_>,
-    listener: &Listener,
+    listener: &GatewayListener,
     name: &str,
 ) -> Vec<FilterChain> {
-    let rules = rules::<Rule>(builder.matched, Kind::MeshTCPRoute, port, listener);
+    let rules = rules::<TcpRouteRule>(builder.matched, Kind::MeshTCPRoute, port, listener);
     let mut named = Vec::new();
     for (rule, origin) in &rules {
         named.extend(
@@ -40,7 +40,7 @@ pub(super) fn chains(
         let wanted = rule.default.backend_refs.as_deref().unwrap_or_default();
         splits
             .entry(host)
-            .or_insert_with(|| Split::of(wanted, |backend| backends.cluster(builder, backend, &origin.policy)));
+            .or_insert_with(|| TcpTrafficSplit::of(wanted, |backend| backends.cluster(builder, backend, &origin.policy)));
     }
     // Add an empty chain for the listener's own host name. Otherwise a less specific listener on
     // the port would get the connections that match no route.
@@ -49,11 +49,11 @@ pub(super) fn chains(
         .iter()
         .any(|other| other.name != listener.name && hostname::covers(other.host(), listener.host()))
     {
-        splits.entry(listener.host()).or_insert_with(|| Split::of(&[], |_| None));
+        splits.entry(listener.host()).or_insert_with(|| TcpTrafficSplit::of(&[], |_| None));
     }
-    let chain = |(host, split): (&str, Split)| {
+    let chain = |(host, split): (&str, TcpTrafficSplit)| {
         let mut inbound = with_policies(builder, listener, name);
-        if let Handler::Tcp(tcp) = &mut inbound.chain.handler {
+        if let ConnectionHandler::Tcp(tcp) = &mut inbound.chain.handler {
             tcp.targets = outbound::tcp_targets(&mut builder.plan, &split);
         }
         guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);

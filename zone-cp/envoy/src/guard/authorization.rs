@@ -5,11 +5,11 @@ use ursa_model::{
     kind::{
         external_auth::{AuthProtocol, ExternalAuth},
         mesh_service::is_behind,
-        mesh_traffic_permission::RuleConf,
+        mesh_traffic_permission::PermissionConf,
     },
     labels,
 };
-use ursa_policy::{Backend, InboundRules, Unresolved, resolve_guard};
+use ursa_policy::{DestinationPort, InboundRules, UnresolvedAuthService, resolve_guard};
 
 use super::Entrance;
 use crate::{
@@ -27,7 +27,7 @@ const MAX_NAMED: usize = 5;
 
 impl Entrance<'_> {
     /// Whether this inbound or egress filter chain receives the calls to `service`. Always false for a gateway.
-    fn serves(self, builder: &Builder<'_>, service: &Backend<'_>) -> bool {
+    fn serves(self, builder: &Builder<'_>, service: &DestinationPort<'_>) -> bool {
         match self {
             Self::Gateway(..) => false,
             Self::Egress(to) => *to == service.kri(),
@@ -45,7 +45,7 @@ pub(super) fn guards(builder: &mut Builder<'_>, rules: &InboundRules, entrance: 
     let mut checks: Vec<(ExternalAuth, &Kri)> = Vec::new();
     for rule in rules.iter().filter(|rule| rule.conf.get("externalAuth").is_some()) {
         let policy = &rule.origin.policy;
-        let auth = rule.conf::<RuleConf>().and_then(|conf| conf.external_auth);
+        let auth = rule.conf::<PermissionConf>().and_then(|conf| conf.external_auth);
         let is_new = |auth: &ExternalAuth| checks.iter().all(|(known, of)| known != auth || of.namespace != policy.namespace);
         checks.extend(auth.filter(is_new).map(|auth| (auth, policy)));
     }
@@ -77,7 +77,7 @@ pub(super) fn guards(builder: &mut Builder<'_>, rules: &InboundRules, entrance: 
 }
 
 /// Builds the guard for one `externalAuth` of `policy`. `cluster` is the cluster of its service.
-pub(crate) fn guard(conf: &ExternalAuth, policy: &Kri, cluster: Result<String, Unresolved>, at_gateway: bool) -> Built {
+pub(crate) fn guard(conf: &ExternalAuth, policy: &Kri, cluster: Result<String, UnresolvedAuthService>, at_gateway: bool) -> Built {
     let mut guard = Guard {
         filters: Vec::from_iter(forged_headers::remove(conf.written_headers())),
         reads_paths: true,
@@ -91,10 +91,10 @@ pub(crate) fn guard(conf: &ExternalAuth, policy: &Kri, cluster: Result<String, U
             guard.filters.push(Check { conf, cluster, at_gateway }.filter());
         }
         // A service on machines ceases to exist some time after its last proxy has stopped, so `failOpen` covers this failure too.
-        Err(Unresolved::Missing) if conf.fail_open => guard.warnings.push(format!("{}, so requests pass unchecked", missing())),
-        Err(Unresolved::Missing) => return Err(Refusal::Broken(missing())),
+        Err(UnresolvedAuthService::Missing) if conf.fail_open => guard.warnings.push(format!("{}, so requests pass unchecked", missing())),
+        Err(UnresolvedAuthService::Missing) => return Err(Refusal::Broken(missing())),
         // Refuse even with `failOpen`. Otherwise anybody who can create a service could switch the check off.
-        Err(Unresolved::Ambiguous(all)) => {
+        Err(UnresolvedAuthService::Ambiguous(all)) => {
             let named: Vec<String> = all.iter().take(MAX_NAMED).map(Kri::to_string).collect();
             return Err(Refusal::Broken(format!(
                 "the authorization service of {policy} is ambiguous ({} services match, such as {}; add the label {} or {} to its backendRef)",
@@ -113,7 +113,7 @@ fn display_name(auth: &ExternalAuth) -> Option<&str> {
 }
 
 /// Adds the cluster of an authorization service in the mesh to the plan, and returns its name.
-pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &Kri) -> Result<String, Unresolved> {
+pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &Kri) -> Result<String, UnresolvedAuthService> {
     builder.reads.looked_for(display_name(auth));
     let service = resolve_guard(&auth.backend_ref, &policy.namespace, builder.destinations)?;
     // If the HTTP authorization service has a port that is declared as TCP, call it with HTTP/1. Its sidecar then only forwards bytes, so

@@ -29,18 +29,18 @@ use serde::Serialize;
 use ursa_model::{
     hostname,
     kind::{
-        mesh_gateway::{Listener, MeshGateway},
+        mesh_gateway::{GatewayListener, MeshGateway},
         mesh_http_route::{PathMatch, PathMatchType},
-        mesh_jwt::{ClientAuth, Conf, Login, LoginEndpoints, Provider, Sources, TokenNeed},
+        mesh_jwt::{ClientAuth, JwtConf, JwtPresence, JwtProviderConf, JwtSources, LoginEndpoints, OidcLogin},
     },
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
 use crate::{
     Builder,
     encode::{boolean, duration, inline_text, sds, text},
     outside::TokenServer,
-    plan::{Extension, Secret, TextMatch},
+    plan::{FilterExtension, SdsSecret, TextMatch},
     policy::{guard::Built, jwt},
 };
 
@@ -86,7 +86,13 @@ end
 "#;
 
 /// Builds the guard for the merged MeshJWT of an HTTP listener, with the login if it has one. `title` names the listener in warnings.
-pub(super) fn guard(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &Listener, mut conf: Conf, title: &str) -> Built {
+pub(super) fn guard(
+    builder: &mut Builder<'_>,
+    gateway: &ParsedResource<MeshGateway>,
+    listener: &GatewayListener,
+    mut conf: JwtConf,
+    title: &str,
+) -> Built {
     let login = conf.logins().next().map(|(provider, login)| (provider.clone(), login.clone()));
     let client = login.map(|(provider, login)| {
         let client = Client::new(builder, gateway, listener, &provider, &login, open_paths(&conf));
@@ -100,8 +106,8 @@ pub(super) fn guard(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, li
         Some(Ok(client)) => {
             guard
                 .filters
-                .insert(0, Extension::new("envoy.filters.http.oauth2", client, Client::encode));
-            guard.filters.push(Extension::new("envoy.filters.http.lua", (), hide_cookies));
+                .insert(0, FilterExtension::new("envoy.filters.http.oauth2", client, Client::encode));
+            guard.filters.push(FilterExtension::new("envoy.filters.http.lua", (), hide_cookies));
             guard.needs_listener = true;
         }
         Some(Err(why)) => guard.warnings.insert(0, format!("nobody can log in at {title}: {why}")),
@@ -112,7 +118,7 @@ pub(super) fn guard(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, li
 
 /// Adds a JWT provider that reads the ID token from the login cookie. The audience of that token is always the OpenID Connect client id,
 /// even if bearer tokens have another audience.
-fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
+fn accept_cookie(conf: &mut JwtConf, provider: JwtProviderConf, login: &OidcLogin) {
     let name = format!("{} (login)", provider.name);
     for requirement in conf
         .requirements
@@ -122,12 +128,12 @@ fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     {
         requirement.providers.push(name.clone());
     }
-    conf.providers.get_or_insert_default().push(Provider {
+    conf.providers.get_or_insert_default().push(JwtProviderConf {
         name,
         audiences: vec![login.client_id.clone()],
-        from: Some(Sources {
+        from: Some(JwtSources {
             cookies: vec![format!("{COOKIES}id")],
-            ..Sources::default()
+            ..JwtSources::default()
         }),
         ..provider
     });
@@ -135,12 +141,12 @@ fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
 
 /// Returns the `:path` patterns that need no login, so that a browser is not redirected to the login page. If a pattern also matches a
 /// protected path, requests for that path get 401.
-fn open_paths(conf: &Conf) -> Vec<String> {
+fn open_paths(conf: &JwtConf) -> Vec<String> {
     let open = conf
         .requirements
         .iter()
         .flatten()
-        .filter(|requirement| requirement.token != TokenNeed::Required);
+        .filter(|requirement| requirement.token != JwtPresence::Required);
     let paths = open
         .flat_map(|requirement| &requirement.matches)
         .filter_map(|matching| matching.path.as_ref());
@@ -191,10 +197,10 @@ impl Client {
     /// Creates the client, and adds its secrets and the provider's cluster to the plan.
     fn new(
         builder: &mut Builder<'_>,
-        gateway: &Parsed<MeshGateway>,
-        listener: &Listener,
-        provider: &Provider,
-        login: &Login,
+        gateway: &ParsedResource<MeshGateway>,
+        listener: &GatewayListener,
+        provider: &JwtProviderConf,
+        login: &OidcLogin,
         open_paths: Vec<String>,
     ) -> Result<Self, String> {
         builder.check_token(gateway)?;
@@ -230,8 +236,11 @@ impl Client {
         // Derive the cookie key, so that all replicas and zones agree on it and nothing is stored.
         // Include the host, because hosts with the same key would accept each other's sessions.
         let cookie_key = password.derive(&format!("cookies of {}", client.host));
-        builder.plan.secrets.insert(client.secret.clone(), Secret::Text(password.clone()));
-        builder.plan.secrets.insert(client.cookie_key.clone(), Secret::Text(cookie_key));
+        builder
+            .plan
+            .secrets
+            .insert(client.secret.clone(), SdsSecret::Text(password.clone()));
+        builder.plan.secrets.insert(client.cookie_key.clone(), SdsSecret::Text(cookie_key));
         Ok(client)
     }
 

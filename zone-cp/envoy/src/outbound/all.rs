@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use ursa_model::{Kind, Labels};
 use ursa_policy::{ResourceRules, callable};
-use ursa_zone_world::world::MeshWorld;
+use ursa_zone_world::world::MeshSnapshot;
 
 use super::{
     MeshCache, SharedParts,
@@ -19,11 +19,11 @@ use super::{
     virtual_ips::{listen, yields},
 };
 use crate::{
-    Builder, Reads,
+    Builder, ConfigDependencies,
     encode::{self, EncodingCache},
-    plan::{Plan, listener::Source},
+    plan::{ProxyConfigPlan, listener::ConnectionSource},
     policy::{load_balancing::locality, trace::Tracer},
-    snapshot::{Common, EndpointSource, Fallbacks, ProxySnapshot, Resources, XdsType},
+    snapshot::{EndpointSource, ProxySnapshot, ResourceFallbacks, SharedXdsResources, XdsResourceSet, XdsType},
     tls::Security,
 };
 
@@ -46,7 +46,7 @@ pub(crate) struct Outbounds {
     fixed: Arc<Part>,
     endpoints: Arc<EndpointsPart>,
     /// The parts of the mesh that the outbounds depend on.
-    reads: Reads,
+    reads: ConfigDependencies,
 }
 
 /// The inputs from which the listeners, clusters and routes of a set of outbounds were built.
@@ -78,8 +78,8 @@ pub(super) struct Caller {
 /// The endpoints of a shared set of outbounds, encoded once.
 #[derive(Debug)]
 struct EndpointsPart {
-    plan: Plan,
-    encoded: Arc<Common>,
+    plan: ProxyConfigPlan,
+    encoded: Arc<SharedXdsResources>,
 }
 
 /// Rebuilds the endpoints of a shared set of outbounds.
@@ -93,12 +93,12 @@ struct CommonEndpoints {
 /// The listeners, clusters and routes of a shared set of outbounds, encoded once.
 #[derive(Debug, Default)]
 struct Part {
-    plan: Plan,
-    encoded: OnceLock<BTreeMap<XdsType, Arc<Common>>>,
-    fallbacks: OnceLock<Fallbacks>,
+    plan: ProxyConfigPlan,
+    encoded: OnceLock<BTreeMap<XdsType, Arc<SharedXdsResources>>>,
+    fallbacks: OnceLock<ResourceFallbacks>,
     /// The clusters that get their endpoints over EDS.
     eds_clusters: Vec<Arc<EdsCluster>>,
-    reads: Reads,
+    reads: ConfigDependencies,
 }
 
 impl Caller {
@@ -149,7 +149,7 @@ impl Basis {
 
 impl Outbounds {
     /// Returns the encoded resources by type, and encodes them on first use.
-    pub(crate) fn encoded(&self, cache: &EncodingCache) -> impl Iterator<Item = (XdsType, &Arc<Common>)> {
+    pub(crate) fn encoded(&self, cache: &EncodingCache) -> impl Iterator<Item = (XdsType, &Arc<SharedXdsResources>)> {
         let fixed = self.fixed.encoded.get_or_init(|| {
             let resources = cache.resources(&self.fixed.plan).into_iter();
             resources.map(|(kind, resources)| (kind, Arc::new(resources.into()))).collect()
@@ -168,11 +168,11 @@ impl Outbounds {
     }
 
     /// Returns copies of the listeners without access logs. A copy is sent if an Envoy rejects the original listener.
-    pub(crate) fn fallbacks(&self, cache: &EncodingCache) -> &Fallbacks {
+    pub(crate) fn fallbacks(&self, cache: &EncodingCache) -> &ResourceFallbacks {
         self.fixed.fallbacks.get_or_init(|| cache.without_logs(&self.fixed.plan))
     }
 
-    pub(super) fn reads(&self) -> &Reads {
+    pub(super) fn reads(&self) -> &ConfigDependencies {
         &self.reads
     }
 
@@ -180,20 +180,20 @@ impl Outbounds {
         self.parts().flat_map(|plan| &plan.warnings)
     }
 
-    pub(super) fn parts(&self) -> impl Iterator<Item = &Plan> {
+    pub(super) fn parts(&self) -> impl Iterator<Item = &ProxyConfigPlan> {
         [&self.fixed.plan, &self.endpoints.plan].into_iter()
     }
 }
 
 impl EndpointSource for CommonEndpoints {
-    fn update(&self, mesh: &MeshWorld, snapshot: &mut ProxySnapshot) -> Option<()> {
+    fn update(&self, mesh: &MeshSnapshot, snapshot: &mut ProxySnapshot) -> Option<()> {
         let known = self.for_all.outbounds.find(|known| {
             Arc::as_ptr(&known.fixed) == self.fixed.as_ptr() && Arc::ptr_eq(&known.basis.surroundings, &mesh.surroundings_as_of)
         })?;
         let endpoints = &up_to_date(known, mesh, &self.for_all).endpoints;
         snapshot
             .resources
-            .insert(XdsType::Endpoint, Resources::new(BTreeMap::new(), endpoints.encoded.clone()));
+            .insert(XdsType::Endpoint, XdsResourceSet::new(BTreeMap::new(), endpoints.encoded.clone()));
         (endpoints.plan.warnings == self.warnings).then_some(())
     }
 }
@@ -232,7 +232,7 @@ pub(super) fn of(builder: &Builder<'_>) -> Arc<Outbounds> {
 }
 
 /// Returns the set with the current endpoints of this mesh.
-fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &MeshCache) -> Arc<Outbounds> {
+fn up_to_date(known: Arc<Outbounds>, mesh: &MeshSnapshot, for_all: &MeshCache) -> Arc<Outbounds> {
     if Arc::ptr_eq(&known.as_of, &mesh.as_of) {
         return known;
     }
@@ -244,10 +244,10 @@ fn with_endpoints(
     basis: Basis,
     fixed: Arc<Part>,
     before: Option<&Arc<EndpointsPart>>,
-    mesh: &MeshWorld,
+    mesh: &MeshSnapshot,
     for_all: &MeshCache,
 ) -> Arc<Outbounds> {
-    let (mut plan, mut reads) = (Plan::default(), fixed.reads.clone());
+    let (mut plan, mut reads) = (ProxyConfigPlan::default(), fixed.reads.clone());
     plan.has_endpoint_labels = basis.has_endpoint_labels;
     add_endpoints(mesh, &for_all.endpoints, &fixed.eds_clusters, &mut plan, &mut reads);
     let endpoints = before.filter(|before| before.plan == plan).cloned().unwrap_or_else(|| {
@@ -264,10 +264,10 @@ fn with_endpoints(
 }
 
 fn make(proxy: &Builder<'_>) -> Part {
-    let mut reads = Reads::default();
+    let mut reads = ConfigDependencies::default();
     reads.everything();
     let mut builder = Builder {
-        plan: Plan::default(),
+        plan: ProxyConfigPlan::default(),
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
         security: proxy.security.clone(),
@@ -281,7 +281,7 @@ fn make(proxy: &Builder<'_>) -> Part {
         ..*proxy
     };
     for (kri, backend) in callable(builder.dataplane, builder.destinations) {
-        listen(&mut builder, &kri, &backend, Source::HandedOver, |ip| {
+        listen(&mut builder, &kri, &backend, ConnectionSource::HandedOver, |ip| {
             !yields(proxy.mesh, ip, &backend)
         });
     }

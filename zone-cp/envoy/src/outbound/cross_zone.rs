@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use ursa_model::{instances, kind::mesh_zone_address::DRAINING};
-use ursa_policy::Backend;
+use ursa_policy::DestinationPort;
 use ursa_zone_world::{
-    addresses::Distance,
+    addresses::ZoneDistance,
     services::is_local,
-    world::{MeshWorld, egress_zone},
+    world::{MeshSnapshot, egress_zone},
 };
 
 use crate::{
     plan::{
-        Cluster,
-        cluster::{Leg, Pings},
+        ClusterPlan,
+        cluster::{CrossZoneHop, Http2Keepalive},
     },
     policy::failover,
 };
 
 /// HTTP/2 ping settings for a service that runs in only one other zone. Its requests cannot fail over to a different zone, so the timeouts
 /// are longer than those of [`failover::pings`].
-const PINGS: Pings = Pings {
+const PINGS: Http2Keepalive = Http2Keepalive {
     interval: Duration::from_secs(10),
     timeout: Duration::from_secs(5),
     after_idle: Some(Duration::from_secs(1)),
@@ -32,7 +32,7 @@ const RENEWAL: Duration = Duration::from_secs(5);
 const TURN: Duration = Duration::from_secs(30);
 
 /// Returns the other zones in which the proxy reaches this destination through a zone ingress.
-fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &'a str> {
+fn zones<'a>(mesh: &'a MeshSnapshot, to: &'a DestinationPort<'_>) -> impl Iterator<Item = &'a str> {
     let remote = to.destination.members().iter().filter(|service| !is_local(&service.resource));
     let pinned = to.destination.outside().and_then(|service| egress_zone(mesh, service));
     remote.filter_map(|service| service.resource.zone()).chain(pinned)
@@ -40,22 +40,22 @@ fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &
 
 /// Returns the distance for which the pings to a zone must allow. A hidden zone counts as far: all its calls share a tunnel, so a ping also
 /// waits for the downloads and lost packets of other callers. A late ping breaks every stream of its connection.
-fn distance(mesh: &MeshWorld, zone: &str) -> Distance {
+fn distance(mesh: &MeshSnapshot, zone: &str) -> ZoneDistance {
     match mesh.relays.relay_of(zone) {
-        Some(_) => Distance::World,
+        Some(_) => ZoneDistance::World,
         None => mesh.distances.get(zone).copied().unwrap_or_default(),
     }
 }
 
 /// Sets pings, the window and socket options for a destination that has or may get endpoints in other zones.
 /// Call it before the policies are applied, so that they can override these defaults.
-pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
+pub(super) fn set_defaults(mesh: &MeshSnapshot, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
     let distance = zones(mesh, to).map(|zone| distance(mesh, zone)).max();
     let pings = match to.destination.spans_zones() {
         true => Some(failover::pings(distance.unwrap_or_default())),
         false => distance.map(|_| PINGS),
     };
-    cluster.leg = pings.map(|_| Leg::ToIngress);
+    cluster.leg = pings.map(|_| CrossZoneHop::ToIngress);
     if let Some(http) = &mut cluster.http {
         http.pings = pings;
         http.window = crate::capacity::window_to(pings.map(|_| distance.unwrap_or_default()));
@@ -66,7 +66,7 @@ pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Clu
 /// through, so it cannot tell its callers to leave.
 ///
 /// Changing the cluster makes Envoy replace it, and close the old connections after their last request.
-pub(super) fn leave_draining_ingresses(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
+pub(super) fn leave_draining_ingresses(mesh: &MeshSnapshot, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
     let mut draining = mesh.addresses.iter().filter(|address| address.resource.label(DRAINING).is_some());
     if draining.any(|address| zones(mesh, to).any(|zone| address.resource.zone() == Some(zone))) {
         renew_after(RENEWAL, cluster);
@@ -74,7 +74,7 @@ pub(super) fn leave_draining_ingresses(mesh: &MeshWorld, to: &Backend<'_>, clust
 }
 
 /// Lets the instances of a service take turns, if another zone has more of them than a caller has endpoints there.
-pub(super) fn spread_over_many_instances(to: &Backend<'_>, cluster: &mut Cluster) {
+pub(super) fn spread_over_many_instances(to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
     let mut remote = to.destination.members().iter().filter(|service| !is_local(&service.resource));
     if remote.any(|service| instances::many(&service.resource.labels).is_some()) {
         renew_after(TURN, cluster);
@@ -82,7 +82,7 @@ pub(super) fn spread_over_many_instances(to: &Backend<'_>, cluster: &mut Cluster
 }
 
 /// Limits the age of a cluster's HTTP connections. Envoy lets their open requests and streams finish.
-fn renew_after(age: Duration, cluster: &mut Cluster) {
+fn renew_after(age: Duration, cluster: &mut ClusterPlan) {
     if let Some(http) = &mut cluster.http {
         http.max_connection_duration = Some(http.max_connection_duration.unwrap_or(age).min(age));
     }

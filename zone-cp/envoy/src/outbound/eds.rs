@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ursa_model::kind::mesh_service::Port;
-use ursa_policy::{Backend, Destination};
-use ursa_zone_world::{changes::Topic, drains::Drains, world::MeshWorld};
+use ursa_model::kind::mesh_service::MeshServicePort;
+use ursa_policy::{DestinationPort, ServiceDestination};
+use ursa_zone_world::{changes::DependencyTopic, drains::ZoneDrains, world::MeshSnapshot};
 
 use crate::{
-    Plan, Reads,
+    ConfigDependencies, ProxyConfigPlan,
     endpoints::{self, CachedEndpoints, Reach, SharedEndpoints},
-    plan::{Endpoints, Shared},
+    plan::{LoadAssignmentPlan, SharedPlanPart},
     policy::load_balancing::locality::Order,
 };
 
@@ -18,8 +18,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct EdsCluster {
     pub(super) name: String,
-    destination: Destination,
-    port: Port,
+    destination: ServiceDestination,
+    port: MeshServicePort,
     reach: Reach,
     order: Option<Order>,
     /// Whether sick instances stay in the cluster, for retries.
@@ -27,7 +27,7 @@ pub(crate) struct EdsCluster {
     /// Whether calls move away from drained zones. An ingress passes on the calls that still come.
     follows_drains: bool,
     /// The parts of the mesh that the cluster's endpoints depend on.
-    pub(super) topics: Vec<Topic>,
+    pub(super) topics: Vec<DependencyTopic>,
     last: Mutex<Option<Last>>,
 }
 
@@ -38,14 +38,14 @@ struct Last {
     /// then.
     as_of: Arc<()>,
     made: Arc<CachedEndpoints>,
-    drains: Arc<Drains>,
+    drains: Arc<ZoneDrains>,
     /// The endpoints as Envoy gets them: prioritized by this cluster's locality settings, and adjusted for hosts that are draining.
-    endpoints: Shared<Endpoints>,
+    endpoints: SharedPlanPart<LoadAssignmentPlan>,
 }
 
 impl EdsCluster {
-    pub(super) fn new(name: String, to: &Backend<'_>, reach: Reach, order: Option<Order>, has_reserve: bool) -> Self {
-        let mut reads = Reads::default();
+    pub(super) fn new(name: String, to: &DestinationPort<'_>, reach: Reach, order: Option<Order>, has_reserve: bool) -> Self {
+        let mut reads = ConfigDependencies::default();
         if reach != Reach::Nobody {
             endpoints::note_reads(to, reach, &mut reads);
         }
@@ -63,7 +63,7 @@ impl EdsCluster {
     }
 
     /// Returns a cluster of a zone ingress.
-    pub(crate) fn of_ingress(name: String, to: &Backend<'_>, reach: Reach) -> Arc<Self> {
+    pub(crate) fn of_ingress(name: String, to: &DestinationPort<'_>, reach: Reach) -> Arc<Self> {
         Arc::new(Self {
             follows_drains: false,
             ..Self::new(name, to, reach, None, false)
@@ -71,21 +71,21 @@ impl EdsCluster {
     }
 
     /// Returns the cluster's endpoints, and the warnings about them.
-    pub(super) fn endpoints(&self, mesh: &MeshWorld, known: &SharedEndpoints) -> (Shared<Endpoints>, Vec<String>) {
+    pub(super) fn endpoints(&self, mesh: &MeshSnapshot, known: &SharedEndpoints) -> (SharedPlanPart<LoadAssignmentPlan>, Vec<String>) {
         if self.reach == Reach::Nobody {
-            return (self.arranged(&Shared::default()), Vec::new());
+            return (self.arranged(&SharedPlanPart::default()), Vec::new());
         }
         let Last { made, endpoints, .. } = self.current(mesh, known);
         (endpoints, made.warnings.clone())
     }
 
-    fn current(&self, mesh: &MeshWorld, known: &SharedEndpoints) -> Last {
+    fn current(&self, mesh: &MeshSnapshot, known: &SharedEndpoints) -> Last {
         let last = self.last.lock().clone();
         let last = match last {
             Some(last) if Arc::ptr_eq(&last.as_of, &mesh.as_of) => return last,
             older => older,
         };
-        let to = Backend {
+        let to = DestinationPort {
             destination: &self.destination,
             port: &self.port,
         };
@@ -102,18 +102,18 @@ impl EdsCluster {
         now
     }
 
-    fn shifted(&self, made: &CachedEndpoints, drains: &Drains) -> Shared<Endpoints> {
+    fn shifted(&self, made: &CachedEndpoints, drains: &ZoneDrains) -> SharedPlanPart<LoadAssignmentPlan> {
         let arranged = self.arranged(&made.endpoints);
         if !self.follows_drains {
             return arranged;
         }
         let shifted = endpoints::drain::shift(&arranged, &made.unusable, |zone| drains.percent(zone));
-        let shifted = shifted.map_or(arranged, Shared::from);
+        let shifted = shifted.map_or(arranged, SharedPlanPart::from);
         let with_reserve = self.has_reserve.then(|| endpoints::reserve::add(&shifted, &made.sick));
-        with_reserve.flatten().map_or(shifted, Shared::from)
+        with_reserve.flatten().map_or(shifted, SharedPlanPart::from)
     }
 
-    fn arranged(&self, endpoints: &Shared<Endpoints>) -> Shared<Endpoints> {
+    fn arranged(&self, endpoints: &SharedPlanPart<LoadAssignmentPlan>) -> SharedPlanPart<LoadAssignmentPlan> {
         match &self.order {
             Some(order) => order.arrange(endpoints).into(),
             None => endpoints.clone(),
@@ -122,7 +122,13 @@ impl EdsCluster {
 }
 
 /// Adds the endpoints of these clusters, and any warnings about them, to a plan.
-pub(super) fn add_endpoints(mesh: &MeshWorld, known: &SharedEndpoints, clusters: &[Arc<EdsCluster>], plan: &mut Plan, reads: &mut Reads) {
+pub(super) fn add_endpoints(
+    mesh: &MeshSnapshot,
+    known: &SharedEndpoints,
+    clusters: &[Arc<EdsCluster>],
+    plan: &mut ProxyConfigPlan,
+    reads: &mut ConfigDependencies,
+) {
     for cluster in clusters {
         cluster.topics.iter().for_each(|topic| reads.add(topic));
         // The routes of several outbounds may lead to this cluster.

@@ -7,14 +7,14 @@ use std::{
 };
 
 use ursa_model::kind::mesh_service::ServiceState;
-use ursa_zone_world::{changes::Topic, world::MeshWorld};
+use ursa_zone_world::{changes::DependencyTopic, world::MeshSnapshot};
 
 use super::{eds::EdsCluster, shared::MeshCache};
 use crate::{
-    Builder, Plan,
+    Builder, ProxyConfigPlan,
     encode::{self, tables},
-    plan::{Endpoints, Shared},
-    snapshot::{EndpointSource, ProxySnapshot, Resources, XdsType},
+    plan::{LoadAssignmentPlan, SharedPlanPart},
+    snapshot::{EndpointSource, ProxySnapshot, XdsResourceSet, XdsType},
 };
 
 /// The parts of a plan that follow the instances of services.
@@ -75,7 +75,7 @@ impl Builder<'_> {
         text
     }
 
-    fn follow(&mut self, cluster: Arc<EdsCluster>, row: Option<Box<Row>>) -> Shared<Endpoints> {
+    fn follow(&mut self, cluster: Arc<EdsCluster>, row: Option<Box<Row>>) -> SharedPlanPart<LoadAssignmentPlan> {
         let (endpoints, warnings) = cluster.endpoints(self.mesh, &self.for_all.endpoints);
         warnings.iter().for_each(|warning| self.plan.warn(warning.clone()));
         cluster.topics.iter().for_each(|topic| self.reads.add(topic));
@@ -92,7 +92,7 @@ impl Builder<'_> {
         let mut by_service = Vec::new();
         for (index, part) in parts.iter().enumerate() {
             by_service.extend(part.cluster.topics.iter().filter_map(|topic| match topic {
-                Topic::Behind(service) => Some((service.clone(), index)),
+                DependencyTopic::Behind(service) => Some((service.clone(), index)),
                 _ => None,
             }));
         }
@@ -132,7 +132,7 @@ struct Fixed {
 
 impl Fixed {
     /// Returns the indexes of the parts that may have changed since the mesh had the marker `as_of`, or `None` if a whole build is needed.
-    fn changed_parts(&self, mesh: &MeshWorld, as_of: &Arc<()>) -> Option<BTreeSet<usize>> {
+    fn changed_parts(&self, mesh: &MeshSnapshot, as_of: &Arc<()>) -> Option<BTreeSet<usize>> {
         let services = match Arc::ptr_eq(as_of, &mesh.as_of) {
             true => Some(Vec::new()),
             false => mesh.endpoint_log.since(as_of, self.parts.len() + self.states.len()),
@@ -162,11 +162,11 @@ impl Fixed {
 }
 
 impl EndpointSource for OwnEndpoints {
-    fn update(&self, mesh: &MeshWorld, snapshot: &mut ProxySnapshot) -> Option<()> {
+    fn update(&self, mesh: &MeshSnapshot, snapshot: &mut ProxySnapshot) -> Option<()> {
         let (fixed, mut tables) = (self.fixed.clone(), self.tables.clone());
-        let mut plan = Plan {
+        let mut plan = ProxyConfigPlan {
             has_endpoint_labels: fixed.has_labels,
-            ..Plan::default()
+            ..ProxyConfigPlan::default()
         };
         for index in fixed.changed_parts(mesh, &self.as_of)? {
             let part = fixed.parts.get(index)?;
@@ -192,7 +192,7 @@ impl EndpointSource for OwnEndpoints {
                 all.insert(resource.name.clone(), resource);
             }
         }
-        snapshot.resources.values_mut().for_each(Resources::compact);
+        snapshot.resources.values_mut().for_each(XdsResourceSet::compact);
         snapshot.endpoint_source = Some(Arc::new(Self {
             fixed,
             tables,

@@ -15,23 +15,23 @@ use std::{
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
-        dataplane::{Dataplane, Inbound, NO_SERVICE_PORT},
-        mesh_service::{MeshService, Port},
+        dataplane::{Dataplane, DataplaneInbound, NO_SERVICE_PORT},
+        mesh_service::{MeshService, MeshServicePort},
     },
     labels,
     service_labels::excludes_port,
 };
-use ursa_policy::{Backend, Destination, Parsed, callable};
-use ursa_zone_world::{changes::Topic, directory::HEADLESS, world::MeshWorld};
+use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, callable};
+use ursa_zone_world::{changes::DependencyTopic, directory::HEADLESS, world::MeshSnapshot};
 
 use super::{listener, own_zone};
 use crate::{
     Builder, CONNECT_TIMEOUT, capacity, names,
     plan::{
-        Cluster, RouteConfig, Socket, Target,
-        cluster::{HttpVersion, Members, UpstreamHttp},
-        listener::{Handler, HttpManager, Source, TcpProxy},
-        route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
+        ClusterPlan, IpAndPort, RouteConfig, WeightedTarget,
+        cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
+        listener::{ConnectionHandler, ConnectionSource, HttpManager, TcpProxy},
+        route::{ForwardAction, HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
     },
     policy,
     tls::{self, Security},
@@ -48,7 +48,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         true => Some(callable(own, builder.destinations)),
         false => mesh.is_closed.then(BTreeMap::new),
     };
-    let may_call = |to: &Backend<'_>| listed.as_ref().is_none_or(|listed| listed.contains_key(&to.kri()));
+    let may_call = |to: &DestinationPort<'_>| listed.as_ref().is_none_or(|listed| listed.contains_key(&to.kri()));
     // Envoy never asks for a Pod that it has got through a headless Service.
     let of_headless = builder.plan.chosen.iter().flat_map(|chosen| &chosen.pods);
     let addresses = demand
@@ -58,7 +58,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         .filter(|ip| ip.is_ipv4() || builder.redirected.ipv6);
     let addresses: BTreeSet<IpAddr> = addresses.copied().collect();
     for ip in addresses {
-        builder.reads.add(&Topic::Pod(ip));
+        builder.reads.add(&DependencyTopic::Pod(ip));
         let Some(pod) = mesh.pods.at(ip).filter(|pod| pod.resource.key != own.resource.key) else {
             continue;
         };
@@ -71,14 +71,14 @@ pub(super) fn build(builder: &mut Builder<'_>) {
             };
             let all = services
                 .iter()
-                .flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
+                .flat_map(|destination| destination.ports().iter().map(move |port| DestinationPort { destination, port }));
             let own_port = port_of(inbound);
-            let unlisted = services.first().filter(|_| listed.is_none()).map(|destination| Backend {
+            let unlisted = services.first().filter(|_| listed.is_none()).map(|destination| DestinationPort {
                 destination,
                 port: &own_port,
             });
             if let Some(to) = all.filter(|to| inbound.serves(&to.port.target())).find(may_call).or(unlisted) {
-                build_port(builder, &to, Socket { ip, port }, &ids);
+                build_port(builder, &to, IpAndPort { ip, port }, &ids);
             }
         }
     }
@@ -87,12 +87,13 @@ pub(super) fn build(builder: &mut Builder<'_>) {
 /// Whether the outbound of a headless Service listens at this port of a Pod.
 fn is_served(builder: &Builder<'_>, ip: IpAddr, port: u16) -> bool {
     let headless = builder.mesh.directory.all_at(ip).filter_map(|kri| builder.destinations.get(kri));
-    let is_shared = builder.shared.outbounds.is_some() && headless.flat_map(Destination::ports).any(|own| own.port == u32::from(port));
+    let is_shared =
+        builder.shared.outbounds.is_some() && headless.flat_map(ServiceDestination::ports).any(|own| own.port == u32::from(port));
     is_shared || builder.has_listener_at(ip, port)
 }
 
 /// Returns the services that select a Pod, oldest first. A Pod without any counts as a service with the name of its workload.
-fn services(mesh: &MeshWorld, pod: &Parsed<Dataplane>) -> Vec<Destination> {
+fn services(mesh: &MeshSnapshot, pod: &ParsedResource<Dataplane>) -> Vec<ServiceDestination> {
     let stored = mesh.selection.services_of(pod).filter_map(|name| mesh.services.get(name));
     let whole = stored.filter(|service| service.resource.label(HEADLESS) != Some("true"));
     let mut all = Vec::from_iter(
@@ -110,14 +111,14 @@ fn services(mesh: &MeshWorld, pod: &Parsed<Dataplane>) -> Vec<Destination> {
         labels.insert(labels::DISPLAY_NAME.to_owned(), pod.resource.reported_workload().to_owned());
         let resource = Arc::new(Resource::unstored(key, labels, serde_json::Value::Null));
         let spec = MeshService::default();
-        all.push(Destination::Service(Arc::new(Parsed { resource, spec }), None));
+        all.push(ServiceDestination::Service(Arc::new(ParsedResource { resource, spec }), None));
     }
     all
 }
 
 /// Describes an inbound that no service leads to as a port of a service.
-fn port_of(inbound: &Inbound) -> Port {
-    Port {
+fn port_of(inbound: &DataplaneInbound) -> MeshServicePort {
+    MeshServicePort {
         name: inbound.section(),
         port: inbound.port,
         target_port: None,
@@ -126,47 +127,47 @@ fn port_of(inbound: &Inbound) -> Port {
 }
 
 /// Adds the listener, routes and cluster for one port of a Pod that may present the SPIFFE IDs `ids`.
-fn build_port(builder: &mut Builder<'_>, to: &Backend<'_>, socket: Socket, ids: &[String]) {
+fn build_port(builder: &mut Builder<'_>, to: &DestinationPort<'_>, socket: IpAndPort, ids: &[String]) {
     // The routes are named by the address, so that an open connection follows them when the Pod's service changes.
     let (kri, name) = (to.kri(), format!("{}{socket}", names::POD));
     let called = kri.to_string();
-    let targets = vec![Target {
+    let targets = vec![WeightedTarget {
         cluster: add_cluster(builder, to, &called, ids),
         weight: 1,
     }];
     let mut handler = if to.port.is_http_like() {
         let routes = routes(builder, to, targets);
         builder.plan.routes.insert(name.clone(), routes);
-        Handler::Http(HttpManager {
+        ConnectionHandler::Http(HttpManager {
             routes: name.clone(),
             grpc_stats: to.port.app_protocol == "grpc",
             normalize_path: builder.matched.proxy.contains_key(&Kind::MeshProxyPatch),
             ..HttpManager::new(&called)
         })
     } else {
-        Handler::Tcp(TcpProxy {
+        ConnectionHandler::Tcp(TcpProxy {
             targets,
             ..TcpProxy::to(&called)
         })
     };
     policy::outbound(builder.matched, &kri, &mut handler);
-    let mut listener = listener(builder, &called, socket, Source::HandedOver, handler);
+    let mut listener = listener(builder, &called, socket, ConnectionSource::HandedOver, handler);
     listener.chains.iter_mut().for_each(|chain| chain.handler.count_by_stat_name());
     builder.listen(&name, listener);
 }
 
-fn routes(builder: &Builder<'_>, to: &Backend<'_>, targets: Vec<Target>) -> RouteConfig {
-    let mut forward = Forward {
+fn routes(builder: &Builder<'_>, to: &DestinationPort<'_>, targets: Vec<WeightedTarget>) -> RouteConfig {
+    let mut forward = ForwardAction {
         targets,
         buffer_limit: (to.port.app_protocol == "http").then_some(capacity::RETRIED_BODY),
-        ..Forward::default()
+        ..ForwardAction::default()
     };
     policy::route(builder.matched, to, None, &mut forward);
     forward.hash.clear();
-    let route = Route {
+    let route = RoutePlan {
         name: "pod".into(),
-        matcher: RouteMatch::all(PathMatch::Prefix("/".into())),
-        action: Action::Forward(Box::new(forward)),
+        matcher: RouteMatch::all(PathMatchPlan::Prefix("/".into())),
+        action: RouteActionPlan::Forward(Box::new(forward)),
         request_headers: HeaderEdits::default(),
         response_headers: HeaderEdits::default(),
         permissions: None,
@@ -179,7 +180,7 @@ fn routes(builder: &Builder<'_>, to: &Backend<'_>, targets: Vec<Target>) -> Rout
 }
 
 /// Adds the cluster for the Pods behind a port, and makes it accept `ids`. Returns its name.
-fn add_cluster(builder: &mut Builder<'_>, to: &Backend<'_>, called: &str, ids: &[String]) -> String {
+fn add_cluster(builder: &mut Builder<'_>, to: &DestinationPort<'_>, called: &str, ids: &[String]) -> String {
     let tls = match &builder.security {
         _ if ids.is_empty() => None,
         Security::None => None,
@@ -188,17 +189,17 @@ fn add_cluster(builder: &mut Builder<'_>, to: &Backend<'_>, called: &str, ids: &
     };
     let name = names::pods(called, tls.is_some());
     let cluster = builder.plan.clusters.entry(name.clone()).or_insert_with(|| {
-        let mut of_service = Cluster {
+        let mut of_service = ClusterPlan {
             http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
-            ..Cluster::new(Members::Eds, CONNECT_TIMEOUT)
+            ..ClusterPlan::new(ClusterDiscovery::Eds, CONNECT_TIMEOUT)
         };
         policy::cluster(builder.matched, to, &mut of_service);
-        let mut cluster = Cluster {
+        let mut cluster = ClusterPlan {
             http: of_service.http,
             breaker: of_service.breaker,
             stat_name: Some(called.to_owned()),
             tls,
-            ..Cluster::new(Members::OriginalDestination, of_service.connect_timeout)
+            ..ClusterPlan::new(ClusterDiscovery::OriginalDestination, of_service.connect_timeout)
         };
         cluster.breaker.outliers = None;
         cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, to, !builder.lacks_route_filters);

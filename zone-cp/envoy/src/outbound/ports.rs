@@ -11,9 +11,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use ursa_model::{ResourceKey, kind::mesh_service::Port};
-use ursa_policy::Backend;
-use ursa_zone_world::{changes::Topic, world::Stamp};
+use ursa_model::{ResourceKey, kind::mesh_service::MeshServicePort};
+use ursa_policy::DestinationPort;
+use ursa_zone_world::{changes::DependencyTopic, world::VersionStamp};
 
 use super::{
     EdsCluster, SharedParts,
@@ -21,9 +21,9 @@ use super::{
     handler_to,
 };
 use crate::{
-    Builder, Plan, Reads,
+    Builder, ConfigDependencies, ProxyConfigPlan,
     encode::EncodingCache,
-    plan::{Cluster, RouteConfig, listener::Handler},
+    plan::{ClusterPlan, RouteConfig, listener::ConnectionHandler},
     snapshot::{XdsResource, XdsType},
 };
 
@@ -34,8 +34,8 @@ pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 /// The cached outbounds, one per called port, for all proxies with the same policies and identity.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// The version of [`Topic::Everything`] when this cache was created. The cache is dropped when that version changes.
-    stamp: Stamp,
+    /// The version of [`DependencyTopic::Everything`] when this cache was created. The cache is dropped when that version changes.
+    stamp: VersionStamp,
     /// The cached outbounds, by destination and port number.
     known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
 }
@@ -47,15 +47,15 @@ pub struct CalledPort {
     /// The name of the outbound's routes, and of its first listener.
     pub(super) name: String,
     /// The handler for the connections of the outbound's listener.
-    pub(super) handler: Handler,
-    clusters: Vec<(String, Cluster)>,
+    pub(super) handler: ConnectionHandler,
+    clusters: Vec<(String, ClusterPlan)>,
     routes: Option<RouteConfig>,
     pub(super) warnings: Vec<String>,
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
     /// The called port. The cache compares all its fields, because two ports of a destination can have the same number.
-    port: Port,
+    port: MeshServicePort,
     /// The parts of the mesh that this outbound depends on, each with its version at build time.
-    read: Vec<(Topic, Stamp)>,
+    read: Vec<(DependencyTopic, VersionStamp)>,
     encoded: OnceLock<Vec<(XdsType, XdsResource)>>,
 }
 
@@ -63,7 +63,7 @@ impl SharedPorts {
     /// Returns the cached outbounds for the policies and identity of the proxy that is being built. Creates an empty cache if there is
     /// none.
     pub(super) fn of(&self, builder: &Builder<'_>) -> Arc<Ports> {
-        let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&Topic::Everything));
+        let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&DependencyTopic::Everything));
         let mut kept = self.0.lock();
         let at = kept.iter().rposition(|(known, ports)| ports.stamp == stamp && known.same(&caller));
         let ports = match at {
@@ -85,7 +85,7 @@ impl SharedPorts {
 }
 
 impl Ports {
-    pub(super) fn get(&self, proxy: &Builder<'_>, backend: &Backend<'_>) -> Arc<CalledPort> {
+    pub(super) fn get(&self, proxy: &Builder<'_>, backend: &DestinationPort<'_>) -> Arc<CalledPort> {
         let key = (backend.destination.resource().key.clone(), backend.port.port);
         let known = self.known.lock().get(&key).cloned();
         if let Some(known) = known.filter(|known| known.port == *backend.port && known.is_current(proxy)) {
@@ -106,13 +106,13 @@ impl Ports {
 }
 
 impl CalledPort {
-    pub(super) fn new(proxy: &Builder<'_>, backend: &Backend<'_>) -> Self {
+    pub(super) fn new(proxy: &Builder<'_>, backend: &DestinationPort<'_>) -> Self {
         let mut builder = Builder {
-            plan: Plan::default(),
+            plan: ProxyConfigPlan::default(),
             used: BTreeMap::new(),
             eds_clusters: Vec::new(),
             security: proxy.security.clone(),
-            reads: Reads::default(),
+            reads: ConfigDependencies::default(),
             followed: Default::default(),
             ports: None,
             shared: SharedParts::default(),
@@ -125,7 +125,7 @@ impl CalledPort {
         let name = kri.to_string();
         builder.reads.destination(backend.destination.resource());
         let (handler, routes) = handler_to(&mut builder, backend, &kri, &name);
-        let stamped = |topic: Topic| {
+        let stamped = |topic: DependencyTopic| {
             let stamp = proxy.mesh.stamp(&topic);
             (topic, stamp)
         };
@@ -147,12 +147,12 @@ impl CalledPort {
     }
 
     /// Returns the parts of the mesh that the outbound depends on.
-    pub(super) fn topics(&self) -> impl Iterator<Item = &Topic> {
+    pub(super) fn topics(&self) -> impl Iterator<Item = &DependencyTopic> {
         self.read.iter().map(|(topic, _)| topic)
     }
 
     /// Adds a copy of the outbound's clusters and routes to a plan.
-    pub(super) fn copy_into(&self, plan: &mut Plan) {
+    pub(super) fn copy_into(&self, plan: &mut ProxyConfigPlan) {
         plan.clusters.extend(self.clusters.iter().cloned());
         plan.routes.extend(self.routes.clone().map(|routes| (self.name.clone(), routes)));
     }

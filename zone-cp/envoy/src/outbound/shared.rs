@@ -6,7 +6,7 @@ use super::{
     all::{Outbounds, SharedOutbounds},
     ports::{CalledPort, SharedPorts},
 };
-use crate::{endpoints::SharedEndpoints, plan::Plan};
+use crate::{endpoints::SharedEndpoints, plan::ProxyConfigPlan};
 
 /// Cached results that all proxies of a mesh share.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(crate) struct MeshCache {
     pub(super) ports: SharedPorts,
 }
 
-/// The parts of a proxy's configuration that other proxies have too. They are not in its [`Plan`].
+/// The parts of a proxy's configuration that other proxies have too. They are not in its [`ProxyConfigPlan`].
 #[derive(Clone, Debug, Default)]
 pub struct SharedParts {
     /// Outbounds to all destinations, if the application may call all of them.
@@ -27,7 +27,7 @@ pub struct SharedParts {
 
 impl SharedParts {
     /// Copies these parts into the proxy's plan.
-    pub(crate) fn copy_into(&self, plan: &mut Plan) {
+    pub(crate) fn copy_into(&self, plan: &mut ProxyConfigPlan) {
         self.ports.iter().for_each(|port| port.copy_into(plan));
         for part in self.outbounds.iter().flat_map(|outbounds| outbounds.parts()).cloned() {
             plan.clusters.extend(part.clusters);

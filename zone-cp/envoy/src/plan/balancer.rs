@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// How a cluster chooses one of its hosts. `None` in a field leaves Envoy's default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Balancer {
+pub enum BalancerPlan {
     RoundRobin,
     LeastRequest {
         /// Number of random hosts that Envoy compares to find the one with the fewest active requests. At least 2.
@@ -27,7 +27,7 @@ pub enum Balancer {
     },
 }
 
-impl Balancer {
+impl BalancerPlan {
     /// Whether a hash of the request chooses the host.
     pub fn hashes(&self) -> bool {
         matches!(self, Self::RingHash { .. } | Self::Maglev { .. })
@@ -36,14 +36,14 @@ impl Balancer {
 
 /// A part of a request that is hashed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HashPolicy {
-    pub of: Hashed,
+pub struct HashPolicyPlan {
+    pub of: HashSource,
     /// If this policy yields a hash, the following ones are skipped.
     pub terminal: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Hashed {
+pub enum HashSource {
     Header(String),
     Cookie {
         name: String,

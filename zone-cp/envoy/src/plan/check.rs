@@ -1,21 +1,21 @@
 //! Checks that a plan contains everything that it refers to. A dangling name makes Envoy stall or answer 503, so tests check every plan.
 
 use super::{
-    Plan,
-    cluster::{Authorities, Members},
-    gateway::Transport,
-    listener::{FilterChain, Handler},
-    metrics::{MetricsListener, Tls},
-    route::{Action, RouteConfig},
+    ProxyConfigPlan,
+    cluster::{ClusterDiscovery, TrustedCaSource},
+    gateway::ListenerTransport,
+    listener::{ConnectionHandler, FilterChain},
+    metrics::{MetricsListener, MetricsListenerTls},
+    route::{RouteActionPlan, RouteConfig},
     secret,
 };
 
 /// Returns a message for each problem of the plan.
-pub fn check(plan: &Plan) -> Vec<String> {
+pub fn check(plan: &ProxyConfigPlan) -> Vec<String> {
     let mut found = Vec::new();
     check_clusters(plan, &mut found);
     for (name, endpoints) in &plan.endpoints {
-        if plan.clusters.get(name).is_none_or(|c| c.members != Members::Eds) {
+        if plan.clusters.get(name).is_none_or(|c| c.members != ClusterDiscovery::Eds) {
             found.push(format!("endpoints {name} belong to no EDS cluster"));
         }
         for group in &endpoints.groups {
@@ -29,7 +29,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
         if listener.chains.is_empty() {
             found.push(format!("listener {name} has no filter chain"));
         }
-        if listener.public != Some(Transport::Quic) && !sockets.insert(&listener.socket) {
+        if listener.public != Some(ListenerTransport::Quic) && !sockets.insert(&listener.socket) {
             found.push(format!("listener {name} shares {} with another", listener.socket));
         }
         let chosen = listener.chains.iter().filter(|chain| chain.takes.is_some()).count();
@@ -50,7 +50,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
             {
                 found.push(format!("listener {name} has two filter chains for one match"));
             }
-            if !chain.server_names.is_empty() && !listener.tls_inspector && listener.public != Some(Transport::Quic) {
+            if !chain.server_names.is_empty() && !listener.tls_inspector && listener.public != Some(ListenerTransport::Quic) {
                 found.push(format!("listener {name} chooses by SNI without reading it"));
             }
             check_chain(plan, name, chain, &mut found);
@@ -68,8 +68,8 @@ pub fn check(plan: &Plan) -> Vec<String> {
         }
         let secrets = match tls {
             None => Vec::new(),
-            Some(Tls::Own(secret)) => vec![secret],
-            Some(Tls::Mesh(mesh)) => own_secrets(plan, &mesh.identity, &mesh.trust),
+            Some(MetricsListenerTls::Own(secret)) => vec![secret],
+            Some(MetricsListenerTls::Mesh(mesh)) => own_secrets(plan, &mesh.identity, &mesh.trust),
         };
         for secret in secrets.into_iter().filter(|secret| !plan.secrets.contains_key(*secret)) {
             found.push(format!("listener {name} names the secret {secret}, which is absent"));
@@ -82,16 +82,16 @@ pub fn check(plan: &Plan) -> Vec<String> {
 }
 
 /// Returns the mutual TLS secrets that the plan must contain. There are none if a SPIRE agent provides them.
-fn own_secrets<'a>(plan: &Plan, identity: &'a String, trust: &'a String) -> Vec<&'a String> {
+fn own_secrets<'a>(plan: &ProxyConfigPlan, identity: &'a String, trust: &'a String) -> Vec<&'a String> {
     match trust == secret::SPIRE_BUNDLES && plan.clusters.contains_key(secret::SPIRE_AGENT) {
         true => Vec::new(),
         false => vec![identity, trust],
     }
 }
 
-fn check_clusters(plan: &Plan, found: &mut Vec<String>) {
+fn check_clusters(plan: &ProxyConfigPlan, found: &mut Vec<String>) {
     for (name, cluster) in &plan.clusters {
-        if cluster.members == Members::Eds && !plan.endpoints.contains_key(name) {
+        if cluster.members == ClusterDiscovery::Eds && !plan.endpoints.contains_key(name) {
             found.push(format!("EDS cluster {name} has no endpoints resource"));
         }
         if cluster.connect_timeout.is_zero() {
@@ -109,8 +109,8 @@ fn check_clusters(plan: &Plan, found: &mut Vec<String>) {
         }
         if let Some(tls) = &cluster.server_tls {
             let authorities = match &tls.authorities {
-                Some(Authorities::Secret(secret)) => Some(secret),
-                Some(Authorities::File(_)) | None => None,
+                Some(TrustedCaSource::Secret(secret)) => Some(secret),
+                Some(TrustedCaSource::File(_)) | None => None,
             };
             for secret in authorities.into_iter().chain(&tls.certificate) {
                 if !plan.secrets.contains_key(secret) {
@@ -118,13 +118,13 @@ fn check_clusters(plan: &Plan, found: &mut Vec<String>) {
                 }
             }
         }
-        if matches!(&cluster.members, Members::Outside(servers) if servers.is_empty()) {
+        if matches!(&cluster.members, ClusterDiscovery::Outside(servers) if servers.is_empty()) {
             found.push(format!("cluster {name} has no server"));
         }
     }
 }
 
-fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<String>) {
+fn check_chain(plan: &ProxyConfigPlan, name: &str, chain: &FilterChain, found: &mut Vec<String>) {
     if let Some(tls) = &chain.tls {
         for secret in own_secrets(plan, &tls.identity, &tls.trust) {
             if !plan.secrets.contains_key(secret) {
@@ -140,7 +140,7 @@ fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<Str
         found.push(format!("listener {name} names the secret {secret}, which is absent"));
     }
     let (protected, targets) = match &chain.handler {
-        Handler::Http(http) => {
+        ConnectionHandler::Http(http) => {
             match plan.routes.get(&http.routes) {
                 None => found.push(format!("listener {name} names the routes {}, which are absent", http.routes)),
                 Some(routes) if http.deny_by_default && routes.routes.iter().any(|r| r.permissions.is_none()) => {
@@ -155,12 +155,12 @@ fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<Str
             }
             (http.deny_by_default, &[][..])
         }
-        Handler::Tcp(tcp) => (tcp.permissions.is_some(), tcp.targets.as_slice()),
+        ConnectionHandler::Tcp(tcp) => (tcp.permissions.is_some(), tcp.targets.as_slice()),
     };
     if chain.tls.is_some() != protected {
         found.push(format!("listener {name} has TLS without permissions, or permissions without TLS"));
     }
-    if matches!(&chain.handler, Handler::Tcp(tcp) if tcp.targets.is_empty()) {
+    if matches!(&chain.handler, ConnectionHandler::Tcp(tcp) if tcp.targets.is_empty()) {
         found.push(format!("listener {name} sends nowhere"));
     }
     for target in targets {
@@ -173,9 +173,11 @@ fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<Str
     }
 }
 
-fn check_routes(plan: &Plan, name: &str, routes: &RouteConfig, found: &mut Vec<String>) {
+fn check_routes(plan: &ProxyConfigPlan, name: &str, routes: &RouteConfig, found: &mut Vec<String>) {
     for route in routes.routes.iter().chain(routes.hosts.iter().flat_map(|host| &host.routes)) {
-        let Action::Forward(forward) = &route.action else { continue };
+        let RouteActionPlan::Forward(forward) = &route.action else {
+            continue;
+        };
         if forward.targets.is_empty() {
             found.push(format!("routes {name} have one that sends nowhere"));
         }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use ursa_model::kind::mesh_circuit_breaker::{ConnectionLimits, FailurePercentage};
+use ursa_model::kind::mesh_circuit_breaker::{ConnectionLimits, FailurePercentageDetector};
 
 /// The circuit breaker of a cluster. Every cluster has Envoy's `DEFAULT` threshold with
 /// `track_remaining`, even without a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct CircuitBreakerConf {
+pub struct CircuitBreakerPlan {
     /// The limits of Envoy's `DEFAULT` threshold. An unset limit is lifted, and an unset `max_retries` gives a retry budget.
     pub limits: ConnectionLimits,
     /// The outlier detection settings. If absent, outlier detection is off.
-    pub outliers: Option<Outliers>,
+    pub outliers: Option<OutlierDetectionPlan>,
     pub budget: RetryBudget,
 }
 
@@ -28,7 +28,7 @@ pub struct RetryBudget {
 /// Envoy's `outlier_detection`. A detector that is `None` is disabled: its `enforcing_*` fields are 0 instead of 100. Any other field that is
 /// `None` keeps Envoy's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Outliers {
+pub struct OutlierDetectionPlan {
     pub interval: Option<Duration>,
     pub base_ejection_time: Option<Duration>,
     /// Maximum time for which a host is ejected. No policy can set it.
@@ -45,9 +45,9 @@ pub struct Outliers {
     /// Envoy's `consecutive_local_origin_failure`.
     pub consecutive_local_origin_failure: Option<u32>,
     /// Sets both `enforcing_success_rate` and `enforcing_local_origin_success_rate`.
-    pub success_rate: Option<SuccessRate>,
+    pub success_rate: Option<SuccessRatePlan>,
     /// Sets both `enforcing_failure_percentage` and `enforcing_failure_percentage_local_origin`.
-    pub failure_percentage: Option<FailurePercentage>,
+    pub failure_percentage: Option<FailurePercentageDetector>,
     /// Whether a host is ejected after an interval in which requests failed, and none got a connection. No policy can set this.
     pub ejects_unconnected: bool,
     /// Whether the only answers that count as errors are those of a proxy that cannot connect to its application. No policy can set this.
@@ -61,7 +61,7 @@ pub struct Outliers {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct SuccessRate {
+pub struct SuccessRatePlan {
     pub minimum_hosts: Option<u32>,
     pub request_volume: Option<u32>,
     /// Envoy's `success_rate_stdev_factor`, which is the factor times 1000.

@@ -6,7 +6,8 @@ use serde::Serialize;
 use ursa_model::kind::mesh_external_service::TlsVersion;
 
 use super::{
-    Peer, Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
+    EnvoyTimeout, IpAndPort, PeerKind, TextMatch, balancer::BalancerPlan, circuit_breaker::CircuitBreakerPlan,
+    health_check::HealthCheckPlan, tls::TlsParams,
 };
 
 /// The largest HTTP/2 window. It allows 100 Mbit/s at a round trip of 300 ms, although Envoy renews a window only when half of it is used.
@@ -14,8 +15,8 @@ pub(crate) const FAR_WINDOW: u32 = 8 << 20;
 
 /// An Envoy cluster. Its name is its key in the plan, and its endpoints have the same name.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Cluster {
-    pub members: Members,
+pub struct ClusterPlan {
+    pub members: ClusterDiscovery,
     /// Source IP of the cluster's connections. The transparent proxy's redirection rules recognise the connections by this IP. If absent,
     /// the kernel chooses the IP.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -25,17 +26,17 @@ pub struct Cluster {
     /// HTTP options. If absent, the cluster carries no HTTP, or uses Envoy's default, HTTP/1.1.
     pub http: Option<UpstreamHttp>,
     /// Connection limits and outlier detection. The remaining capacity of each limit is always tracked.
-    pub breaker: CircuitBreakerConf,
+    pub breaker: CircuitBreakerPlan,
     /// The active health check. If absent, hosts are not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub check: Option<HealthCheck>,
+    pub check: Option<HealthCheckPlan>,
     /// Whether requests fail in Envoy's panic mode, when too few hosts are healthy. Otherwise Envoy then sends requests to all hosts,
     /// healthy or not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fails_on_panic: bool,
     /// The load balancing algorithm. If absent, round robin is used.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub balancer: Option<Balancer>,
+    pub balancer: Option<BalancerPlan>,
     /// Length of the slow start, during which Envoy gradually raises a new host's weight to its full value. Only the round robin and least
     /// request balancers use it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +46,7 @@ pub struct Cluster {
     pub weighs_localities: bool,
     /// The hop of a cross-zone call that this cluster's connections carry. `None` if they carry no calls between zones.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub leg: Option<Leg>,
+    pub leg: Option<CrossZoneHop>,
     /// The name in the cluster's statistics. `None` means the cluster's own name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stat_name: Option<String>,
@@ -60,12 +61,12 @@ pub struct Cluster {
     pub has_plain_hosts: bool,
     /// TLS to servers outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub server_tls: Option<ServerTls>,
+    pub server_tls: Option<ExternalServerTls>,
 }
 
 /// The part of a call between zones that a cluster's connections carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Leg {
+pub enum CrossZoneHop {
     /// From the caller to the ingress of the other zone.
     ToIngress,
     /// From the ingress to an instance.
@@ -80,9 +81,9 @@ pub enum Leg {
 
 /// Where the hosts of a cluster come from.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum Members {
+pub enum ClusterDiscovery {
     /// One fixed address.
-    Static(Socket),
+    Static(IpAndPort),
     /// A unix socket of the proxy's machine.
     Pipe(String),
     /// The hosts come over EDS, from the endpoints resource with the cluster's name.
@@ -92,12 +93,12 @@ pub enum Members {
     /// The cluster has no hosts, so its connections are closed immediately.
     Nobody,
     /// Servers outside of the mesh. The list is sorted and never empty.
-    Outside(Vec<Server>),
+    Outside(Vec<ExternalServer>),
 }
 
 /// A server outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Server {
+pub struct ExternalServer {
     /// The server's priority. 0 is used first, and the numbers have no gaps.
     pub priority: u32,
     /// An IP address, or a DNS name that Envoy resolves periodically.
@@ -108,15 +109,15 @@ pub struct Server {
     pub host: Option<String>,
 }
 
-impl Cluster {
+impl ClusterPlan {
     /// Returns a cluster without limits and without TLS.
-    pub fn new(members: Members, connect_timeout: Duration) -> Self {
+    pub fn new(members: ClusterDiscovery, connect_timeout: Duration) -> Self {
         Self {
             members,
             source: None,
             connect_timeout,
             http: None,
-            breaker: CircuitBreakerConf::default(),
+            breaker: CircuitBreakerPlan::default(),
             check: None,
             fails_on_panic: false,
             balancer: None,
@@ -132,11 +133,11 @@ impl Cluster {
     }
 
     /// Returns the least trusted kind of peer among the cluster's hosts.
-    pub fn peer(&self) -> Peer {
+    pub fn peer(&self) -> PeerKind {
         match self.leg {
-            Some(Leg::ToApplication) => Peer::Application,
-            _ if self.tls.is_some() && !self.has_plain_hosts => Peer::Proxy,
-            _ => Peer::Stranger,
+            Some(CrossZoneHop::ToApplication) => PeerKind::Application,
+            _ if self.tls.is_some() && !self.has_plain_hosts => PeerKind::Proxy,
+            _ => PeerKind::Stranger,
         }
     }
 }
@@ -155,16 +156,16 @@ pub struct UpstreamHttp {
     pub version: HttpVersion,
     /// The HTTP/2 window of a stream, in bytes.
     pub window: u32,
-    pub idle_timeout: Timeout,
-    pub max_stream_duration: Timeout,
-    pub max_connection_duration: Timeout,
+    pub idle_timeout: EnvoyTimeout,
+    pub max_stream_duration: EnvoyTimeout,
+    pub max_connection_duration: EnvoyTimeout,
     /// HTTP/2 keepalive pings. If absent, no pings are sent.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub pings: Option<Pings>,
+    pub pings: Option<Http2Keepalive>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Pings {
+pub struct Http2Keepalive {
     pub interval: Duration,
     /// The connection is closed if a ping has no answer within this time.
     pub timeout: Duration,
@@ -197,19 +198,19 @@ pub struct UpstreamTls {
     pub identity: String,
     /// Secret with the trust bundle.
     pub trust: String,
-    #[serde(skip_serializing_if = "TlsTerms::is_default")]
-    pub terms: TlsTerms,
+    #[serde(skip_serializing_if = "TlsParams::is_default")]
+    pub terms: TlsParams,
 }
 
 /// TLS towards servers outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ServerTls {
+pub struct ExternalServerTls {
     /// The SNI to send. If empty, none is sent.
     pub sni: String,
     pub oldest: TlsVersion,
     pub newest: TlsVersion,
     /// The CAs that verify the server. If absent, its certificate is not checked at all.
-    pub authorities: Option<Authorities>,
+    pub authorities: Option<TrustedCaSource>,
     /// The accepted subject alternative names (DNS names or addresses). The server's certificate must have one of them. If empty, any name
     /// is accepted.
     pub accepted: Vec<TextMatch>,
@@ -223,7 +224,7 @@ pub struct ServerTls {
 
 /// The CAs that must have signed a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Authorities {
+pub enum TrustedCaSource {
     /// The CAs in this secret.
     Secret(String),
     /// The CAs in this file on the proxy's machine.

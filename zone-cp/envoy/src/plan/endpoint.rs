@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::Socket;
+use super::IpAndPort;
 
 /// The tag of a host without a sidecar. A label cannot have a space, so no Dataplane can give itself this tag.
 pub const PLAIN_TEXT: (&str, &str) = ("ursa.io/plain text", "true");
@@ -13,16 +13,16 @@ pub const HASH_KEY: &str = "hash_key";
 
 /// A load assignment. Its key in the plan is the name of its cluster. It may be empty, which means that there is no host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Endpoints {
+pub struct LoadAssignmentPlan {
     /// The groups, sorted by priority and then by zone. Each combination of priority, zone and sub-zone occurs once.
-    pub groups: Vec<Group>,
+    pub groups: Vec<LocalityGroup>,
     /// Envoy's overprovisioning factor, in percent. If absent, Envoy uses 140.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overprovisioning: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Group {
+pub struct LocalityGroup {
     pub zone: String,
     /// Names the subset of the zone's endpoints in this group. It is empty if the group has all of them.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -33,12 +33,12 @@ pub struct Group {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
     /// The endpoints, without duplicates. They are sorted by address, and then by the SNI in their `lane` field.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<EndpointPlan>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Endpoint {
-    pub socket: Socket,
+pub struct EndpointPlan {
+    pub socket: IpAndPort,
     /// The host's address in the other IP family, with the same port. Envoy uses the one that responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<std::net::IpAddr>,
@@ -55,9 +55,9 @@ pub struct Endpoint {
     pub tags: BTreeMap<String, String>,
 }
 
-impl Endpoint {
+impl EndpointPlan {
     /// Returns a host with the weight 1 that is called directly.
-    pub fn at(socket: Socket, tags: BTreeMap<String, String>) -> Self {
+    pub fn at(socket: IpAndPort, tags: BTreeMap<String, String>) -> Self {
         Self {
             socket,
             other: None,
@@ -75,19 +75,19 @@ impl Endpoint {
     }
 }
 
-impl Endpoints {
+impl LoadAssignmentPlan {
     /// Returns a copy whose hosts have only the tags that Envoy needs without a policy that reads labels.
     pub fn without_labels(&self) -> Self {
-        let host = |host: &Endpoint| {
+        let host = |host: &EndpointPlan| {
             let needed = [HASH_KEY, PLAIN_TEXT.0].into_iter().filter_map(|key| host.tags.get_key_value(key));
-            Endpoint {
+            EndpointPlan {
                 socket: host.socket.clone(),
                 lane: host.lane.clone(),
                 tags: needed.map(|(key, value)| (key.clone(), value.clone())).collect(),
                 ..*host
             }
         };
-        let group = |group: &Group| Group {
+        let group = |group: &LocalityGroup| LocalityGroup {
             zone: group.zone.clone(),
             sub_zone: group.sub_zone.clone(),
             endpoints: group.endpoints.iter().map(host).collect(),

@@ -9,14 +9,14 @@ use serde_json::Value;
 
 /// The configuration of one Envoy filter, with the function that encodes it.
 #[derive(Clone)]
-pub struct Extension {
+pub struct FilterExtension {
     /// Name of the filter in Envoy, such as `envoy.filters.http.local_ratelimit`.
     pub name: &'static str,
     conf: Value,
     message: Arc<dyn Fn() -> Any + Send + Sync>,
 }
 
-impl Extension {
+impl FilterExtension {
     pub fn new<T: Serialize + Send + Sync + 'static>(name: &'static str, conf: T, encode: fn(&T) -> Any) -> Self {
         Self {
             name,
@@ -37,19 +37,19 @@ impl Extension {
     }
 }
 
-impl PartialEq for Extension {
+impl PartialEq for FilterExtension {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name && self.conf == other.conf
     }
 }
 
-impl fmt::Debug for Extension {
+impl fmt::Debug for FilterExtension {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name, self.conf)
     }
 }
 
-impl Serialize for Extension {
+impl Serialize for FilterExtension {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         (self.name, &self.conf).serialize(s)
     }

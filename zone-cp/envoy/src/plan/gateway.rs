@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::{
-    Extension,
-    route::{HeaderEdits, Route},
+    FilterExtension,
+    route::{HeaderEdits, RoutePlan},
 };
 
 /// How a listener takes connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Transport {
+pub enum ListenerTransport {
     Tcp,
     /// TCP, where each connection begins with a PROXY protocol header that has the client's address.
     ProxyProtocol,
@@ -24,12 +24,12 @@ pub enum Transport {
 pub struct PublicTls {
     /// Names of the secrets with the certificates. Never empty.
     pub certificates: Vec<String>,
-    pub carries: Carried,
+    pub carries: TlsInnerProtocol,
 }
 
 /// The protocol inside of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Carried {
+pub enum TlsInnerProtocol {
     Bytes,
     Http,
     Http3,
@@ -42,7 +42,7 @@ pub struct PublicHttp {
     pub http3: bool,
     /// HTTP filters, each with a unique name, that are disabled by default. Several HTTP listeners of a Gateway can share one port, and so
     /// one Envoy listener. Each virtual host therefore enables only the filters of the Gateway listener that it belongs to.
-    pub guards: Vec<(String, Extension)>,
+    pub guards: Vec<(String, FilterExtension)>,
     /// Whether repeated slashes are merged, and a path with an escaped slash is redirected.
     pub normalizes_slashes: bool,
     /// Whether headers with `_` in their name are forwarded.
@@ -55,11 +55,11 @@ pub struct PublicHttp {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct VirtualHost {
     pub domain: String,
-    pub routes: Vec<Route>,
+    pub routes: Vec<RoutePlan>,
     /// Filter configurations that apply to all routes of this host.
-    pub filters: Vec<Extension>,
+    pub filters: Vec<FilterExtension>,
     /// The HTTP filters that check every request for this host. They run in the listener's slot for guards.
-    pub guards: Vec<Extension>,
+    pub guards: Vec<FilterExtension>,
     /// Names of the [`PublicHttp::guards`] that are enabled for this host. They run after `guards`.
     pub listener_guards: Vec<String>,
     pub request_headers: HeaderEdits,

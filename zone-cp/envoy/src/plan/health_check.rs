@@ -8,7 +8,7 @@ use super::route::HeaderEdits;
 
 /// The active health check of a cluster's hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HealthCheck {
+pub struct HealthCheckPlan {
     /// Interval between checks. Like all other durations here, it is above zero.
     pub interval: Duration,
     pub timeout: Duration,
@@ -24,12 +24,12 @@ pub struct HealthCheck {
     pub event_log: Option<String>,
     pub logs_all_failures: bool,
     pub reuse_connection: Option<bool>,
-    pub question: Probe,
+    pub question: HealthCheckProbe,
 }
 
 /// The request that a health check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Probe {
+pub enum HealthCheckProbe {
     /// A TCP check. Its payloads are hexadecimal and never empty.
     Tcp {
         send: Option<String>,

@@ -8,34 +8,34 @@ use std::{
 };
 
 use serde::Serialize;
-use ursa_model::kind::mesh_trace::Tag;
-use ursa_zone_world::ranges::Range;
+use ursa_model::kind::mesh_trace::SpanTag;
+use ursa_zone_world::ranges::CidrRange;
 
 use super::{
-    Extension, Peer, Socket, Target, Timeout,
-    gateway::{PublicHttp, PublicTls, Transport},
-    permission::Permissions,
-    retry::BackOff,
-    tls::TlsTerms,
+    EnvoyTimeout, FilterExtension, IpAndPort, PeerKind, WeightedTarget,
+    gateway::{ListenerTransport, PublicHttp, PublicTls},
+    permission::RbacPlan,
+    retry::BackOffPlan,
+    tls::TlsParams,
 };
 
 /// An Envoy listener; its name is its key in the plan.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Listener {
+pub struct ListenerPlan {
     /// The listener's only socket. Envoy cannot take over a socket from a listener that has several.
-    pub socket: Socket,
+    pub socket: IpAndPort,
     /// A Unix socket on which Envoy listens instead of `socket`. Each connection then begins with a PROXY header that has its original addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pipe: Option<String>,
     /// How connections reach the listener.
-    #[serde(skip_serializing_if = "Source::is_own_socket")]
-    pub source: Source,
-    pub direction: Direction,
+    #[serde(skip_serializing_if = "ConnectionSource::is_own_socket")]
+    pub source: ConnectionSource,
+    pub direction: ListenerDirection,
     /// Whether the SNI of each connection is read before a filter chain is chosen.
     pub tls_inspector: bool,
     /// Ports whose redirected connections are inspected for TLS, its SNI, and HTTP. Connections to other ports do not wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub first_bytes: Option<Ports>,
+    pub first_bytes: Option<PortFilter>,
     /// Whether connections may come from another zone or from outside. If so, the listener's sockets use small send queues and TCP keep-alive.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub crosses_zones: bool,
@@ -50,7 +50,7 @@ pub struct Listener {
     pub logs_outside: bool,
     /// The transport of a gateway's listener. It is `None` for all other listeners.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub public: Option<Transport>,
+    pub public: Option<ListenerTransport>,
     pub chains: Vec<FilterChain>,
     /// The listener's tags, which are sent as the metadata `io.kuma.tags`.
     pub tags: BTreeMap<String, String>,
@@ -58,7 +58,7 @@ pub struct Listener {
 
 /// How the outgoing calls of a handler are counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counting {
+pub struct CallStatsPlan {
     /// The listener's name in the counters.
     pub listener: String,
     /// Whether the calls can also be tapped.
@@ -68,7 +68,7 @@ pub struct Counting {
 }
 
 /// Serializes only the name if there is no call log. The hash of a chain names its filters, and an upgrade must not rename them.
-impl Serialize for Counting {
+impl Serialize for CallStatsPlan {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.has_call_log {
             _ if self.by_stat_name => (&self.listener, self.has_call_log).serialize(serializer),
@@ -79,7 +79,7 @@ impl Serialize for Counting {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Direction {
+pub enum ListenerDirection {
     Inbound,
     Outbound,
     /// The direction of a zone proxy's listener.
@@ -88,19 +88,19 @@ pub enum Direction {
 
 /// Where a listener's connections come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub enum Source {
+pub enum ConnectionSource {
     /// Clients connect directly to its socket.
     #[default]
     OwnSocket,
     /// The kernel redirects connections to the listener's socket. Envoy hands each connection to
     /// the listener for its original address, or handles it here if there is none.
     Redirected,
-    /// The listener opens no socket. It gets its connections from a [`Source::Redirected`] listener, which hands them over by their
+    /// The listener opens no socket. It gets its connections from a [`ConnectionSource::Redirected`] listener, which hands them over by their
     /// original destination.
     HandedOver,
 }
 
-impl Source {
+impl ConnectionSource {
     fn is_own_socket(&self) -> bool {
         *self == Self::OwnSocket
     }
@@ -108,19 +108,19 @@ impl Source {
 
 /// A CIDR range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Prefix {
+pub struct CidrPrefix {
     pub ip: IpAddr,
     pub bits: u32,
 }
 
-impl From<Range> for Prefix {
-    fn from(Range { first, bits }: Range) -> Self {
+impl From<CidrRange> for CidrPrefix {
+    fn from(CidrRange { first, bits }: CidrRange) -> Self {
         Self { ip: first, bits }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Ports {
+pub enum PortFilter {
     /// Only these ports. The set is never empty.
     Only(BTreeSet<u16>),
     AllBut(BTreeSet<u16>),
@@ -129,17 +129,17 @@ pub enum Ports {
 /// The conditions under which a connection matches a filter chain. The connection must meet every condition that is set. At least one is
 /// set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Traffic {
+pub struct FilterChainCondition {
     /// The destination address must be in one of these ranges. An empty list matches any address.
-    pub to: Vec<Prefix>,
+    pub to: Vec<CidrPrefix>,
     /// The destination address must be in none of these ranges.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub except: Vec<Prefix>,
+    pub except: Vec<CidrPrefix>,
     pub port: Option<u16>,
     /// The destination port must be none of these.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub except_ports: Vec<u16>,
-    pub speaks: Option<Speaks>,
+    pub speaks: Option<SniffedProtocol>,
     /// No connection matches while Envoy's runtime value with this key is 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unless: Option<&'static str>,
@@ -147,7 +147,7 @@ pub struct Traffic {
 
 /// The protocol that the first bytes of a connection reveal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum Speaks {
+pub enum SniffedProtocol {
     /// TLS with this SNI, where `*.` matches any prefix. `None` matches any TLS connection, even without an SNI.
     Tls(Option<String>),
     /// Plaintext HTTP of any version.
@@ -162,7 +162,7 @@ pub struct FilterChain {
     pub server_names: Vec<String>,
     /// The chain accepts only connections to these addresses. If empty, it accepts all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub addresses: Vec<Prefix>,
+    pub addresses: Vec<CidrPrefix>,
     /// The chain accepts only connections to this port. If absent, it accepts all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
@@ -170,7 +170,7 @@ pub struct FilterChain {
     /// replaces Envoy's usual matching by SNI and address, where the most specific chain wins. Either all chains of a listener set this
     /// field, or none does.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub takes: Option<Traffic>,
+    pub takes: Option<FilterChainCondition>,
     /// Whether the chain accepts only mesh callers, which it recognises by their ALPN protocol.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub of_mesh: bool,
@@ -184,16 +184,16 @@ pub struct FilterChain {
     pub public_tls: Option<PublicTls>,
     /// Network filters of policies, in front of the handler.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub filters: Vec<Extension>,
+    pub filters: Vec<FilterExtension>,
     /// The ports that share this chain of a zone ingress.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub table: Option<Table>,
-    pub handler: Handler,
+    pub table: Option<SharedChainPorts>,
+    pub handler: ConnectionHandler,
 }
 
 /// The ports that share a filter chain. A change of them closes no connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Table {
+pub struct SharedChainPorts {
     /// The SNIs that lead to the chain.
     pub server_names: Vec<String>,
     /// The SNIs and addresses of the ports, as `encode/tables.rs` writes them.
@@ -201,7 +201,7 @@ pub struct Table {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum Handler {
+pub enum ConnectionHandler {
     Http(HttpManager),
     Tcp(TcpProxy),
 }
@@ -213,7 +213,7 @@ pub struct AccessLog {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
     /// The log's destination and format.
-    pub sink: Extension,
+    pub sink: FilterExtension,
 }
 
 /// Mutual TLS settings for accepting callers in the mesh. A client certificate is required. The listener offers no ALPN protocol, because
@@ -226,13 +226,13 @@ pub struct DownstreamTls {
     pub trust: String,
     /// The accepted prefixes of the caller's SPIFFE ID, sorted. Never empty, because Envoy would then accept any.
     pub prefixes: Vec<String>,
-    #[serde(skip_serializing_if = "TlsTerms::is_default")]
-    pub terms: TlsTerms,
+    #[serde(skip_serializing_if = "TlsParams::is_default")]
+    pub terms: TlsParams,
 }
 
 impl FilterChain {
     /// Returns a chain that takes all connections, without TLS or filters.
-    pub fn new(handler: Handler) -> Self {
+    pub fn new(handler: ConnectionHandler) -> Self {
         Self {
             name: None,
             server_names: Vec::new(),
@@ -252,17 +252,17 @@ impl FilterChain {
 
 /// The tracing settings of an HTTP listener.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Tracing {
+pub struct TracingPlan {
     /// The overall sampling rate, in millionths of a percent. If absent, the rate is 100 %. `client` and `random` have the same unit.
     pub overall: Option<i64>,
     pub client: Option<i64>,
     pub random: Option<i64>,
-    pub tags: Vec<Tag>,
+    pub tags: Vec<SpanTag>,
     /// The tracer that exports the spans.
-    pub provider: Extension,
+    pub provider: FilterExtension,
 }
 
-impl Handler {
+impl ConnectionHandler {
     pub fn logs(&self) -> &[AccessLog] {
         match self {
             Self::Http(http) => &http.logs,
@@ -280,7 +280,7 @@ impl Handler {
     /// Makes the handler count the outcome of each call, with `listener` as the listener name in the counters.
     pub fn count_as(&mut self, listener: &str, has_call_log: bool) {
         let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
-        *counted_as = Some(Counting {
+        *counted_as = Some(CallStatsPlan {
             listener: listener.to_owned(),
             has_call_log,
             by_stat_name: false,
@@ -304,22 +304,22 @@ impl Handler {
     }
 }
 
-impl Listener {
+impl ListenerPlan {
     /// Gives each HTTP chain the defaults for its kind of client.
     pub fn set_peers(&mut self) {
         for chain in &mut self.chains {
-            if let Handler::Http(http) = &mut chain.handler {
+            if let ConnectionHandler::Http(http) = &mut chain.handler {
                 http.peer = Some(match (&chain.tls, self.direction) {
-                    (Some(_), _) => Peer::Proxy,
-                    (None, Direction::Outbound) => Peer::Application,
-                    (None, Direction::Inbound | Direction::Unspecified) => Peer::Stranger,
+                    (Some(_), _) => PeerKind::Proxy,
+                    (None, ListenerDirection::Outbound) => PeerKind::Application,
+                    (None, ListenerDirection::Inbound | ListenerDirection::Unspecified) => PeerKind::Stranger,
                 });
             }
         }
         // A TCP connection at a sidecar may pause for any time. A change of this field closes all connections, so it must not follow
         // the chains of a listener that has several ports or services.
-        let is_one_port = self.source != Source::Redirected && self.direction != Direction::Unspecified;
-        let is_http = self.chains.iter().all(|chain| matches!(chain.handler, Handler::Http(_)));
+        let is_one_port = self.source != ConnectionSource::Redirected && self.direction != ListenerDirection::Unspecified;
+        let is_http = self.chains.iter().all(|chain| matches!(chain.handler, ConnectionHandler::Http(_)));
         self.closes_stalled_readers = self.public.is_some() || (is_one_port && is_http);
     }
 
@@ -328,7 +328,7 @@ impl Listener {
     }
 
     pub fn has_traces(&self) -> bool {
-        let is_traced = |chain: &FilterChain| matches!(&chain.handler, Handler::Http(http) if http.tracing.is_some());
+        let is_traced = |chain: &FilterChain| matches!(&chain.handler, ConnectionHandler::Http(http) if http.tracing.is_some());
         self.chains.iter().any(is_traced)
     }
 
@@ -382,7 +382,7 @@ impl TcpProxy {
     pub fn to(cluster: &str) -> Self {
         Self {
             stat_prefix: cluster.into(),
-            targets: vec![Target {
+            targets: vec![WeightedTarget {
                 cluster: cluster.into(),
                 weight: 1,
             }],
@@ -433,7 +433,7 @@ pub struct HttpManager {
     pub window: Option<u32>,
     /// The kind of client that the manager's defaults suit. `None` keeps the defaults with which a running Envoy has started.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub peer: Option<Peer>,
+    pub peer: Option<PeerKind>,
     /// Whether a caller gets upstream connections of its own for a login that belongs to a connection, such as NTLM.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub separates_logins: bool,
@@ -443,19 +443,19 @@ pub struct HttpManager {
     pub has_guard_slot: bool,
     /// HTTP filters that policies add to the listener, and that run for every request on any route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub guards: Vec<Extension>,
+    pub guards: Vec<FilterExtension>,
     /// Policy filters that are disabled by default. A route enables a filter by having a configuration for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub filters: Vec<Extension>,
+    pub filters: Vec<FilterExtension>,
     /// Timeout for receiving the request headers. Zero means no limit.
     pub request_headers_timeout: Duration,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<AccessLog>,
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub counted_as: Option<Counting>,
+    pub counted_as: Option<CallStatsPlan>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tracing: Option<Tracing>,
+    pub tracing: Option<TracingPlan>,
     /// The additional HTTP settings of a gateway's listener.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public: Option<PublicHttp>,
@@ -465,12 +465,12 @@ pub struct HttpManager {
 pub struct TcpProxy {
     pub stat_prefix: String,
     /// The clusters that get the connections, with their weights. Never empty.
-    pub targets: Vec<Target>,
-    pub idle_timeout: Timeout,
+    pub targets: Vec<WeightedTarget>,
+    pub idle_timeout: EnvoyTimeout,
     pub max_connect_attempts: Option<u32>,
     /// The pause between connection attempts. If absent, there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub back_off: Option<BackOff>,
+    pub back_off: Option<BackOffPlan>,
     /// Key of the Envoy filter state object that is hashed to choose a host. It has an effect only if the cluster balances by hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hashed_state: Option<&'static str>,
@@ -482,7 +482,7 @@ pub struct TcpProxy {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub purpose: Option<String>,
     /// The callers that may connect. If absent, every caller that reaches this filter may.
-    pub permissions: Option<Permissions>,
+    pub permissions: Option<RbacPlan>,
     /// Whether the permissions are checked right after the TLS handshake, instead of at the caller's first byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub decides_at_handshake: bool,
@@ -494,5 +494,5 @@ pub struct TcpProxy {
     pub logs: Vec<AccessLog>,
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub counted_as: Option<Counting>,
+    pub counted_as: Option<CallStatsPlan>,
 }

@@ -8,9 +8,9 @@ use std::{
 };
 
 use serde::Serialize;
-use ursa_model::kind::mesh_proxy_patch::Modification;
-use ursa_zone_world::{demand::Chosen, directory::Records};
-use ursa_zone_xds::{ingress::IngressPorts, snapshot::Settings};
+use ursa_model::kind::mesh_proxy_patch::EnvoyModification;
+use ursa_zone_world::{demand::OnDemandServices, directory::DnsRecords};
+use ursa_zone_xds::{ingress::IngressPorts, snapshot::SidecarSettings};
 
 pub mod balancer;
 pub mod check;
@@ -31,27 +31,27 @@ pub mod secret;
 pub mod shared;
 pub mod tls;
 
-pub use cluster::Cluster;
-pub use endpoint::Endpoints;
-pub use extension::Extension;
-pub use listener::Listener;
-pub use metrics::Metrics;
-pub use peer::Peer;
+pub use cluster::ClusterPlan;
+pub use endpoint::LoadAssignmentPlan;
+pub use extension::FilterExtension;
+pub use listener::ListenerPlan;
+pub use metrics::MetricsPlan;
+pub use peer::PeerKind;
 pub use route::RouteConfig;
-pub use secret::Secret;
-pub use shared::Shared;
-pub use ursa_zone_world::addresses::Socket;
+pub use secret::SdsSecret;
+pub use shared::SharedPlanPart;
+pub use ursa_zone_world::addresses::IpAndPort;
 
 /// The whole configuration of one proxy, by resource name. Serialising it leaves private keys out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Plan {
-    pub secrets: BTreeMap<String, Secret>,
-    pub clusters: BTreeMap<String, Cluster>,
-    pub endpoints: BTreeMap<String, Shared<Endpoints>>,
+pub struct ProxyConfigPlan {
+    pub secrets: BTreeMap<String, SdsSecret>,
+    pub clusters: BTreeMap<String, ClusterPlan>,
+    pub endpoints: BTreeMap<String, SharedPlanPart<LoadAssignmentPlan>>,
     /// Whether Envoy gets the labels of the endpoints. They take most of an endpoint's memory, so it gets them only if a policy reads them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_endpoint_labels: bool,
-    pub listeners: BTreeMap<String, Listener>,
+    pub listeners: BTreeMap<String, ListenerPlan>,
     /// The listeners that keep their filters, so that any change closes their connections. A MeshProxyPatch finds filters only there, and
     /// an Envoy before 1.40 cannot renew HTTP connections.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -59,19 +59,19 @@ pub struct Plan {
     pub routes: BTreeMap<String, RouteConfig>,
     /// MeshProxyPatch modifications, applied after encoding.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub patches: Vec<Modification>,
+    pub patches: Vec<EnvoyModification>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub metrics: Option<Metrics>,
+    pub metrics: Option<MetricsPlan>,
     /// Tunnel settings for the `zone-ingress` program. They are set in a hidden zone, which accepts no incoming connections, and in a zone
     /// that relays calls to a hidden zone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tunnels: Option<Arc<Settings>>,
+    pub tunnels: Option<Arc<SidecarSettings>>,
     /// The DNS records for the application, if its connections are redirected to the proxy.
     #[serde(skip)]
-    pub names: Option<Arc<Records>>,
+    pub names: Option<Arc<DnsRecords>>,
     /// The services in this plan, if the proxy loads services on demand instead of getting all of them.
     #[serde(skip)]
-    pub chosen: Option<Arc<Chosen>>,
+    pub chosen: Option<Arc<OnDemandServices>>,
     /// The ports of a zone ingress that may use tables.
     #[serde(skip)]
     pub ingress: Option<Arc<IngressPorts>>,
@@ -81,7 +81,7 @@ pub struct Plan {
 
 /// A cluster with its share of the traffic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Target {
+pub struct WeightedTarget {
     pub cluster: String,
     /// The cluster's weight. At least 1.
     pub weight: u32,
@@ -97,9 +97,9 @@ pub enum TextMatch {
 }
 
 /// An Envoy timeout. Zero disables it.
-pub type Timeout = Option<Duration>;
+pub type EnvoyTimeout = Option<Duration>;
 
-impl Plan {
+impl ProxyConfigPlan {
     /// Adds a warning, unless the plan already has it.
     pub fn warn(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {

@@ -1,28 +1,28 @@
 //! The lists of callers that an inbound allows and denies.
 
 use serde::Serialize;
-use ursa_model::kind::mesh_traffic_permission::Access;
+use ursa_model::kind::mesh_traffic_permission::PermissionMatch;
 
 /// One list of callers that a MeshTrafficPermission rule allows or denies. A caller is in the list if it satisfies all fields of at least
 /// one entry in `matches`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Permission {
+pub struct RbacRule {
     /// KRI of the MeshTrafficPermission. It is used as the name of the RBAC action.
     pub policy: String,
     /// The entries of the list. Neither the list nor any entry is empty.
-    pub matches: Vec<Access>,
+    pub matches: Vec<PermissionMatch>,
 }
 
 /// The permissions of an inbound. Envoy tries all lists in `deny`, then all in `allow`, and the first match decides. A caller without a match is
 /// denied, so a proxy without policies denies everybody.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Permissions {
-    pub deny: Vec<Permission>,
+pub struct RbacPlan {
+    pub deny: Vec<RbacRule>,
     /// The lists of allowed callers. Each policy rule contributes its `allow` list, followed by its `allowWithShadowDeny` list.
-    pub allow: Vec<Permission>,
+    pub allow: Vec<RbacRule>,
     /// The `allowWithShadowDeny` lists. Envoy's RBAC shadow matcher reports these callers as denied, but does not block them. If empty, no
     /// shadow matcher is configured.
-    pub shadow_deny: Vec<Permission>,
+    pub shadow_deny: Vec<RbacRule>,
 }
 
 /// The forms of request that a proxy refuses before its guards run, because the application would get another request than the guards saw.
@@ -35,14 +35,14 @@ pub struct RequestCheck {
     pub upgrades: bool,
 }
 
-impl Permissions {
+impl RbacPlan {
     /// Whether some match names a method or a path.
     pub fn look_at_requests(&self) -> bool {
         self.deny
             .iter()
             .chain(&self.allow)
             .flat_map(|p| &p.matches)
-            .any(Access::names_requests)
+            .any(PermissionMatch::names_requests)
     }
 
     /// Whether some match names a path, so that paths must be normalized.

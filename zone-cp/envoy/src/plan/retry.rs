@@ -43,8 +43,8 @@ pub struct RetryPolicy {
     pub num_retries: Option<u32>,
     /// Timeout of each attempt. Zero disables it.
     pub per_try_timeout: Option<Duration>,
-    pub back_off: Option<BackOff>,
-    pub rate_limited_back_off: Option<RateLimitedBackOff>,
+    pub back_off: Option<BackOffPlan>,
+    pub rate_limited_back_off: Option<RateLimitedBackOffPlan>,
     pub retriable_status_codes: Vec<u32>,
     /// If not empty, only these methods are retried. They are encoded as exact `:method` matches at
     /// the start of Envoy's `retriable_request_headers`.
@@ -63,7 +63,7 @@ pub struct RetryPolicy {
 
 /// Envoy's `retry_back_off`. Envoy requires 0 < base <= max.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct BackOff {
+pub struct BackOffPlan {
     pub base: Duration,
     /// The longest pause. `None` means ten times the base.
     pub max: Option<Duration>,
@@ -71,7 +71,7 @@ pub struct BackOff {
 
 /// Envoy's `rate_limited_retry_back_off`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct RateLimitedBackOff {
+pub struct RateLimitedBackOffPlan {
     /// The response headers that say when to retry. Never empty.
     pub reset_headers: Vec<ResetHeader>,
     /// The longest pause. `None` means 300 s.

@@ -2,20 +2,21 @@
 
 use serde::Serialize;
 use ursa_model::kind::{
-    caller::Match as CallerMatch,
+    caller::CallerMatch,
     mesh_http_route::{HeaderMatch, HeaderValue},
     mesh_rate_limit::AddedHeaders,
 };
 
 use super::{
-    Extension, Target, TextMatch, Timeout, balancer::HashPolicy, gateway::VirtualHost, permission::Permissions, retry::RetryPolicy,
+    EnvoyTimeout, FilterExtension, TextMatch, WeightedTarget, balancer::HashPolicyPlan, gateway::VirtualHost, permission::RbacPlan,
+    retry::RetryPolicy,
 };
 
 /// A route configuration; its name is its key in the plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RouteConfig {
     /// The routes in order. The first match wins, and without a match Envoy answers 404.
-    pub routes: Vec<Route>,
+    pub routes: Vec<RoutePlan>,
     /// Whether a request whose path is not normalized gets 400. Only a connection that is older than these routes can have such a request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_normalized_paths: bool,
@@ -23,33 +24,33 @@ pub struct RouteConfig {
     pub strip_request_headers: Vec<String>,
     /// The HTTP filters that check every request before it takes one of `routes`. They run in the listener's slot for guards.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub guards: Vec<Extension>,
+    pub guards: Vec<FilterExtension>,
     /// The virtual hosts of a gateway. A gateway uses these instead of `routes`, which apply to all hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VirtualHost>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Route {
+pub struct RoutePlan {
     pub name: String,
     pub matcher: RouteMatch,
-    pub action: Action,
+    pub action: RouteActionPlan,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,
     /// The callers that may use this route. Only inbounds set it. If absent, the listener's default decides.
-    pub permissions: Option<Permissions>,
+    pub permissions: Option<RbacPlan>,
     /// Per-route configurations, which enable the listener's filters for this route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub filters: Vec<Extension>,
+    pub filters: Vec<FilterExtension>,
 }
 
-impl Route {
+impl RoutePlan {
     /// Returns a route on which the proxy itself answers.
     pub fn responding(name: &str, matcher: RouteMatch, status: u32, body: &'static str) -> Self {
         Self {
             name: name.into(),
             matcher,
-            action: Action::Respond { status, body },
+            action: RouteActionPlan::Respond { status, body },
             request_headers: HeaderEdits::default(),
             response_headers: HeaderEdits::default(),
             permissions: None,
@@ -60,7 +61,7 @@ impl Route {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RouteMatch {
-    pub path: PathMatch,
+    pub path: PathMatchPlan,
     pub method: Option<String>,
     pub headers: Vec<HeaderMatch>,
     pub query: Vec<QueryMatch>,
@@ -72,7 +73,7 @@ pub struct RouteMatch {
 
 impl RouteMatch {
     /// Matches every request to this path.
-    pub fn all(path: PathMatch) -> Self {
+    pub fn all(path: PathMatchPlan) -> Self {
         Self {
             path,
             method: None,
@@ -86,12 +87,12 @@ impl RouteMatch {
     /// Whether the match depends on the request's path.
     pub fn looks_at_path(&self) -> bool {
         let by_header = self.headers.iter().any(|header| header.name.eq_ignore_ascii_case(":path"));
-        by_header || self.path != PathMatch::Prefix("/".into())
+        by_header || self.path != PathMatchPlan::Prefix("/".into())
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum PathMatch {
+pub enum PathMatchPlan {
     Exact(String),
     /// The path begins with this text.
     Prefix(String),
@@ -125,9 +126,9 @@ impl From<AddedHeaders> for HeaderEdits {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum Action {
-    Forward(Box<Forward>),
-    Redirect(Redirect),
+pub enum RouteActionPlan {
+    Forward(Box<ForwardAction>),
+    Redirect(RedirectPlan),
     /// The proxy answers the request itself.
     Respond {
         status: u32,
@@ -137,30 +138,30 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Forward {
+pub struct ForwardAction {
     /// The clusters that get the requests, with their weights. Never empty.
-    pub targets: Vec<Target>,
+    pub targets: Vec<WeightedTarget>,
     /// Timeout of the whole request. Zero disables it. If absent, Envoy's default of 15 s applies.
-    pub timeout: Timeout,
+    pub timeout: EnvoyTimeout,
     /// Timeout of an idle stream. Zero disables it. If absent, the listener's timeout applies.
-    pub idle_timeout: Timeout,
+    pub idle_timeout: EnvoyTimeout,
     pub retry: Option<RetryPolicy>,
     pub host_rewrite: Option<String>,
     /// Whether to rewrite the `Host` header to the host name of the chosen server.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_of_server: bool,
-    pub path_rewrite: Option<PathRewrite>,
-    pub mirrors: Vec<Mirror>,
-    /// Hash policies, for clusters whose [`Balancer`](crate::policy::load_balancing::Balancer) chooses by hash.
+    pub path_rewrite: Option<PathRewritePlan>,
+    pub mirrors: Vec<MirrorPlan>,
+    /// Hash policies, for clusters whose [`BalancerPlan`](crate::policy::load_balancing::BalancerPlan) chooses by hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hash: Vec<HashPolicy>,
+    pub hash: Vec<HashPolicyPlan>,
     /// Maximum body size that a filter may buffer, in bytes. If absent, Envoy's default of 1 MiB applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub buffer_limit: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum PathRewrite {
+pub enum PathRewritePlan {
     /// Replaces the part of the path that the route's prefix or exact match covered.
     Prefix(String),
     /// Replaces each part of the path that matches `pattern` by `with`.
@@ -168,14 +169,14 @@ pub enum PathRewrite {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Mirror {
+pub struct MirrorPlan {
     pub cluster: String,
     /// Share of the requests that is mirrored, in millionths.
     pub share: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Redirect {
+pub struct RedirectPlan {
     pub scheme: Option<String>,
     pub host: Option<String>,
     pub port: Option<u32>,
@@ -187,5 +188,5 @@ pub struct Redirect {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum RedirectPath {
     Full(String),
-    Rewrite(PathRewrite),
+    Rewrite(PathRewritePlan),
 }

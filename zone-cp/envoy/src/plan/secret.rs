@@ -14,7 +14,7 @@ pub const SPIRE_AGENT: &str = "system_identity_sds-spire-agent";
 
 /// An SDS secret; its name is its key in the plan.
 #[derive(Clone, PartialEq, Serialize)]
-pub enum Secret {
+pub enum SdsSecret {
     Identity {
         /// The certificate chain in PEM, with the leaf first.
         chain_pem: String,
@@ -33,7 +33,7 @@ pub enum Secret {
     Text(SecretText),
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for SdsSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Identity { .. } => f.write_str("Identity(***)"),
@@ -45,7 +45,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Secret {
+impl SdsSecret {
     /// Whether the secret holds a private key or token, and so must stay out of shared caches.
     pub fn is_private(&self) -> bool {
         matches!(self, Self::Identity { .. } | Self::Text(_))

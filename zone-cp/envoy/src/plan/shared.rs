@@ -12,7 +12,7 @@ use crate::snapshot::XdsResource;
 
 /// A part of a plan that several proxies share, encoded once. It compares and serialises as its content.
 #[derive(Debug, Default)]
-pub struct Shared<T>(Arc<Inner<T>>);
+pub struct SharedPlanPart<T>(Arc<Inner<T>>);
 
 #[derive(Debug, Default)]
 struct Inner<T> {
@@ -28,7 +28,7 @@ struct Encoding {
     has_labels: bool,
 }
 
-impl<T> Shared<T> {
+impl<T> SharedPlanPart<T> {
     /// Returns the value, encoded as the resource `name`, with or without labels. `encode` runs once for each of these forms. One value can
     /// have several names: an outbound and an authorization check that call the same service share its endpoints, but each has a cluster of its own.
     pub(crate) fn encoded(&self, name: &str, has_labels: bool, encode: impl Fn(&T) -> XdsResource) -> XdsResource {
@@ -51,7 +51,7 @@ impl<T> Shared<T> {
     }
 }
 
-impl<T> From<T> for Shared<T> {
+impl<T> From<T> for SharedPlanPart<T> {
     fn from(value: T) -> Self {
         Self(Arc::new(Inner {
             value,
@@ -61,13 +61,13 @@ impl<T> From<T> for Shared<T> {
     }
 }
 
-impl<T> Clone for Shared<T> {
+impl<T> Clone for SharedPlanPart<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T> Deref for SharedPlanPart<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -75,13 +75,13 @@ impl<T> Deref for Shared<T> {
     }
 }
 
-impl<T: PartialEq> PartialEq for Shared<T> {
+impl<T: PartialEq> PartialEq for SharedPlanPart<T> {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || **self == **other
     }
 }
 
-impl<T: Serialize> Serialize for Shared<T> {
+impl<T: Serialize> Serialize for SharedPlanPart<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (**self).serialize(serializer)
     }

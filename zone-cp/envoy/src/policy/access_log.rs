@@ -2,7 +2,7 @@
 //!
 //! Many proxies share the same outbound listeners, so the log format reads per-proxy values from Envoy's node metadata ([`PROXY`]). An
 //! access log is part of a listener, so changing the log closes that listener's connections. If Envoy cannot open a log file, it rejects
-//! the listener. The control plane then sends the listener again without logs (`Encoder::without_logs`). Source: Kuma,
+//! the listener. The control plane then sends the listener again without logs (`ProxyConfigEncoder::without_logs`). Source: Kuma,
 //! `pkg/plugins/policies/meshaccesslog/plugin`; Envoy, "Common Expression Language", `extensions/access_loggers/file/v3`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +21,10 @@ use serde::Serialize;
 use ursa_model::{
     Kind, Kri, header_format,
     kind::{
-        caller::{Match, SpiffeIdMatchType},
-        mesh_access_log::{Backend, BackendType, Conf, Format, FormatType},
+        caller::{CallerMatch, SpiffeIdMatchType},
+        mesh_access_log::{AccessLogConf, LogBackend, LogBackendType, LogFormatType, LogLineFormat},
     },
-    log_format::{self, Part, Placeholder},
+    log_format::{self, LogFormatPart, LogPlaceholder},
 };
 use ursa_policy::{InboundRules, ResourceRules};
 use ursa_zone_world::proxy::PROXY;
@@ -34,8 +34,8 @@ use crate::{
     encode::CALLER_ID,
     names,
     plan::{
-        Cluster, Extension,
-        listener::{AccessLog, FilterChain, Handler},
+        ClusterPlan, FilterExtension,
+        listener::{AccessLog, ConnectionHandler, FilterChain},
     },
 };
 
@@ -69,9 +69,10 @@ impl Effect for AccessLogs {
 
     /// Adds the access logs to a zone ingress' filter chain. An ingress cannot see the caller's identity, so rules that match on the caller
     /// log nothing.
-    fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, _cluster: &mut Cluster) {
+    fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, _cluster: &mut ClusterPlan) {
         let traffic = Traffic::of_others("UNSPECIFIED", destination(&chain.handler));
-        let is_about = |matching: &Match| matching.spiffe_id.is_none() && matching.sni.as_ref().is_some_and(|asked| asked.value == sni);
+        let is_about =
+            |matching: &CallerMatch| matching.spiffe_id.is_none() && matching.sni.as_ref().is_some_and(|asked| asked.value == sni);
         for rule in rules.iter().filter(|rule| rule.matching.as_ref().is_none_or(is_about)) {
             traffic.log(rule.conf(), None, &mut chain.handler);
         }
@@ -79,7 +80,7 @@ impl Effect for AccessLogs {
 
     /// Adds the access logs of an outbound. Requests that take a MeshHTTPRoute with its own log settings use those settings. All other
     /// requests use the destination's settings.
-    fn outbound_with_routes(&self, rules: &ResourceRules, destination: &Kri, routes: &BTreeSet<&Kri>, handler: &mut Handler) {
+    fn outbound_with_routes(&self, rules: &ResourceRules, destination: &Kri, routes: &BTreeSet<&Kri>, handler: &mut ConnectionHandler) {
         let traffic = Traffic::own(destination.name.clone());
         let named = routes.iter().filter_map(|route| Some((over(route), rules.exactly(route)?)));
         let named: Vec<_> = named.collect();
@@ -91,7 +92,7 @@ impl Effect for AccessLogs {
         }
     }
 
-    fn passthrough(&self, rules: &ResourceRules, handler: &mut Handler) {
+    fn passthrough(&self, rules: &ResourceRules, handler: &mut ConnectionHandler) {
         let of_mesh = rules.get(&Kri::default()).and_then(|rule| rule.conf());
         Traffic::own("external".into()).log(of_mesh, None, handler);
     }
@@ -107,7 +108,7 @@ fn over(route: &Kri) -> String {
 
 /// Returns the CEL condition for connections of these callers. If a caller has no certificate, the
 /// condition has no value and nothing is logged.
-fn of_caller(matching: &Match) -> String {
+fn of_caller(matching: &CallerMatch) -> String {
     let id = matching.spiffe_id.as_ref().map(|id| match id.kind {
         SpiffeIdMatchType::Exact => format!("{CALLER_ID} == \"{}\"", id.value),
         SpiffeIdMatchType::Prefix => format!("{CALLER_ID}.startsWith(\"{}\")", id.value),
@@ -117,7 +118,7 @@ fn of_caller(matching: &Match) -> String {
 }
 
 /// Whether some access log applies only to certain SNIs.
-pub(crate) fn asks_for_sni(handler: &Handler) -> bool {
+pub(crate) fn asks_for_sni(handler: &ConnectionHandler) -> bool {
     handler
         .logs()
         .iter()
@@ -126,7 +127,7 @@ pub(crate) fn asks_for_sni(handler: &Handler) -> bool {
 
 /// Returns the destination name for log entries. For an inbound it names the Dataplane's port, and for a zone proxy's filter chain it names
 /// the service.
-fn destination(handler: &Handler) -> String {
+fn destination(handler: &ConnectionHandler) -> String {
     match handler.stat_prefix().strip_prefix(&names::inbound("")) {
         // A numeric section name means that the port has no name.
         Some(section) if section.parse::<u16>().is_ok() => OWN_SERVICE.into(),
@@ -178,39 +179,39 @@ impl Traffic {
     }
 
     /// Adds the access logs for this traffic. `only` is a CEL filter.
-    fn log(&self, conf: Option<Conf>, only: Option<String>, handler: &mut Handler) {
+    fn log(&self, conf: Option<AccessLogConf>, only: Option<String>, handler: &mut ConnectionHandler) {
         let backends = conf.and_then(|conf| conf.backends).unwrap_or_default();
         let default = match handler {
-            Handler::Http(_) => REQUEST,
-            Handler::Tcp(_) => CONNECTION,
+            ConnectionHandler::Http(_) => REQUEST,
+            ConnectionHandler::Tcp(_) => CONNECTION,
         };
         let sinks = backends.iter().filter_map(|backend| self.sink(backend, default));
         handler.logs_mut().extend(sinks.map(|sink| AccessLog { only: only.clone(), sink }));
     }
 
-    fn sink(&self, backend: &Backend, default: &str) -> Option<Extension> {
+    fn sink(&self, backend: &LogBackend, default: &str) -> Option<FilterExtension> {
         match backend.kind {
-            BackendType::File => {
+            LogBackendType::File => {
                 let file = backend.file.as_ref()?;
                 let entry = File {
                     path: file.path.clone(),
                     line: self.line(file.format.as_ref(), default),
                     omit_empty: file.format.as_ref().is_some_and(|format| format.omit_empty_values),
                 };
-                Some(Extension::new("envoy.access_loggers.file", entry, File::encode))
+                Some(FilterExtension::new("envoy.access_loggers.file", entry, File::encode))
             }
-            BackendType::OpenTelemetry => otel::sink(backend.open_telemetry.as_ref()?, self, default),
-            BackendType::Tcp => None,
+            LogBackendType::OpenTelemetry => otel::sink(backend.open_telemetry.as_ref()?, self, default),
+            LogBackendType::Tcp => None,
         }
     }
 
-    fn line(&self, format: Option<&Format>, default: &str) -> Line {
+    fn line(&self, format: Option<&LogLineFormat>, default: &str) -> Line {
         let Some(format) = format else {
             return Line::Text(self.text(default));
         };
         match format.kind {
-            FormatType::Plain => Line::Text(self.text(format.plain.as_deref().unwrap_or(default))),
-            FormatType::Json => {
+            LogFormatType::Plain => Line::Text(self.text(format.plain.as_deref().unwrap_or(default))),
+            LogFormatType::Json => {
                 let fields = format.json.iter().flatten();
                 Line::Fields(fields.map(|field| (field.key.clone(), self.text(&field.value))).collect())
             }
@@ -219,17 +220,17 @@ impl Traffic {
 
     /// Converts a text to Envoy's format string.
     fn text(&self, text: &str) -> String {
-        let part = |part: Part<'_>| match part {
-            Part::Text(text) => header_format::escaped(text),
-            Part::Placeholder(meaning) => match meaning {
-                Placeholder::SourceAddress => self.address_and_port.clone(),
-                Placeholder::SourceAddressWithoutPort => self.address.clone(),
-                Placeholder::SourceService => self.source.clone(),
-                Placeholder::DestinationService => self.destination.clone(),
-                Placeholder::Mesh => of_node("mesh"),
-                Placeholder::TrafficDirection => self.direction.to_owned(),
-                Placeholder::Zone => of_node("zone"),
-                Placeholder::Workload => of_node("workload"),
+        let part = |part: LogFormatPart<'_>| match part {
+            LogFormatPart::Text(text) => header_format::escaped(text),
+            LogFormatPart::Placeholder(meaning) => match meaning {
+                LogPlaceholder::SourceAddress => self.address_and_port.clone(),
+                LogPlaceholder::SourceAddressWithoutPort => self.address.clone(),
+                LogPlaceholder::SourceService => self.source.clone(),
+                LogPlaceholder::DestinationService => self.destination.clone(),
+                LogPlaceholder::Mesh => of_node("mesh"),
+                LogPlaceholder::TrafficDirection => self.direction.to_owned(),
+                LogPlaceholder::Zone => of_node("zone"),
+                LogPlaceholder::Workload => of_node("workload"),
             },
         };
         log_format::parts(text).into_iter().map(part).collect()

@@ -3,14 +3,14 @@
 
 use ursa_model::{
     Kind,
-    kind::mesh_circuit_breaker::{Conf, Consecutive, OutlierDetection},
+    kind::mesh_circuit_breaker::{CircuitBreakerConf, ConsecutiveFailures, OutlierDetection},
 };
-use ursa_policy::{Backend, InboundRules, ResourceRules};
+use ursa_policy::{DestinationPort, InboundRules, ResourceRules};
 
 use super::{Effect, Inbound, failover};
 use crate::plan::{
-    Cluster,
-    circuit_breaker::{CircuitBreakerConf, Outliers, SuccessRate},
+    ClusterPlan,
+    circuit_breaker::{CircuitBreakerPlan, OutlierDetectionPlan, SuccessRatePlan},
     listener::FilterChain,
 };
 
@@ -25,25 +25,25 @@ impl Effect for CircuitBreakers {
         limit(rules.for_all(), &mut inbound.cluster);
     }
 
-    fn ingress(&self, rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, cluster: &mut Cluster) {
+    fn ingress(&self, rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, cluster: &mut ClusterPlan) {
         limit(rules.for_all(), cluster);
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
+    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         limit_to(rules, to, cluster, false);
     }
 
     /// Applies an external service's circuit breaker at the zone egress. Only the egress sees the external servers' responses and the total
     /// number of connections to them.
-    fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         let servers = to.destination.outside().map_or(0, |service| service.spec.endpoints.len());
         limit_to(rules, to, &mut way.cluster, servers > 1);
     }
 }
 
 /// Applies the limits. If `fails_over` is set, unset fields get defaults that switch to another endpoint immediately.
-fn limit_to(rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster, fails_over: bool) {
-    let conf: Option<Conf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
+fn limit_to(rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan, fails_over: bool) {
+    let conf: Option<CircuitBreakerConf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
     let outliers = conf.as_ref().and_then(|conf| conf.outlier_detection.as_ref());
     let is_off = outliers.is_some_and(|outliers| outliers.disabled == Some(true));
     limit(conf, cluster);
@@ -52,29 +52,29 @@ fn limit_to(rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster, fail
     }
 }
 
-fn limit(conf: Option<Conf>, cluster: &mut Cluster) {
+fn limit(conf: Option<CircuitBreakerConf>, cluster: &mut ClusterPlan) {
     if let Some(conf) = conf {
-        cluster.breaker = CircuitBreakerConf::from(&conf);
+        cluster.breaker = CircuitBreakerPlan::from(&conf);
     }
 }
 
-impl From<&Conf> for CircuitBreakerConf {
-    fn from(conf: &Conf) -> Self {
+impl From<&CircuitBreakerConf> for CircuitBreakerPlan {
+    fn from(conf: &CircuitBreakerConf) -> Self {
         Self {
             limits: conf.connection_limits.clone().unwrap_or_default(),
             outliers: conf
                 .outlier_detection
                 .as_ref()
                 .filter(|o| o.disabled != Some(true))
-                .map(Outliers::from),
+                .map(OutlierDetectionPlan::from),
             ..Self::default()
         }
     }
 }
 
-impl From<&OutlierDetection> for Outliers {
+impl From<&OutlierDetection> for OutlierDetectionPlan {
     fn from(conf: &OutlierDetection) -> Self {
-        let consecutive = |d: Option<Consecutive>| d.and_then(|d| d.consecutive);
+        let consecutive = |d: Option<ConsecutiveFailures>| d.and_then(|d| d.consecutive);
         let detectors = conf.detectors.clone().unwrap_or_default();
         Self {
             interval: conf.interval.map(|d| d.0),
@@ -85,7 +85,7 @@ impl From<&OutlierDetection> for Outliers {
             consecutive_5xx: consecutive(detectors.total_failures),
             consecutive_gateway_failure: consecutive(detectors.gateway_failures),
             consecutive_local_origin_failure: consecutive(detectors.local_origin_failures),
-            success_rate: detectors.success_rate.map(|rate| SuccessRate {
+            success_rate: detectors.success_rate.map(|rate| SuccessRatePlan {
                 minimum_hosts: rate.minimum_hosts,
                 request_volume: rate.request_volume,
                 stdev_factor: rate

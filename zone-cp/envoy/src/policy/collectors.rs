@@ -10,20 +10,20 @@ use std::{collections::BTreeSet, time::Duration};
 use ursa_model::{
     Resource,
     kind::{
-        mesh_access_log::{Backend, BackendType, Conf},
+        mesh_access_log::{AccessLogConf, LogBackend, LogBackendType},
         mesh_external_service::TlsVersion,
-        mesh_open_telemetry_backend::{PORT, Protocol},
-        telemetry::BackendRef,
+        mesh_open_telemetry_backend::{OtlpProtocol, PORT},
+        telemetry::OtelBackendRef,
     },
     labels,
 };
-use ursa_zone_world::{changes::Topic, world::MeshWorld};
+use ursa_zone_world::{changes::DependencyTopic, world::MeshSnapshot};
 
 use crate::{
     Builder,
     plan::{
-        Cluster, TextMatch,
-        cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
+        ClusterPlan, TextMatch,
+        cluster::{ClusterDiscovery, ExternalServer, ExternalServerTls, HttpVersion, TrustedCaSource, UpstreamHttp},
     },
 };
 
@@ -48,7 +48,7 @@ impl Collector {
     ///
     /// # Errors
     /// No backend matches, or the matches are in several other namespaces. Choosing one could send logs to a stranger.
-    pub(crate) fn of(reference: &BackendRef, mesh: &MeshWorld, proxy: &Resource) -> Result<Self, String> {
+    pub(crate) fn of(reference: &OtelBackendRef, mesh: &MeshSnapshot, proxy: &Resource) -> Result<Self, String> {
         let matches = || {
             let all = mesh.collectors.iter();
             all.filter(|backend| backend.resource.matches_labels(&reference.labels))
@@ -68,7 +68,7 @@ impl Collector {
         let backend = &oldest.ok_or("there is no such MeshOpenTelemetryBackend")?.spec;
         let endpoint = backend.endpoint.clone().unwrap_or_default();
         let port = u16::try_from(endpoint.port.unwrap_or(PORT)).map_err(|_| "the port of its MeshOpenTelemetryBackend is invalid")?;
-        let is_http = backend.protocol == Some(Protocol::Http);
+        let is_http = backend.protocol == Some(OtlpProtocol::Http);
         Ok(Self {
             host: endpoint.address.unwrap_or_else(|| "127.0.0.1".into()),
             port,
@@ -93,24 +93,24 @@ impl Collector {
     }
 
     /// Returns the port of the mesh's service that the collector's address names, or `None` if the collector is called directly.
-    fn service<'a>(&self, builder: &mut Builder<'a>) -> Result<Option<ursa_policy::Backend<'a>>, String> {
+    fn service<'a>(&self, builder: &mut Builder<'a>) -> Result<Option<ursa_policy::DestinationPort<'a>>, String> {
         let (mesh, host) = (builder.mesh, self.host.trim_end_matches('.').to_ascii_lowercase());
         let virtual_ip = host.parse().ok().filter(|ip| mesh.directory.virtual_ips.contains(*ip));
         // A name from a user's HostnameGenerator may also exist outside of the mesh.
         let is_only_in_mesh = virtual_ip.is_some() || host.ends_with(".mesh.local");
         if !is_only_in_mesh {
-            builder.reads.add(&Topic::CustomNames);
+            builder.reads.add(&DependencyTopic::CustomNames);
         }
         if let Some(address) = virtual_ip
             .or_else(|| mesh.directory.resolve(&host).map(Into::into))
             .filter(|_| !self.is_tls)
         {
-            builder.reads.add(&Topic::Address(address));
+            builder.reads.add(&DependencyTopic::Address(address));
             for destination in mesh.directory.all_at(address).filter_map(|kri| mesh.destinations.get(kri)) {
                 builder.reads.destination(destination.resource());
                 let port = destination.ports().iter().find(|port| u16::try_from(port.port) == Ok(self.port));
                 if let Some(port) = port.filter(|_| is_only_in_mesh || destination.outside().is_none()) {
-                    return Ok(Some(ursa_policy::Backend { destination, port }));
+                    return Ok(Some(ursa_policy::DestinationPort { destination, port }));
                 }
             }
         }
@@ -128,8 +128,8 @@ impl Collector {
     ///
     /// # Errors
     /// The server's certificate cannot be verified.
-    fn cluster(&self, system_ca: Option<&str>) -> Result<Cluster, String> {
-        let server = Server {
+    fn cluster(&self, system_ca: Option<&str>) -> Result<ClusterPlan, String> {
+        let server = ExternalServer {
             priority: 0,
             address: self.host.clone(),
             port: self.port,
@@ -137,7 +137,7 @@ impl Collector {
         };
         let server_tls = match (self.is_tls, system_ca) {
             (false, _) => None,
-            (true, Some(file)) => Some(ServerTls {
+            (true, Some(file)) => Some(ExternalServerTls {
                 sni: if self.host.parse::<std::net::IpAddr>().is_ok() {
                     String::new()
                 } else {
@@ -145,7 +145,7 @@ impl Collector {
                 },
                 oldest: TlsVersion::V12,
                 newest: TlsVersion::V13,
-                authorities: Some(Authorities::File(file.to_owned())),
+                authorities: Some(TrustedCaSource::File(file.to_owned())),
                 accepted: vec![TextMatch::Exact(self.host.clone())],
                 certificate: None,
                 renegotiates: false,
@@ -153,10 +153,10 @@ impl Collector {
             }),
             (true, None) => return Err("the proxy reports no system CA bundle".into()),
         };
-        Ok(Cluster {
+        Ok(ClusterPlan {
             http: Some(UpstreamHttp::plain(self.version)),
             server_tls,
-            ..Cluster::new(Members::Outside(vec![server]), CONNECT_TIMEOUT)
+            ..ClusterPlan::new(ClusterDiscovery::Outside(vec![server]), CONNECT_TIMEOUT)
         })
     }
 }
@@ -167,7 +167,7 @@ pub(crate) fn add_unusable(builder: &mut Builder<'_>, name: &str, why: &str) {
     builder
         .plan
         .clusters
-        .insert(name.to_owned(), Cluster::new(Members::Nobody, CONNECT_TIMEOUT));
+        .insert(name.to_owned(), ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT));
 }
 
 /// Reduces a text to the characters that a cluster name may contain.
@@ -177,7 +177,7 @@ pub(crate) fn clean(text: &str) -> String {
 }
 
 /// Formats a reference for use in a cluster name. It uses the reference's selector, usually the display name.
-pub(crate) fn name(reference: &BackendRef) -> String {
+pub(crate) fn name(reference: &OtelBackendRef) -> String {
     match reference.labels.get(labels::DISPLAY_NAME) {
         Some(name) if reference.labels.len() == 1 => clean(name),
         _ => clean(
@@ -191,7 +191,7 @@ pub(crate) fn name(reference: &BackendRef) -> String {
 }
 
 /// Returns the name of the cluster that receives the access logs for this OpenTelemetry backend.
-pub(crate) fn of_logs(reference: &BackendRef) -> String {
+pub(crate) fn of_logs(reference: &OtelBackendRef) -> String {
     format!("system_meshaccesslog_otel_{}", name(reference))
 }
 
@@ -204,11 +204,11 @@ pub(crate) fn for_logs(builder: &mut Builder<'_>) {
         .values()
         .filter_map(|kinds| kinds.get(&kind))
         .flat_map(|rules| rules.iter());
-    let inbound = inbound.filter_map(|rule| rule.conf::<Conf>());
+    let inbound = inbound.filter_map(|rule| rule.conf::<AccessLogConf>());
     let outbound = matched.outbound.get(&kind).into_iter().flat_map(|rules| rules.iter());
-    let outbound = outbound.filter_map(|(_, rule)| rule.conf::<Conf>());
-    let backends: Vec<Backend> = inbound.chain(outbound).flat_map(|conf| conf.backends.unwrap_or_default()).collect();
-    if backends.iter().any(|backend| backend.kind == BackendType::Tcp) {
+    let outbound = outbound.filter_map(|(_, rule)| rule.conf::<AccessLogConf>());
+    let backends: Vec<LogBackend> = inbound.chain(outbound).flat_map(|conf| conf.backends.unwrap_or_default()).collect();
+    if backends.iter().any(|backend| backend.kind == LogBackendType::Tcp) {
         builder
             .plan
             .warn("a MeshAccessLog has backends of type Tcp, which write nothing here".into());

@@ -26,7 +26,7 @@ use ursa_model::kind::external_auth::{ALL_HEADERS, AuthProtocol, ExternalAuth};
 use crate::encode::grpc;
 use crate::{
     encode::{boolean, duration, regex, text},
-    plan::{Extension, TextMatch},
+    plan::{FilterExtension, TextMatch},
 };
 
 pub(crate) const FILTER: &str = "envoy.filters.http.ext_authz";
@@ -68,8 +68,8 @@ pub(crate) struct Check {
 }
 
 /// Returns a filter that answers every request with 503. It asks `cluster`, which must have no hosts.
-pub(crate) fn refusal(cluster: String) -> Extension {
-    Extension::new(FILTER, cluster, |cluster| {
+pub(crate) fn refusal(cluster: String) -> FilterExtension {
+    FilterExtension::new(FILTER, cluster, |cluster| {
         pack_any(ExtAuthz {
             services: Some(Services::GrpcService(grpc(cluster))),
             ..closed_on_failure()
@@ -91,8 +91,8 @@ fn closed_on_failure() -> ExtAuthz {
 
 impl Check {
     /// Returns the Envoy HTTP filter that performs this check. Remove the [`ExternalAuth::written_headers`] before it runs.
-    pub(crate) fn filter(self) -> Extension {
-        Extension::new(FILTER, self, Self::encode)
+    pub(crate) fn filter(self) -> FilterExtension {
+        FilterExtension::new(FILTER, self, Self::encode)
     }
 
     fn encode(&self) -> Any {

@@ -13,14 +13,14 @@
 
 use std::time::Duration;
 
-use ursa_zone_world::addresses::Distance;
+use ursa_zone_world::addresses::ZoneDistance;
 
 use super::retry::safe::NUM_RETRIES;
 use crate::plan::{
-    circuit_breaker::{CircuitBreakerConf, Outliers},
-    cluster::Pings,
+    circuit_breaker::{CircuitBreakerPlan, OutlierDetectionPlan},
+    cluster::Http2Keepalive,
     listener::TcpProxy,
-    retry::{BackOff, HostPredicate, RetryPolicy},
+    retry::{BackOffPlan, HostPredicate, RetryPolicy},
 };
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -30,9 +30,9 @@ pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 /// The delay between connection attempts of a TCP proxy. Envoy chooses a host for each attempt, and does not remember which hosts failed
 /// (`source/common/tcp_proxy/tcp_proxy.cc`).
 ///
-/// The delay gives Envoy's worker threads time to learn that a failed host was ejected (see [`Outliers::at_once`]). Without the delay, one
+/// The delay gives Envoy's worker threads time to learn that a failed host was ejected (see [`OutlierDetectionPlan::at_once`]). Without the delay, one
 /// connection in five uses up all its attempts before that happens.
-const CONNECT_BACK_OFF: BackOff = BackOff {
+const CONNECT_BACK_OFF: BackOffPlan = BackOffPlan {
     base: Duration::from_millis(25),
     max: Some(Duration::from_millis(250)),
 };
@@ -40,28 +40,28 @@ const CONNECT_BACK_OFF: BackOff = BackOff {
 /// Returns the HTTP/2 keepalive for connections to other proxies, given the distance of the
 /// furthest zone. The ping timeout is also the connect timeout, so it must allow for two round
 /// trips and a lost packet.
-pub(crate) fn pings(distance: Distance) -> Pings {
-    Pings {
+pub(crate) fn pings(distance: ZoneDistance) -> Http2Keepalive {
+    Http2Keepalive {
         interval: Duration::from_secs(1),
         timeout: match distance {
-            Distance::Region => CONNECT_TIMEOUT,
-            Distance::Continent => Duration::from_secs(1),
-            Distance::World => Duration::from_secs(2),
+            ZoneDistance::Region => CONNECT_TIMEOUT,
+            ZoneDistance::Continent => Duration::from_secs(1),
+            ZoneDistance::World => Duration::from_secs(2),
         },
         after_idle: None,
     }
 }
 
 /// Sets failover defaults in the fields that policies left unset. Set `is_off` if a policy disables outlier detection.
-pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
+pub(crate) fn limit(breaker: &mut CircuitBreakerPlan, is_off: bool) {
     if breaker.outliers.is_none() && !is_off {
         breaker.outliers = Some(outliers());
     }
 }
 
 /// Returns the outlier detection for servers outside of the mesh. No sidecar says whether they run, so their statuses 502 to 504 count.
-pub(super) fn outliers() -> Outliers {
-    Outliers {
+pub(super) fn outliers() -> OutlierDetectionPlan {
+    OutlierDetectionPlan {
         interval: Some(Duration::from_secs(1)),
         base_ejection_time: Some(Duration::from_secs(10)),
         max_ejection_time: Some(Duration::from_secs(30)),
@@ -70,7 +70,7 @@ pub(super) fn outliers() -> Outliers {
         split_errors: true,
         consecutive_gateway_failure: Some(3),
         consecutive_local_origin_failure: Some(1),
-        ..Outliers::default()
+        ..OutlierDetectionPlan::default()
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn failover_defaults_do_not_override_policy_values() {
-        let mut breaker = CircuitBreakerConf::default();
+        let mut breaker = CircuitBreakerPlan::default();
         breaker.limits.max_retries = Some(7);
         limit(&mut breaker, true);
         assert_eq!((breaker.limits.max_retries, &breaker.outliers), (Some(7), &None));

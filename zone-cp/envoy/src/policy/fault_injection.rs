@@ -20,14 +20,14 @@ use envoy_types::{
 use serde::Serialize;
 use ursa_model::{
     Kind,
-    kind::mesh_fault_injection::{Conf, Fault, MAX_FAULTS},
+    kind::mesh_fault_injection::{FaultInjectionConf, HttpFaultConf, MAX_FAULTS},
 };
 use ursa_policy::InboundRules;
 
 use super::{Effect, Inbound};
 use crate::{
     encode::{duration, fraction},
-    plan::Extension,
+    plan::FilterExtension,
     policy::matches::percentage,
 };
 
@@ -47,26 +47,26 @@ impl Effect for FaultInjections {
         Kind::MeshFaultInjection
     }
 
-    fn inbound_filters(&self) -> Vec<Extension> {
+    fn inbound_filters(&self) -> Vec<FilterExtension> {
         let none = |(): &()| pack_any(HttpFault::default());
-        FILTERS.map(|name| Extension::new(name, (), none)).into()
+        FILTERS.map(|name| FilterExtension::new(name, (), none)).into()
     }
 
     /// Adds the faults to an inbound's routes. If several rules match a caller, only the faults of the most specific rule apply. So a rule
     /// can exempt one caller from faults that apply to all other callers.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
-        let common: Option<Conf> = rules.for_all();
+        let common: Option<FaultInjectionConf> = rules.for_all();
         let callers = rules.of_callers();
         for (caller, route) in inbound.routes() {
             let conf = match caller {
-                Some(caller) => callers.get::<Conf>(&caller),
+                Some(caller) => callers.get::<FaultInjectionConf>(&caller),
                 None => common.clone(),
             };
             let faults = conf.and_then(|conf| conf.http).unwrap_or_default();
             let faults = faults.iter().filter_map(Injected::of).zip(FILTERS);
             route
                 .filters
-                .extend(faults.map(|(fault, filter)| Extension::new(filter, fault, Injected::encode)));
+                .extend(faults.map(|(fault, filter)| FilterExtension::new(filter, fault, Injected::encode)));
         }
     }
 }
@@ -84,7 +84,7 @@ struct Injected {
 impl Injected {
     /// Converts a policy's fault. Values that Envoy would reject are skipped; another control plane may have accepted them. Returns `None`
     /// if the fault then has no effect.
-    fn of(fault: &Fault) -> Option<Self> {
+    fn of(fault: &HttpFaultConf) -> Option<Self> {
         let (abort, delay) = (fault.abort.as_ref(), fault.delay.as_ref());
         let out = Self {
             abort: abort

@@ -14,12 +14,12 @@ use envoy_types::{
     util::pack_any,
 };
 
-use crate::plan::Extension;
+use crate::plan::FilterExtension;
 
 /// Returns the filter that removes these headers in every spelling, or `None` if there are none.
-pub(crate) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<Extension> {
+pub(crate) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<FilterExtension> {
     let names: BTreeSet<String> = names.flat_map(|name| spellings(&name.to_ascii_lowercase())).collect();
-    (!names.is_empty()).then(|| Extension::new("envoy.filters.http.header_mutation", names, without))
+    (!names.is_empty()).then(|| FilterExtension::new("envoy.filters.http.header_mutation", names, without))
 }
 
 /// Returns the spellings that an application may treat as the header `name`. CGI, WSGI and PHP do

@@ -28,8 +28,8 @@ use serde_json::Value;
 use ursa_model::{
     Kind,
     kind::{
-        caller::Match,
-        mesh_global_rate_limit::{Conf, Mode},
+        caller::CallerMatch,
+        mesh_global_rate_limit::{GlobalRateLimitConf, RateLimitMode},
     },
 };
 use ursa_policy::{InboundRules, RuleOrigin};
@@ -37,8 +37,8 @@ use ursa_policy::{InboundRules, RuleOrigin};
 use super::{Effect, Inbound};
 use crate::{
     encode::{duration, grpc},
-    plan::Extension,
-    quotas::{KEY, RATE_LIMIT_TIMEOUT, Terms, cluster},
+    plan::FilterExtension,
+    quotas::{KEY, RATE_LIMIT_TIMEOUT, RateLimitTerms, cluster},
 };
 
 /// Two variants of the rate limit filter. They call the control plane through different clusters. Runtime keys in an Envoy's bootstrap
@@ -100,8 +100,9 @@ impl Effect for GlobalRateLimits {
         Kind::MeshGlobalRateLimit
     }
 
-    fn inbound_filters(&self) -> Vec<Extension> {
-        WAYS.map(|way| Extension::new(way.filter, way, RateLimitFilter::encode)).into()
+    fn inbound_filters(&self) -> Vec<FilterExtension> {
+        WAYS.map(|way| FilterExtension::new(way.filter, way, RateLimitFilter::encode))
+            .into()
     }
 
     /// Adds the rate limits to an inbound's routes. If a policy rule matches a specific caller, that caller's requests are counted
@@ -120,7 +121,7 @@ impl Effect for GlobalRateLimits {
             let limit = conf
                 .zip(source)
                 .and_then(|(conf, source)| Limit::of(&conf, source, caller.as_ref()));
-            let of_ways = |limit: Limit| WAYS.map(|way| Extension::new(way.filter, limit.clone(), Limit::encode));
+            let of_ways = |limit: Limit| WAYS.map(|way| FilterExtension::new(way.filter, limit.clone(), Limit::encode));
             route.filters.extend(limit.into_iter().flat_map(of_ways));
         }
     }
@@ -134,24 +135,24 @@ fn sets_rate(conf: &Value) -> bool {
 #[derive(Clone, Debug, Serialize)]
 struct Limit {
     mesh: String,
-    terms: Terms,
+    terms: RateLimitTerms,
 }
 
 impl Limit {
-    fn of(conf: &Conf, source: &RuleOrigin, caller: Option<&Match>) -> Option<Self> {
+    fn of(conf: &GlobalRateLimitConf, source: &RuleOrigin, caller: Option<&CallerMatch>) -> Option<Self> {
         let http = conf.http.as_ref().filter(|http| http.disabled != Some(true))?;
         let rate = http.request_rate?;
         let headers = http.on_rate_limit.clone().and_then(|answer| answer.headers).unwrap_or_default();
         let headers = headers.set.into_iter().chain(headers.add).flatten();
         Some(Self {
             mesh: source.policy.mesh.clone(),
-            terms: Terms {
+            terms: RateLimitTerms {
                 policy: source.policy.to_string(),
                 rule: source.rule_index,
                 caller: caller.and_then(|caller| serde_json::to_string(caller).ok()).unwrap_or_default(),
                 requests: rate.num,
                 window_ms: u64::try_from(rate.interval.0.as_millis()).ok().filter(|window| *window > 0)?,
-                shadow: conf.mode == Some(Mode::Shadow),
+                shadow: conf.mode == Some(RateLimitMode::Shadow),
                 own: !source.policy.zone.is_empty(),
                 headers: headers.map(|header| (header.name, header.value)).collect(),
             },

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::plan::Extension;
+use crate::plan::FilterExtension;
 
 /// A guard, or the reason why it cannot be built. There is no third outcome that skips the guard.
 pub(crate) type Built = Result<Guard, Refusal>;
@@ -11,7 +11,7 @@ pub(crate) type Built = Result<Guard, Refusal>;
 #[derive(Debug, Default)]
 pub(crate) struct Guard {
     /// The HTTP filters, in the order in which they run.
-    pub(crate) filters: Vec<Extension>,
+    pub(crate) filters: Vec<FilterExtension>,
     /// Whether a filter decides by the path, so that the listener must normalize paths.
     pub(crate) reads_paths: bool,
     /// Whether the filters must be in the listener: it has to wait for their secrets, or this Envoy cannot run them in a route.

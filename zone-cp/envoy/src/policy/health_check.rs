@@ -6,14 +6,14 @@ use std::{fmt::Write, time::Duration};
 use ursa_model::{
     Kind,
     duration::GoDuration,
-    kind::mesh_health_check::{Conf, Grpc, Http, Tcp, payload},
+    kind::mesh_health_check::{GrpcHealthCheck, HealthCheckConf, HttpHealthCheck, TcpHealthCheck, payload},
 };
-use ursa_policy::{Backend, ResourceRules};
+use ursa_policy::{DestinationPort, ResourceRules};
 
 use super::{Effect, Inbound};
 use crate::plan::{
-    Cluster,
-    health_check::{HealthCheck, Probe},
+    ClusterPlan,
+    health_check::{HealthCheckPlan, HealthCheckProbe},
     protocol::HttpProtocol,
 };
 
@@ -34,23 +34,23 @@ impl Effect for HealthChecks {
         Kind::MeshHealthCheck
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
-        let conf: Option<Conf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
+    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+        let conf: Option<HealthCheckConf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
         if let Some(conf) = conf {
             cluster.fails_on_panic = conf.fail_traffic_on_panic == Some(true);
-            cluster.check = Probe::of(&conf, &to.port.app_protocol).map(|question| HealthCheck::new(&conf, question));
+            cluster.check = HealthCheckProbe::of(&conf, &to.port.app_protocol).map(|question| HealthCheckPlan::new(&conf, question));
         }
     }
 
     /// Makes the zone egress run health checks against each server of an external service. A sidecar cannot do that: its checks go through
     /// the egress, so they only show that at least one server is healthy.
-    fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
     }
 }
 
-impl HealthCheck {
-    fn new(conf: &Conf, question: Probe) -> Self {
+impl HealthCheckPlan {
+    fn new(conf: &HealthCheckConf, question: HealthCheckProbe) -> Self {
         let or = |duration: Option<GoDuration>, default: Duration| duration.map_or(default, |d| d.0.max(SHORTEST));
         let count = |threshold: Option<i32>, default: u32| threshold.and_then(|n| u32::try_from(n).ok()).unwrap_or(default).max(1);
         Self {
@@ -69,10 +69,10 @@ impl HealthCheck {
     }
 }
 
-impl Probe {
+impl HealthCheckProbe {
     /// Chooses the check for a port's protocol, or returns `None` if none applies. An HTTP or gRPC
     /// port gets a TCP check only if the policy disables its `http` or `grpc` section.
-    fn of(conf: &Conf, protocol: &str) -> Option<Self> {
+    fn of(conf: &HealthCheckConf, protocol: &str) -> Option<Self> {
         let tcp = || conf.tcp.as_ref().filter(|tcp| tcp.disabled != Some(true)).map(Self::tcp);
         match HttpProtocol::parse(protocol) {
             Some(HttpProtocol::Http1 | HttpProtocol::Http2) => match conf.http.as_ref()? {
@@ -87,7 +87,7 @@ impl Probe {
         }
     }
 
-    fn tcp(tcp: &Tcp) -> Self {
+    fn tcp(tcp: &TcpHealthCheck) -> Self {
         let written = |text: &String| Some(hexadecimal(&payload(text))).filter(|bytes| !bytes.is_empty());
         Self::Tcp {
             send: tcp.send.as_ref().and_then(written),
@@ -95,7 +95,7 @@ impl Probe {
         }
     }
 
-    fn http(http: &Http) -> Self {
+    fn http(http: &HttpHealthCheck) -> Self {
         Self::Http {
             path: http.path.clone().unwrap_or_else(|| "/".into()),
             headers: http.request_headers_to_add.clone().unwrap_or_default().into(),
@@ -103,7 +103,7 @@ impl Probe {
         }
     }
 
-    fn grpc(grpc: &Grpc) -> Self {
+    fn grpc(grpc: &GrpcHealthCheck) -> Self {
         Self::Grpc {
             service: grpc.service_name.clone().unwrap_or_default(),
             authority: grpc.authority.clone().unwrap_or_default(),

@@ -19,14 +19,14 @@ use envoy_types::{
 };
 use ursa_model::kind::mesh_service::ServiceState;
 use ursa_zone_world::services::scaled_deployment;
-use ursa_zone_xds::holds::{Hold, LONGEST};
+use ursa_zone_xds::holds::{LONGEST, ScaleFromZeroHold};
 
 use super::http_route::RouteBackend;
 use crate::encode::grpc;
 use crate::{
     Builder,
     encode::{boolean, duration, text},
-    plan::{Extension, TextMatch},
+    plan::{FilterExtension, TextMatch},
 };
 
 /// Name of the scale-from-zero filter. It is an `ext_authz` filter, but does not have Envoy's usual name, because a MeshProxyPatch may add
@@ -36,8 +36,8 @@ const FILTER: &str = "ursa.scale_from_zero";
 const RESPONSE_TIMEOUT: Duration = LONGEST.saturating_add(Duration::from_secs(5));
 
 /// Returns the HTTP filter that holds requests while a service scales up from zero. The filter does nothing until a route enables it.
-pub(crate) fn of_listener() -> Extension {
-    Extension::new(FILTER, (), |()| {
+pub(crate) fn of_listener() -> FilterExtension {
+    FilterExtension::new(FILTER, (), |()| {
         pack_any(ExtAuthz {
             transport_api_version: ApiVersion::V3.into(),
             services: Some(Services::GrpcService(GrpcService {
@@ -60,7 +60,7 @@ pub(crate) fn of_listener() -> Extension {
 
 /// Returns the per-route filter configuration that holds requests until a backend has scaled up from zero. Returns `None` if no backend
 /// needs to be started. A multi-zone service needs no start if it already runs in at least one zone.
-pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Option<Extension> {
+pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Option<FilterExtension> {
     let services: BTreeSet<&str> = backends
         .iter()
         .filter_map(|backend| Some(builder.destinations.port(&backend.destination)?.destination.members()))
@@ -70,15 +70,15 @@ pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Opti
         .map(|service| service.resource.name())
         .collect();
     (!services.is_empty()).then(|| {
-        let hold = Hold {
+        let hold = ScaleFromZeroHold {
             mesh: builder.mesh.mesh.to_string(),
             services: services.into_iter().map(str::to_owned).collect(),
         };
-        Extension::new(FILTER, hold, per_route)
+        FilterExtension::new(FILTER, hold, per_route)
     })
 }
 
-fn per_route(hold: &Hold) -> Any {
+fn per_route(hold: &ScaleFromZeroHold) -> Any {
     pack_any(ExtAuthzPerRoute {
         r#override: Some(Override::CheckSettings(CheckSettings {
             context_extensions: hold.context(),

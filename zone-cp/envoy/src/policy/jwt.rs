@@ -13,7 +13,7 @@ use envoy_types::{
 };
 use serde::Serialize;
 use serde_json::{Value, json};
-use ursa_model::kind::mesh_jwt::{ClaimToHeader, Conf, HeaderSource, Provider, Sources, TokenNeed};
+use ursa_model::kind::mesh_jwt::{ClaimToHeader, HeaderSource, JwtConf, JwtPresence, JwtProviderConf, JwtSources};
 use ursa_zone_world::external_sources::KeySets;
 
 use super::{
@@ -23,8 +23,8 @@ use super::{
 use crate::{
     encode::{UNCLEAR_PATH, inline_text, route_matcher},
     plan::{
-        Extension,
-        route::{PathMatch, RouteMatch},
+        FilterExtension,
+        route::{PathMatchPlan, RouteMatch},
     },
 };
 
@@ -42,10 +42,10 @@ const NO_KEY_ID: &str = "nobody's key";
 const NOBODY: &str = "nobody: the provider is missing";
 
 /// Builds the guard for a merged MeshJWT. `title` names the port in warnings.
-pub(crate) fn guard(conf: Conf, sets: &KeySets, title: &str, is_http: bool) -> Built {
+pub(crate) fn guard(conf: JwtConf, sets: &KeySets, title: &str, is_http: bool) -> Built {
     let mut guard = Guard::default();
     let lost_providers = conf.providers.is_none() && conf.requirements.is_some();
-    let mut providers: Vec<(Provider, String)> = conf
+    let mut providers: Vec<(JwtProviderConf, String)> = conf
         .providers
         .unwrap_or_default()
         .into_iter()
@@ -71,10 +71,10 @@ pub(crate) fn guard(conf: Conf, sets: &KeySets, title: &str, is_http: bool) -> B
         guard
             .warnings
             .push(format!("{title} rejects all tokens: its MeshJWT has requirements, but no provider"));
-        let nobody = Provider {
+        let nobody = JwtProviderConf {
             name: NOBODY.into(),
             issuer: NOBODY.into(),
-            ..Provider::default()
+            ..JwtProviderConf::default()
         };
         providers.push((nobody, readable("")));
     } else if providers.is_empty() {
@@ -89,8 +89,8 @@ pub(crate) fn guard(conf: Conf, sets: &KeySets, title: &str, is_http: bool) -> B
     let mut rules = rules::of(conf.requirements.unwrap_or_default());
     if rules.iter().any(|(matching, ..)| matching.looks_at_path()) {
         guard.reads_paths = true;
-        let unclear = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
-        rules.insert(0, (unclear, TokenNeed::Required, vec![NOBODY.into()]));
+        let unclear = RouteMatch::all(PathMatchPlan::Regex(UNCLEAR_PATH.into()));
+        rules.insert(0, (unclear, JwtPresence::Required, vec![NOBODY.into()]));
     }
     let written = providers.iter().flat_map(|(provider, _)| &provider.claims_to_headers);
     guard.written_headers = written.clone().map(|claim| claim.header.clone()).collect();
@@ -99,9 +99,11 @@ pub(crate) fn guard(conf: Conf, sets: &KeySets, title: &str, is_http: bool) -> B
         .filters
         .extend(forged_headers::remove(written.map(|claim| claim.header.as_str())));
     let claims = claims::guard(providers.iter().map(|(provider, _)| provider));
-    guard
-        .filters
-        .push(Extension::new(FILTER, Authentication { providers, rules }, Authentication::encode));
+    guard.filters.push(FilterExtension::new(
+        FILTER,
+        Authentication { providers, rules },
+        Authentication::encode,
+    ));
     guard.filters.extend(claims);
     Ok(guard)
 }
@@ -121,7 +123,7 @@ fn readable(set: &str) -> String {
 #[derive(Debug, Serialize)]
 struct Authentication {
     /// The providers, each with its key set.
-    providers: Vec<(Provider, String)>,
+    providers: Vec<(JwtProviderConf, String)>,
     /// The token requirements in order. The first rule that matches a request applies.
     rules: Vec<rules::Rule>,
 }
@@ -139,7 +141,7 @@ impl Authentication {
                 .iter()
                 .map(|(matching, need, of)| RequirementRule {
                     r#match: Some(route_matcher(matching)),
-                    requirement_type: (*need != TokenNeed::Ignored).then(|| RequirementType::Requires(self.requirement(*need, of))),
+                    requirement_type: (*need != JwtPresence::Ignored).then(|| RequirementType::Requires(self.requirement(*need, of))),
                 })
                 .collect(),
             // Leave `bypass_cors_preflight` off. With it, Envoy would forward any OPTIONS request that looks like a CORS preflight,
@@ -148,7 +150,7 @@ impl Authentication {
         })
     }
 
-    fn requirement(&self, need: TokenNeed, of: &[String]) -> JwtRequirement {
+    fn requirement(&self, need: JwtPresence, of: &[String]) -> JwtRequirement {
         let one = |requires| JwtRequirement {
             requires_type: Some(requires),
         };
@@ -164,7 +166,7 @@ impl Authentication {
                 }))
             }));
         }
-        if need == TokenNeed::Optional {
+        if need == JwtPresence::Optional {
             any.push(one(RequiresType::AllowMissing(Empty::default())));
         }
         // Envoy rejects a list with only one member.
@@ -180,8 +182,8 @@ const SCHEMES: [&str; 3] = ["Bearer ", "bearer ", "BEARER "];
 
 /// Returns the default request locations from which a JWT is read. They equal Envoy's defaults, but are listed explicitly, because Envoy by
 /// default accepts only one spelling of `Bearer`.
-fn usual_sources() -> Sources {
-    Sources {
+fn usual_sources() -> JwtSources {
+    JwtSources {
         headers: vec![HeaderSource {
             name: "authorization".into(),
             value_prefix: SCHEMES[0].into(),
@@ -191,7 +193,7 @@ fn usual_sources() -> Sources {
     }
 }
 
-fn provider(plan: &Provider, keys: &str) -> JwtProvider {
+fn provider(plan: &JwtProviderConf, keys: &str) -> JwtProvider {
     let from = plan.from.clone().unwrap_or_else(usual_sources);
     let prefixes = |header: &HeaderSource| match SCHEMES.iter().any(|scheme| scheme.eq_ignore_ascii_case(&header.value_prefix)) {
         true => SCHEMES.map(str::to_owned).into(),

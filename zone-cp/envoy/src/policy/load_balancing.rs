@@ -4,16 +4,18 @@
 
 use ursa_model::{
     Kind, Kri,
-    kind::mesh_load_balancing_strategy::{Conf, HashFunction, HashPolicy as ModelHash, HashPolicyType, LoadBalancer, LoadBalancerType},
+    kind::mesh_load_balancing_strategy::{
+        HashFunction, HashPolicy as ModelHash, HashPolicyType, LoadBalancer, LoadBalancerType, LoadBalancingConf,
+    },
     service_labels::SESSION_AFFINITY,
 };
-use ursa_policy::{Backend, ResourceRule, ResourceRules};
+use ursa_policy::{DestinationPort, ResourceRule, ResourceRules};
 
 use super::{Effect, Inbound, forward};
 use crate::plan::{
-    Cluster,
-    balancer::{Balancer, HashPolicy, Hashed},
-    route::Forward,
+    ClusterPlan,
+    balancer::{BalancerPlan, HashPolicyPlan, HashSource},
+    route::ForwardAction,
 };
 
 pub(crate) mod locality;
@@ -28,25 +30,25 @@ impl Effect for LoadBalancing {
         Kind::MeshLoadBalancingStrategy
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
+    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         let Some(conf) = conf(rules.get(&to.kri())) else { return };
-        cluster.balancer = conf.load_balancer.as_ref().map(Balancer::of);
+        cluster.balancer = conf.load_balancer.as_ref().map(BalancerPlan::of);
         // Do not use locality weights for an external service. Neither its servers nor the zone egresses have labels that could be compared
         // with the caller's.
         cluster.weighs_localities = to.destination.outside().is_none() && !locality::tags(&conf).is_empty();
     }
 
-    fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
+    fn route(&self, rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         let destination = to.kri();
         let rule = match over {
             Some(route) => rules.get_for_route(route, &destination),
             None => rules.get(&destination),
         };
         let hashed = conf(rule).and_then(|conf| conf.hash_policies).unwrap_or_default();
-        forward.hash = hashed.iter().filter_map(HashPolicy::of).collect();
+        forward.hash = hashed.iter().filter_map(HashPolicyPlan::of).collect();
     }
 
-    fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
         for forward in way.routes().filter_map(|(_, route)| forward(route)) {
             self.route(rules, to, None, forward);
@@ -56,15 +58,15 @@ impl Effect for LoadBalancing {
 
 /// Whether all calls of one client go to one endpoint. Source:
 /// <https://kubernetes.io/docs/reference/networking/virtual-ips/#session-affinity>.
-pub(crate) fn has_affinity(to: &Backend<'_>) -> bool {
+pub(crate) fn has_affinity(to: &DestinationPort<'_>) -> bool {
     to.destination.service_labels().contains_key(SESSION_AFFINITY)
 }
 
-fn conf(rule: Option<&ResourceRule>) -> Option<Conf> {
+fn conf(rule: Option<&ResourceRule>) -> Option<LoadBalancingConf> {
     rule?.conf()
 }
 
-impl Balancer {
+impl BalancerPlan {
     fn of(conf: &LoadBalancer) -> Self {
         match conf.kind {
             LoadBalancerType::RoundRobin => Self::RoundRobin,
@@ -96,14 +98,14 @@ impl Balancer {
     }
 }
 
-impl HashPolicy {
+impl HashPolicyPlan {
     /// Converts a hash policy. Returns `None` if it names nothing to hash.
     fn of(conf: &ModelHash) -> Option<Self> {
         let of = match conf.kind {
-            HashPolicyType::Header => Hashed::Header(conf.header.clone()?.name),
+            HashPolicyType::Header => HashSource::Header(conf.header.clone()?.name),
             HashPolicyType::Cookie => {
                 let cookie = conf.cookie.clone()?;
-                Hashed::Cookie {
+                HashSource::Cookie {
                     name: cookie.name,
                     ttl: cookie.ttl.map(|ttl| ttl.0),
                     path: cookie.path.unwrap_or_default(),
@@ -111,10 +113,10 @@ impl HashPolicy {
             }
             HashPolicyType::Connection => {
                 conf.connection.as_ref().filter(|connection| connection.source_ip == Some(true))?;
-                Hashed::SourceIp
+                HashSource::SourceIp
             }
-            HashPolicyType::QueryParameter => Hashed::QueryParameter(conf.query_parameter.clone()?.name),
-            HashPolicyType::FilterState => Hashed::FilterState(conf.filter_state.clone()?.key),
+            HashPolicyType::QueryParameter => HashSource::QueryParameter(conf.query_parameter.clone()?.name),
+            HashPolicyType::FilterState => HashSource::FilterState(conf.filter_state.clone()?.key),
         };
         Some(Self {
             of,

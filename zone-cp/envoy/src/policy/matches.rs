@@ -1,24 +1,24 @@
 //! Converts request matches and percentages from the policy model to the plan's types. Several policy kinds use these conversions.
 
-use ursa_model::kind::mesh_http_route::{HeaderMatch, IntOrString, Match, QueryParamMatchType};
-use ursa_policy::paths::{Matched, Pattern, patterns};
+use ursa_model::kind::mesh_http_route::{HeaderMatch, HttpRouteMatch, IntOrString, QueryParamMatchType};
+use ursa_policy::paths::{PathMatchExtent, PathPattern, patterns};
 
 use crate::plan::{
     TextMatch,
-    route::{PathMatch, QueryMatch, RouteMatch},
+    route::{PathMatchPlan, QueryMatch, RouteMatch},
 };
 
 /// 100 %, in millionths.
 pub(crate) const WHOLE: u32 = 1_000_000;
 
 /// Returns Envoy's matches for a path, each with the part of the path that it covers.
-pub(crate) fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
-    let convert = |pattern: Pattern| {
+pub(crate) fn paths(matching: &HttpRouteMatch) -> Vec<(PathMatchPlan, PathMatchExtent)> {
+    let convert = |pattern: PathPattern| {
         let part = pattern.part();
         let path = match pattern {
-            Pattern::Exact(path) => PathMatch::Exact(path),
-            Pattern::Prefix(prefix) => PathMatch::Prefix(prefix),
-            Pattern::Regex(regex) => PathMatch::Regex(regex),
+            PathPattern::Exact(path) => PathMatchPlan::Exact(path),
+            PathPattern::Prefix(prefix) => PathMatchPlan::Prefix(prefix),
+            PathPattern::Regex(regex) => PathMatchPlan::Regex(regex),
         };
         (path, part)
     };
@@ -26,12 +26,12 @@ pub(crate) fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
 }
 
 /// Returns Envoy's route matches for a policy's match.
-pub(crate) fn route_matches(matching: &Match) -> Vec<RouteMatch> {
+pub(crate) fn route_matches(matching: &HttpRouteMatch) -> Vec<RouteMatch> {
     paths(matching).into_iter().map(|(path, _)| matcher(matching, path)).collect()
 }
 
 /// Envoy's match for one of the [`paths`] of a policy's match.
-pub(crate) fn matcher(matching: &Match, path: PathMatch) -> RouteMatch {
+pub(crate) fn matcher(matching: &HttpRouteMatch, path: PathMatchPlan) -> RouteMatch {
     let mut headers = Vec::new();
     for header in matching.headers.iter().flatten() {
         // If several matches name the same header, only the first applies (Gateway API).

@@ -9,14 +9,14 @@ use ursa_model::{
         common::TargetKind,
         dataplane::Dataplane,
         mesh_external_service::TlsVersion,
-        mesh_tls::{Conf, Mode},
+        mesh_tls::{MtlsMode, TlsConf},
     },
     service_labels::is_pod,
 };
-use ursa_policy::{InboundRules, Matched, Parsed, Policies, Policy};
+use ursa_policy::{InboundRules, ParsedPolicy, ParsedResource, PolicyIndex, ProxyPolicies};
 
 use super::{Effect, Inbound};
-use crate::plan::tls::TlsTerms;
+use crate::plan::tls::TlsParams;
 
 pub(super) struct MeshTls;
 
@@ -32,15 +32,15 @@ impl Effect for MeshTls {
 }
 
 fn is_permissive(rules: &InboundRules) -> bool {
-    rules.for_all::<Conf>().and_then(|conf| conf.mode) == Some(Mode::Permissive)
+    rules.for_all::<TlsConf>().and_then(|conf| conf.mode) == Some(MtlsMode::Permissive)
 }
 
 /// Whether a port that no service leads to accepts calls without the mesh's TLS. It does if all ports of services do, unless a policy sets
 /// the mode of its `section`.
-pub(crate) fn takes_plain_text(matched: &Matched, proxy: &Parsed<Dataplane>, section: Option<&str>) -> bool {
-    let mode = |section: &str| matched.inbound.get(section)?.get(&Kind::MeshTLS)?.for_all::<Conf>()?.mode;
+pub(crate) fn takes_plain_text(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, section: Option<&str>) -> bool {
+    let mode = |section: &str| matched.inbound.get(section)?.get(&Kind::MeshTLS)?.for_all::<TlsConf>()?.mode;
     if let Some(own) = section.and_then(mode) {
-        return own == Mode::Permissive;
+        return own == MtlsMode::Permissive;
     }
     let ignored = proxy
         .spec
@@ -52,20 +52,20 @@ pub(crate) fn takes_plain_text(matched: &Matched, proxy: &Parsed<Dataplane>, sec
     matched
         .inbound
         .keys()
-        .all(|section| ignored.contains(section) || mode(section) == Some(Mode::Permissive))
+        .all(|section| ignored.contains(section) || mode(section) == Some(MtlsMode::Permissive))
 }
 
-impl TlsTerms {
+impl TlsParams {
     /// Returns the TLS versions and ciphers. Only mesh-wide policies can set them, so they are the same for all inbounds.
-    pub(crate) fn of(matched: &Matched, policies: &Policies) -> Self {
+    pub(crate) fn of(matched: &ProxyPolicies, policies: &PolicyIndex) -> Self {
         let of_inbound = matched
             .inbound
             .values()
-            .find_map(|kinds| kinds.get(&Kind::MeshTLS)?.for_all::<Conf>());
+            .find_map(|kinds| kinds.get(&Kind::MeshTLS)?.for_all::<TlsConf>());
         let Some(conf) = of_inbound else {
             // A proxy without inbounds has no inbound rules to read the TLS versions from. It only makes outgoing connections, so let it
             // use TLS 1.2 too if any mesh-wide MeshTLS exists.
-            let is_of_all = |policy: &Arc<Policy>| policy.target.as_ref().is_none_or(|target| target.kind == TargetKind::Mesh);
+            let is_of_all = |policy: &Arc<ParsedPolicy>| policy.target.as_ref().is_none_or(|target| target.kind == TargetKind::Mesh);
             let only_calls = matched.inbound.is_empty() && policies.of(Kind::MeshTLS).iter().any(is_of_all);
             return Self {
                 oldest: if only_calls { TlsVersion::V12 } else { TlsVersion::V13 },

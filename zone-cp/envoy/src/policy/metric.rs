@@ -9,23 +9,23 @@ use ursa_model::{
     Kind,
     kind::{
         dataplane::{Dataplane, ListenerType},
-        mesh_metric::{Application, Backend, BackendType, Conf, OpenTelemetry, Prometheus, TlsMode},
+        mesh_metric::{ApplicationMetrics, MetricBackend, MetricBackendType, MetricConf, OtelMetricBackend, PrometheusBackend, TlsMode},
     },
     labels,
 };
-use ursa_zone_world::{addresses::Socket, proxy::Files};
+use ursa_zone_world::{addresses::IpAndPort, proxy::SidecarFiles};
 
 use super::collectors::{self, Collector};
 use crate::{
     Builder, CONNECT_TIMEOUT,
     names::socket,
     plan::{
-        Cluster, Metrics, Secret,
-        cluster::{HttpVersion, Members},
-        listener::Source,
-        metrics::{MetricsListener, Tls},
+        ClusterPlan, MetricsPlan, SdsSecret,
+        cluster::{ClusterDiscovery, HttpVersion},
+        listener::ConnectionSource,
+        metrics::{MetricsListener, MetricsListenerTls},
     },
-    snapshot::Settings,
+    snapshot::SidecarSettings,
     tls::Security,
 };
 
@@ -40,7 +40,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Adds the listeners, clusters and sidecar settings that the proxy's MeshMetrics require.
 pub(crate) fn build(builder: &mut Builder<'_>) {
     let rule = builder.matched.proxy.get(&Kind::MeshMetric);
-    let Some(conf) = rule.and_then(|rule| rule.conf::<Conf>()) else {
+    let Some(conf) = rule.and_then(|rule| rule.conf::<MetricConf>()) else {
         return;
     };
     let backends = conf.backends.as_deref().unwrap_or_default();
@@ -50,13 +50,13 @@ pub(crate) fn build(builder: &mut Builder<'_>) {
     let (mut ways, mut told) = (BTreeMap::new(), Vec::new());
     for backend in backends {
         let made = match backend {
-            Backend {
-                kind: BackendType::Prometheus,
+            MetricBackend {
+                kind: MetricBackendType::Prometheus,
                 prometheus: Some(prometheus),
                 ..
             } => scraped(builder, &files, prometheus, &ways),
-            Backend {
-                kind: BackendType::OpenTelemetry,
+            MetricBackend {
+                kind: MetricBackendType::OpenTelemetry,
                 open_telemetry: Some(otel),
                 ..
             } => sent(builder, &files, otel),
@@ -79,16 +79,21 @@ pub(crate) fn build(builder: &mut Builder<'_>) {
         "sidecar": conf.sidecar,
         "extraLabels": extra_labels(builder),
     });
-    builder.plan.metrics = Some(Metrics {
+    builder.plan.metrics = Some(MetricsPlan {
         listeners: ways,
-        settings: Arc::new(Settings::new(metrics)),
+        settings: Arc::new(SidecarSettings::new(metrics)),
     });
 }
 
 /// A backend's listener name, its listener and its settings for the sidecar process; or why it is left out.
 type BackendResult = Result<(String, MetricsListener, Value), String>;
 
-fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, others: &BTreeMap<String, MetricsListener>) -> BackendResult {
+fn scraped(
+    builder: &mut Builder<'_>,
+    files: &SidecarFiles,
+    backend: &PrometheusBackend,
+    others: &BTreeMap<String, MetricsListener>,
+) -> BackendResult {
     let client = backend.client_id.as_deref().unwrap_or("default-backend");
     let name = format!("{PROMETHEUS}{}", collectors::clean(client));
     if others.contains_key(&name) {
@@ -105,10 +110,10 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
         (TlsMode::Disabled, ..) => None,
         (TlsMode::ProvidedTLS, Some((chain, key)), _) => {
             let (chain, key) = (chain.clone(), key.clone());
-            builder.plan.secrets.insert(CERTIFICATE.into(), Secret::Files { chain, key });
-            Some(Tls::Own(CERTIFICATE.into()))
+            builder.plan.secrets.insert(CERTIFICATE.into(), SdsSecret::Files { chain, key });
+            Some(MetricsListenerTls::Own(CERTIFICATE.into()))
         }
-        (TlsMode::ActiveMTLSBackend, _, Security::Mutual(own)) => Some(Tls::Mesh(own.downstream())),
+        (TlsMode::ActiveMTLSBackend, _, Security::Mutual(own)) => Some(MetricsListenerTls::Mesh(own.downstream())),
         // Do not fall back to plaintext: the user asked for TLS.
         (TlsMode::ProvidedTLS, None, _) => {
             return Err(format!(
@@ -117,13 +122,13 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
         }
         (TlsMode::ActiveMTLSBackend, ..) => return Err(format!("{name} is left out: the proxy has no identity")),
     };
-    let socket = Socket { ip, port };
-    if !builder.take(&name, &socket, Source::OwnSocket) {
+    let socket = IpAndPort { ip, port };
+    if !builder.take(&name, &socket, ConnectionSource::OwnSocket) {
         return Err(format!("{name} is left out: its port is taken"));
     }
     let proxy = &builder.dataplane.resource;
     let program = self::socket(&files.workdir, &format!("kuma-mh-{}-{}", proxy.name(), builder.mesh.mesh));
-    let cluster = Cluster::new(Members::Pipe(program), CONNECT_TIMEOUT);
+    let cluster = ClusterPlan::new(ClusterDiscovery::Pipe(program), CONNECT_TIMEOUT);
     builder.plan.clusters.insert(name.clone(), cluster);
     let path = match backend.path.strip_prefix('/') {
         Some(_) => backend.path.clone(),
@@ -136,7 +141,7 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
     ))
 }
 
-fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> BackendResult {
+fn sent(builder: &mut Builder<'_>, files: &SidecarFiles, backend: &OtelMetricBackend) -> BackendResult {
     let reference = backend.backend_ref.clone().unwrap_or_default();
     let short = collectors::name(&reference);
     let name = format!("{COLLECTOR}{short}");
@@ -165,7 +170,7 @@ fn is_zone_proxy_only(dataplane: &Dataplane) -> bool {
 }
 
 /// Returns the applications to scrape. A zone proxy has none.
-fn applications(builder: &Builder<'_>, conf: &Conf) -> Vec<Value> {
+fn applications(builder: &Builder<'_>, conf: &MetricConf) -> Vec<Value> {
     let networking = &builder.dataplane.spec.networking;
     let own = builder
         .mesh
@@ -177,7 +182,7 @@ fn applications(builder: &Builder<'_>, conf: &Conf) -> Vec<Value> {
         .flatten()
         .filter(|_| !is_zone_proxy_only(&builder.dataplane.spec));
     let told = all.map(|application| {
-        let Application { name, path, address, port } = application;
+        let ApplicationMetrics { name, path, address, port } = application;
         let mut told = json!({"path": path, "port": port, "address": address.as_ref().unwrap_or(&own)});
         if let Some(name) = name {
             told["name"] = name.as_str().into();

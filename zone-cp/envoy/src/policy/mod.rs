@@ -9,14 +9,14 @@ use std::{
     sync::Arc,
 };
 
-use ursa_model::{Kind, Kri, kind::caller::Match};
-use ursa_policy::{Backend, InboundRules, Matched, ResourceRule, ResourceRules};
+use ursa_model::{Kind, Kri, kind::caller::CallerMatch};
+use ursa_policy::{DestinationPort, InboundRules, ProxyPolicies, ResourceRule, ResourceRules};
 
 use super::plan::{
-    Cluster, Extension, RouteConfig,
-    listener::{FilterChain, Handler},
+    ClusterPlan, FilterExtension, RouteConfig,
+    listener::{ConnectionHandler, FilterChain},
     protocol::HttpProtocol,
-    route::{Action, Forward, Route},
+    route::{ForwardAction, RouteActionPlan, RoutePlan},
 };
 
 pub(super) mod access_log;
@@ -56,9 +56,9 @@ pub(super) trait Effect: Sync {
     fn kind(&self) -> Kind;
 
     /// Returns the HTTP filters that every inbound always has, disabled by default. Routes enable
-    /// them ([`Route::filters`]). Adding a policy then changes no listener, and so closes no
+    /// them ([`RoutePlan::filters`]). Adding a policy then changes no listener, and so closes no
     /// connection.
-    fn inbound_filters(&self) -> Vec<Extension> {
+    fn inbound_filters(&self) -> Vec<FilterExtension> {
         Vec::new()
     }
 
@@ -66,25 +66,26 @@ pub(super) trait Effect: Sync {
     fn inbound(&self, _rules: &InboundRules, _inbound: &mut Inbound) {}
 
     /// Changes a zone ingress' chain and cluster for one SNI.
-    fn ingress(&self, _rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, _cluster: &mut Cluster) {}
+    fn ingress(&self, _rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, _cluster: &mut ClusterPlan) {}
 
     /// Changes the handler of an outbound listener.
-    fn outbound(&self, _rules: &ResourceRules, _destination: &Kri, _handler: &mut Handler) {}
+    fn outbound(&self, _rules: &ResourceRules, _destination: &Kri, _handler: &mut ConnectionHandler) {}
 
     /// Changes the handler of an outbound listener, given the MeshHTTPRoutes that its requests may take.
-    fn outbound_with_routes(&self, _rules: &ResourceRules, _destination: &Kri, _routes: &BTreeSet<&Kri>, _handler: &mut Handler) {}
+    fn outbound_with_routes(&self, _rules: &ResourceRules, _destination: &Kri, _routes: &BTreeSet<&Kri>, _handler: &mut ConnectionHandler) {
+    }
 
     /// Changes the handler for connections to addresses outside of the mesh.
-    fn passthrough(&self, _rules: &ResourceRules, _handler: &mut Handler) {}
+    fn passthrough(&self, _rules: &ResourceRules, _handler: &mut ConnectionHandler) {}
 
     /// Changes the cluster of a destination's port.
-    fn cluster(&self, _rules: &ResourceRules, _to: &Backend<'_>, _cluster: &mut Cluster) {}
+    fn cluster(&self, _rules: &ResourceRules, _to: &DestinationPort<'_>, _cluster: &mut ClusterPlan) {}
 
     /// Changes one route to a destination's port. `over` is its MeshHTTPRoute, or `None` for the default route.
-    fn route(&self, _rules: &ResourceRules, _to: &Backend<'_>, _over: Option<&Kri>, _forward: &mut Forward) {}
+    fn route(&self, _rules: &ResourceRules, _to: &DestinationPort<'_>, _over: Option<&Kri>, _forward: &mut ForwardAction) {}
 
     /// Changes a zone egress' chain and cluster for an external service.
-    fn outside(&self, _rules: &ResourceRules, _to: &Backend<'_>, _way: &mut Inbound) {}
+    fn outside(&self, _rules: &ResourceRules, _to: &DestinationPort<'_>, _way: &mut Inbound) {}
 }
 
 /// The effects of all policy kinds, except these eight:
@@ -117,7 +118,7 @@ pub(super) struct Inbound {
     /// The inbound's only filter chain.
     pub(super) chain: FilterChain,
     /// The cluster of the application.
-    pub(super) cluster: Cluster,
+    pub(super) cluster: ClusterPlan,
     /// The routes of an HTTP inbound: one for each caller that some policy names, and one for all others.
     pub(super) routes: Option<RouteConfig>,
     /// The SNI of all connections, if this is a zone egress' chain for an external service.
@@ -131,34 +132,36 @@ pub(super) struct Inbound {
 impl Inbound {
     /// Keeps a login that belongs to a connection from other callers, if the proxy `is_able` to. Only HTTP/1 has such logins.
     pub(super) fn separate_logins(&mut self, is_able: bool) {
-        if let Handler::Http(http) = &mut self.chain.handler {
+        if let ConnectionHandler::Http(http) = &mut self.chain.handler {
             http.separates_logins = is_able && self.protocol == Some(HttpProtocol::Http1);
         }
     }
 
     /// Takes the routes of an HTTP inbound, with the name under which its handler asks for them.
     pub(super) fn take_routes(&mut self) -> Option<(String, RouteConfig)> {
-        let Handler::Http(http) = &self.chain.handler else { return None };
+        let ConnectionHandler::Http(http) = &self.chain.handler else {
+            return None;
+        };
         Some((http.routes.clone(), self.routes.take()?))
     }
 
     /// Yields each route with the caller that it matches. The caller is `None` for the default route.
-    fn routes(&mut self) -> impl Iterator<Item = (Option<Match>, &mut Route)> {
+    fn routes(&mut self) -> impl Iterator<Item = (Option<CallerMatch>, &mut RoutePlan)> {
         let routes = self.routes.iter_mut().flat_map(|config| &mut config.routes);
         routes.map(|route| (route.matcher.caller.clone(), route))
     }
 }
 
 /// Returns a route's forwarding action, if it forwards.
-fn forward(route: &mut Route) -> Option<&mut Forward> {
+fn forward(route: &mut RoutePlan) -> Option<&mut ForwardAction> {
     match &mut route.action {
-        Action::Forward(forward) => Some(forward),
-        Action::Redirect(_) | Action::Respond { .. } => None,
+        RouteActionPlan::Forward(forward) => Some(forward),
+        RouteActionPlan::Redirect(_) | RouteActionPlan::Respond { .. } => None,
     }
 }
 
 /// Returns the disabled HTTP filters of all policy kinds, for the listener of an HTTP inbound.
-pub(super) fn inbound_filters() -> Vec<Extension> {
+pub(super) fn inbound_filters() -> Vec<FilterExtension> {
     EFFECTS.iter().flat_map(|effect| effect.inbound_filters()).collect()
 }
 
@@ -172,7 +175,7 @@ pub(super) fn inbound(kinds: Option<&BTreeMap<Kind, Arc<InboundRules>>>, inbound
 }
 
 /// Applies the policies of every kind to a filter chain of a zone ingress, and to the chain's cluster.
-pub(super) fn ingress(matched: &Matched, section: &str, sni: &str, chain: &mut FilterChain, cluster: &mut Cluster) {
+pub(super) fn ingress(matched: &ProxyPolicies, section: &str, sni: &str, chain: &mut FilterChain, cluster: &mut ClusterPlan) {
     let none = InboundRules::default();
     let kinds = matched.inbound.get(section);
     for effect in EFFECTS {
@@ -182,7 +185,7 @@ pub(super) fn ingress(matched: &Matched, section: &str, sni: &str, chain: &mut F
 }
 
 /// Calls `change` with the effect and the `to` rules of each policy kind that has such rules. It applies policies to an outbound.
-fn each(matched: &Matched, mut change: impl FnMut(&dyn Effect, &ResourceRules)) {
+fn each(matched: &ProxyPolicies, mut change: impl FnMut(&dyn Effect, &ResourceRules)) {
     for effect in EFFECTS {
         if let Some(rules) = matched.outbound.get(&effect.kind()) {
             change(*effect, rules);
@@ -192,7 +195,11 @@ fn each(matched: &Matched, mut change: impl FnMut(&dyn Effect, &ResourceRules)) 
 
 /// Yields the `to` rules of a kind that may apply to requests in a port's cluster: the port's own rule, and those of the caller's routes,
 /// which can lead to any cluster.
-fn rules_of_cluster<'a>(matched: &'a Matched, kind: Kind, to: &Backend<'_>) -> impl Iterator<Item = &'a ResourceRule> + use<'a> {
+fn rules_of_cluster<'a>(
+    matched: &'a ProxyPolicies,
+    kind: Kind,
+    to: &DestinationPort<'_>,
+) -> impl Iterator<Item = &'a ResourceRule> + use<'a> {
     let (rules, routes) = (matched.outbound.get(&kind), matched.outbound.get(&Kind::MeshHTTPRoute));
     let is_routed = move |kri: &Kri| kri.kind() == Some(Kind::MeshHTTPRoute) || routes.is_some_and(|routes| routes.get(kri).is_some());
     let all = rules.into_iter().flat_map(|rules| rules.iter());
@@ -200,7 +207,7 @@ fn rules_of_cluster<'a>(matched: &'a Matched, kind: Kind, to: &Backend<'_>) -> i
     rules.and_then(|rules| rules.get(&to.kri())).into_iter().chain(of_routes)
 }
 
-pub(super) fn outbound(matched: &Matched, destination: &Kri, handler: &mut Handler) {
+pub(super) fn outbound(matched: &ProxyPolicies, destination: &Kri, handler: &mut ConnectionHandler) {
     let routes = matched
         .outbound
         .get(&Kind::MeshHTTPRoute)
@@ -212,35 +219,35 @@ pub(super) fn outbound(matched: &Matched, destination: &Kri, handler: &mut Handl
     });
 }
 
-pub(super) fn passthrough(matched: &Matched, chain: &mut FilterChain) {
+pub(super) fn passthrough(matched: &ProxyPolicies, chain: &mut FilterChain) {
     each(matched, |effect, rules| effect.passthrough(rules, &mut chain.handler));
 }
 
-pub(super) fn cluster(matched: &Matched, to: &Backend<'_>, cluster: &mut Cluster) {
+pub(super) fn cluster(matched: &ProxyPolicies, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
     each(matched, |effect, rules| effect.cluster(rules, to, cluster));
 }
 
-pub(super) fn route(matched: &Matched, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
+pub(super) fn route(matched: &ProxyPolicies, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
     each(matched, |effect, rules| effect.route(rules, to, over, forward));
 }
 
-pub(super) fn outside(matched: &Matched, to: &Backend<'_>, way: &mut Inbound) {
+pub(super) fn outside(matched: &ProxyPolicies, to: &DestinationPort<'_>, way: &mut Inbound) {
     each(matched, |effect, rules| effect.outside(rules, to, way));
 }
 
 /// Test helpers that build parts of the configuration of [`testing::frontend`] with policies applied.
 #[cfg(test)]
 mod made {
-    use ursa_policy::Policies;
+    use ursa_policy::PolicyIndex;
 
     use super::{
         super::{
             CONNECT_TIMEOUT,
             plan::{
-                Socket,
-                cluster::{HttpVersion, Members, UpstreamHttp},
+                IpAndPort,
+                cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
                 listener::{DownstreamTls, TcpProxy},
-                tls::TlsTerms,
+                tls::TlsParams,
             },
         },
         testing::{destinations, matched, west},
@@ -248,14 +255,14 @@ mod made {
     };
 
     /// Builds an inbound with mutual TLS.
-    pub(super) fn inbound(policies: &Policies, protocol: Option<HttpProtocol>) -> Inbound {
+    pub(super) fn inbound(policies: &PolicyIndex, protocol: Option<HttpProtocol>) -> Inbound {
         let tls = DownstreamTls {
             identity: "identity".into(),
             trust: "trust".into(),
             prefixes: vec!["spiffe://a/".into()],
-            terms: TlsTerms::default(),
+            terms: TlsParams::default(),
         };
-        let application = Socket {
+        let application = IpAndPort {
             ip: [127, 0, 0, 1].into(),
             port: 80,
         };
@@ -263,38 +270,38 @@ mod made {
     }
 
     /// Returns the forwarding action of each route of an inbound, with the SPIFFE ID that the route matches.
-    pub(super) fn forwards(inbound: &mut Inbound) -> Vec<(String, Forward)> {
-        let id = |caller: Option<Match>| caller.and_then(|c| c.spiffe_id).map_or_else(String::new, |id| id.value);
+    pub(super) fn forwards(inbound: &mut Inbound) -> Vec<(String, ForwardAction)> {
+        let id = |caller: Option<CallerMatch>| caller.and_then(|c| c.spiffe_id).map_or_else(String::new, |id| id.value);
         let routes = inbound
             .routes()
             .map(|(caller, route)| (id(caller), forward(route).unwrap().clone()));
         routes.collect()
     }
 
-    fn cluster_to(members: Members) -> Cluster {
-        Cluster {
+    fn cluster_to(members: ClusterDiscovery) -> ClusterPlan {
+        ClusterPlan {
             http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
-            ..Cluster::new(members, CONNECT_TIMEOUT)
+            ..ClusterPlan::new(members, CONNECT_TIMEOUT)
         }
     }
 
     /// Returns the cluster of the test backend in the zone `west` and a route's forwarding action to it, with the policies applied.
-    pub(super) fn outbound(policies: &Policies, over: Option<&str>) -> (Cluster, Forward) {
+    pub(super) fn outbound(policies: &PolicyIndex, over: Option<&str>) -> (ClusterPlan, ForwardAction) {
         let (matched, destinations) = (matched(policies), destinations());
         let to = destinations.port(&west()).unwrap();
-        let (mut cluster, mut forward) = (cluster_to(Members::Eds), Forward::default());
+        let (mut cluster, mut forward) = (cluster_to(ClusterDiscovery::Eds), ForwardAction::default());
         super::cluster(&matched, &to, &mut cluster);
         super::route(&matched, &to, over.map(testing::kri).as_ref(), &mut forward);
         (cluster, forward)
     }
 
     /// Builds the chain and cluster for this SNI at a zone ingress with the section `http`.
-    pub(super) fn ingress(policies: &Policies, sni: &str) -> (FilterChain, Cluster) {
+    pub(super) fn ingress(policies: &PolicyIndex, sni: &str) -> (FilterChain, ClusterPlan) {
         let mut chain = FilterChain {
             server_names: vec![sni.into()],
-            ..FilterChain::new(Handler::Tcp(TcpProxy::to("a")))
+            ..FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to("a")))
         };
-        let mut cluster = cluster_to(Members::Eds);
+        let mut cluster = cluster_to(ClusterDiscovery::Eds);
         super::ingress(&matched(policies), "http", sni, &mut chain, &mut cluster);
         (chain, cluster)
     }

@@ -17,16 +17,16 @@ use ursa_model::{
     Kind,
     kind::{
         mesh_http_route::{HeaderMatch, HeaderMatchType},
-        mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol, parse_network},
+        mesh_passthrough::{PassthroughConf, PassthroughMatch, PassthroughMatchType, PassthroughMode, PassthroughProtocol, parse_network},
     },
 };
-use ursa_policy::Matched;
+use ursa_policy::ProxyPolicies;
 
 use crate::plan::{
-    Cluster, RouteConfig, Target,
-    cluster::{HttpVersion, Members, UpstreamHttp},
-    listener::{FilterChain, Handler, HttpManager, Ports, Prefix, Speaks, TcpProxy, Traffic},
-    route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
+    ClusterPlan, RouteConfig, WeightedTarget,
+    cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
+    listener::{CidrPrefix, ConnectionHandler, FilterChain, FilterChainCondition, HttpManager, PortFilter, SniffedProtocol, TcpProxy},
+    route::{ForwardAction, HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
 };
 
 /// Connect timeout for connections that pass through to their original destination.
@@ -37,10 +37,10 @@ const NO_MATCH: &str = "This response comes from the sidecar. No MeshPassthrough
 
 /// Returns the proxy's merged MeshPassthrough. Without a policy, an open mesh allows all
 /// connections and a closed mesh allows none.
-pub(crate) fn of(matched: &Matched, is_closed: bool) -> Conf {
+pub(crate) fn of(matched: &ProxyPolicies, is_closed: bool) -> PassthroughConf {
     let said = matched.proxy.get(&Kind::MeshPassthrough).and_then(|rule| rule.conf());
-    said.unwrap_or(Conf {
-        passthrough_mode: Some(if is_closed { Mode::None } else { Mode::All }),
+    said.unwrap_or(PassthroughConf {
+        passthrough_mode: Some(if is_closed { PassthroughMode::None } else { PassthroughMode::All }),
         append_match: None,
     })
 }
@@ -50,35 +50,35 @@ pub(crate) fn of(matched: &Matched, is_closed: bool) -> Conf {
 pub(crate) struct Ways {
     /// The filter chains in order. The first one that matches gets the connection.
     pub(crate) chains: Vec<FilterChain>,
-    pub(crate) clusters: BTreeMap<String, Cluster>,
+    pub(crate) clusters: BTreeMap<String, ClusterPlan>,
     pub(crate) routes: BTreeMap<String, RouteConfig>,
-    pub(crate) first_bytes: Option<Ports>,
+    pub(crate) first_bytes: Option<PortFilter>,
 }
 
 /// One match of a MeshPassthrough (an allowed destination), in parsed form.
 struct ParsedMatch<'a> {
-    of: &'a Match,
+    of: &'a PassthroughMatch,
     port: Option<u16>,
     /// The matched network. Absent if the match is for a host name.
-    network: Option<Prefix>,
+    network: Option<CidrPrefix>,
     /// Name of the Envoy cluster for the connections that this match allows.
     name: String,
 }
 
 impl<'a> ParsedMatch<'a> {
     /// Parses a match. Returns `None` for one that validation would reject.
-    fn read(of: &'a Match) -> Option<Self> {
+    fn read(of: &'a PassthroughMatch) -> Option<Self> {
         let network = match of.kind {
-            MatchType::Domain => None,
-            MatchType::IP => {
+            PassthroughMatchType::Domain => None,
+            PassthroughMatchType::IP => {
                 let ip: IpAddr = of.value.parse().ok()?;
                 let bits = if ip.is_ipv4() { 32 } else { 128 };
-                Some(Prefix { ip, bits })
+                Some(CidrPrefix { ip, bits })
             }
-            MatchType::CIDR => Some(parse_network(&of.value).map(|(ip, bits)| Prefix { ip, bits })?),
+            PassthroughMatchType::CIDR => Some(parse_network(&of.value).map(|(ip, bits)| CidrPrefix { ip, bits })?),
         };
         let protocol = match of.protocol {
-            Protocol::Mysql => Protocol::Tcp,
+            PassthroughProtocol::Mysql => PassthroughProtocol::Tcp,
             other => other,
         };
         Some(Self {
@@ -93,8 +93,8 @@ impl<'a> ParsedMatch<'a> {
         self.network.is_none_or(|network| network.ip.is_ipv6() == ipv6)
     }
 
-    fn traffic(&self, speaks: Option<Speaks>) -> Traffic {
-        Traffic {
+    fn traffic(&self, speaks: Option<SniffedProtocol>) -> FilterChainCondition {
+        FilterChainCondition {
             except: Vec::new(),
             except_ports: Vec::new(),
             unless: None,
@@ -110,37 +110,37 @@ impl<'a> ParsedMatch<'a> {
         (!is_any).then(|| self.of.value.trim_end_matches('.'))
     }
 
-    fn cluster(&self) -> Cluster {
+    fn cluster(&self) -> ClusterPlan {
         let version = match self.of.protocol {
-            Protocol::Http => Some(HttpVersion::Http1),
-            Protocol::Http2 | Protocol::Grpc => Some(HttpVersion::Http2),
-            Protocol::Tcp | Protocol::Tls | Protocol::Mysql => None,
+            PassthroughProtocol::Http => Some(HttpVersion::Http1),
+            PassthroughProtocol::Http2 | PassthroughProtocol::Grpc => Some(HttpVersion::Http2),
+            PassthroughProtocol::Tcp | PassthroughProtocol::Tls | PassthroughProtocol::Mysql => None,
         };
-        Cluster {
+        ClusterPlan {
             http: version.map(UpstreamHttp::plain),
-            ..Cluster::new(Members::OriginalDestination, CONNECT_TIMEOUT)
+            ..ClusterPlan::new(ClusterDiscovery::OriginalDestination, CONNECT_TIMEOUT)
         }
     }
 
     /// Builds the route for requests to this match's host, or to all hosts.
-    fn route(&self) -> Route {
+    fn route(&self) -> RoutePlan {
         let host = self.host().map(|host| HeaderMatch {
             kind: HeaderMatchType::RegularExpression,
             name: ":authority".into(),
             // The host may include a port, and host names are case-insensitive.
             value: format!("(?i){}(:[0-9]+)?", host.replace('.', r"\.").replace('*', ".+")),
         });
-        let forward = Forward {
-            targets: vec![Target {
+        let forward = ForwardAction {
+            targets: vec![WeightedTarget {
                 cluster: self.name.clone(),
                 weight: 1,
             }],
             // The response times of external servers are unknown, so disable the request timeout, and Envoy's idle timeout of 5 minutes.
             timeout: Some(Duration::ZERO),
             idle_timeout: Some(Duration::ZERO),
-            ..Forward::default()
+            ..ForwardAction::default()
         };
-        route(&self.name, host.into_iter().collect(), Action::Forward(Box::new(forward)))
+        route(&self.name, host.into_iter().collect(), RouteActionPlan::Forward(Box::new(forward)))
     }
 }
 
@@ -151,12 +151,12 @@ fn name(protocol: &str, value: Option<&str>, port: Option<u32>) -> String {
     format!("meshpassthrough_{protocol}{value}_{port}")
 }
 
-fn route(name: &str, headers: Vec<HeaderMatch>, action: Action) -> Route {
-    Route {
+fn route(name: &str, headers: Vec<HeaderMatch>, action: RouteActionPlan) -> RoutePlan {
+    RoutePlan {
         name: name.into(),
         matcher: RouteMatch {
             headers,
-            ..RouteMatch::all(PathMatch::Prefix("/".into()))
+            ..RouteMatch::all(PathMatchPlan::Prefix("/".into()))
         },
         action,
         request_headers: HeaderEdits::default(),
@@ -166,12 +166,12 @@ fn route(name: &str, headers: Vec<HeaderMatch>, action: Action) -> Route {
     }
 }
 
-fn http(name: &str) -> Handler {
-    Handler::Http(HttpManager::new(name))
+fn http(name: &str) -> ConnectionHandler {
+    ConnectionHandler::Http(HttpManager::new(name))
 }
 
 /// Builds the filter chains that allow the connections described by these MeshPassthrough matches. `ipv6` selects the address family.
-pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
+pub(crate) fn matched(matches: &[PassthroughMatch], ipv6: bool) -> Ways {
     let mut ways: Vec<ParsedMatch<'_>> = matches.iter().filter_map(ParsedMatch::read).filter(|way| way.is_in(ipv6)).collect();
     // Sort exact host names before wildcards. Two policies may have the same match, and sorting puts such duplicates next to each other.
     ways.sort_by_key(|way| (way.of.value.starts_with('*'), std::cmp::Reverse(way.of.value.len()), way.of));
@@ -181,14 +181,14 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
     };
     let (requests, connections): (Vec<_>, Vec<_>) = ways.iter().partition(|way| way.of.protocol.is_http());
     for way in connections {
-        let speaks = (way.of.protocol == Protocol::Tls).then(|| Speaks::Tls(way.host().map(str::to_owned)));
-        out.add(&way.name, way.traffic(speaks), Handler::Tcp(TcpProxy::to(&way.name)));
+        let speaks = (way.of.protocol == PassthroughProtocol::Tls).then(|| SniffedProtocol::Tls(way.host().map(str::to_owned)));
+        out.add(&way.name, way.traffic(speaks), ConnectionHandler::Tcp(TcpProxy::to(&way.name)));
         out.clusters.insert(way.name.clone(), way.cluster());
     }
     let (to_networks, to_hosts): (Vec<&ParsedMatch<'_>>, Vec<&ParsedMatch<'_>>) =
         requests.into_iter().partition(|way| way.network.is_some());
     for way in to_networks {
-        out.add(&way.name, way.traffic(Some(Speaks::Http)), http(&way.name));
+        out.add(&way.name, way.traffic(Some(SniffedProtocol::Http)), http(&way.name));
         out.requests(&way.name, &[way]);
     }
     // Build one filter chain for each port, in which routes tell the hosts apart. Matches without a port get a last chain that accepts any
@@ -201,13 +201,13 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
             .filter(|way| way.port.is_none_or(|own| Some(own) == port))
             .copied()
             .collect();
-        let traffic = Traffic {
+        let traffic = FilterChainCondition {
             except: Vec::new(),
             except_ports: Vec::new(),
             unless: None,
             to: Vec::new(),
             port,
-            speaks: Some(Speaks::Http),
+            speaks: Some(SniffedProtocol::Http),
         };
         out.add(&name, traffic, http(&name));
         out.requests(&name, &about);
@@ -216,7 +216,7 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
 }
 
 impl Ways {
-    fn add(&mut self, name: &str, traffic: Traffic, handler: Handler) {
+    fn add(&mut self, name: &str, traffic: FilterChainCondition, handler: ConnectionHandler) {
         if self.chains.iter().any(|chain| chain.name.as_deref() == Some(name)) {
             return;
         }
@@ -229,10 +229,10 @@ impl Ways {
 
     /// Builds the routes of a chain, and their clusters.
     fn requests(&mut self, chain: &str, to: &[&ParsedMatch<'_>]) {
-        let mut routes: Vec<Route> = to.iter().map(|way| way.route()).collect();
+        let mut routes: Vec<RoutePlan> = to.iter().map(|way| way.route()).collect();
         routes.dedup();
         if to.iter().all(|way| way.host().is_some()) {
-            let refused = Action::Respond {
+            let refused = RouteActionPlan::Respond {
                 status: 503,
                 body: NO_MATCH,
             };
@@ -249,18 +249,18 @@ impl Ways {
 
 /// Returns the ports on which Envoy inspects a connection's first bytes before it chooses a filter chain. MySQL ports are excluded, because
 /// there the server sends first, and Envoy would wait in vain.
-fn first_bytes(ways: &[ParsedMatch<'_>]) -> Option<Ports> {
-    let is_silent = |way: &&ParsedMatch<'_>| way.of.protocol == Protocol::Mysql;
+fn first_bytes(ways: &[ParsedMatch<'_>]) -> Option<PortFilter> {
+    let is_silent = |way: &&ParsedMatch<'_>| way.of.protocol == PassthroughProtocol::Mysql;
     let silent: BTreeSet<u16> = ways.iter().filter(is_silent).filter_map(|way| way.port).collect();
     let asked = ways
         .iter()
-        .filter(|way| way.of.protocol == Protocol::Tls || way.of.protocol.is_http());
+        .filter(|way| way.of.protocol == PassthroughProtocol::Tls || way.of.protocol.is_http());
     let ports: BTreeSet<Option<u16>> = asked.map(|way| way.port).collect();
     if ports.contains(&None) {
-        return Some(Ports::AllBut(silent));
+        return Some(PortFilter::AllBut(silent));
     }
     let ports: BTreeSet<u16> = ports.into_iter().flatten().filter(|port| !silent.contains(port)).collect();
-    (!ports.is_empty()).then_some(Ports::Only(ports))
+    (!ports.is_empty()).then_some(PortFilter::Only(ports))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use ursa_model::{
     Kind,
     kind::{
         caller::{SpiffeIdMatch, SpiffeIdMatchType},
-        mesh_traffic_permission::{Access, RuleConf},
+        mesh_traffic_permission::{PermissionConf, PermissionMatch},
     },
 };
 use ursa_policy::InboundRules;
@@ -16,9 +16,9 @@ use super::{
 use crate::{
     encode,
     plan::{
-        Extension,
-        listener::Handler,
-        permission::{Permission, Permissions},
+        FilterExtension,
+        listener::ConnectionHandler,
+        permission::{RbacPlan, RbacRule},
     },
 };
 
@@ -40,14 +40,14 @@ impl Effect for TrafficPermissions {
         if inbound.chain.tls.is_none() {
             return;
         }
-        let mut permissions = Permissions::of(rules, inbound);
+        let mut permissions = RbacPlan::of(rules, inbound);
         for (_, route) in inbound.routes() {
             route.permissions = Some(permissions.clone());
         }
         match &mut inbound.chain.handler {
-            Handler::Http(http) if permissions.look_at_paths() => http.protect_paths(),
-            Handler::Http(_) => {}
-            Handler::Tcp(tcp) => {
+            ConnectionHandler::Http(http) if permissions.look_at_paths() => http.protect_paths(),
+            ConnectionHandler::Http(_) => {}
+            ConnectionHandler::Tcp(tcp) => {
                 permissions.ignore_requests();
                 tcp.permissions = Some(permissions);
             }
@@ -64,15 +64,15 @@ pub(crate) fn guard(rules: &InboundRules, title: &str, inbound: &Inbound) -> Bui
     if is_http && !takes_plaintext {
         return Ok(guard);
     }
-    let Permissions { mut deny, allow, .. } = Permissions::of(rules, inbound);
+    let RbacPlan { mut deny, allow, .. } = RbacPlan::of(rules, inbound);
     if !is_http {
         let effects = match has_identity {
             true => vec![(&allow, "allows nothing"), (&deny, "denies every connection of its callers")],
             false => vec![(&deny, "denies nothing")],
         };
         for (lists, effect) in effects {
-            let lists = lists.iter().filter(|list| list.matches.iter().any(Access::names_requests));
-            let warning = |list: &Permission| format!("{title} is not HTTP, so an entry of {} with a path or method {effect}", list.policy);
+            let lists = lists.iter().filter(|list| list.matches.iter().any(PermissionMatch::names_requests));
+            let warning = |list: &RbacRule| format!("{title} is not HTTP, so an entry of {} with a path or method {effect}", list.policy);
             guard.warnings.extend(lists.map(warning));
         }
     }
@@ -86,22 +86,22 @@ pub(crate) fn guard(rules: &InboundRules, title: &str, inbound: &Inbound) -> Bui
             "the denial by {policy} of a path or method to callers without a certificate"
         )));
     }
-    let denials = Permissions {
+    let denials = RbacPlan {
         deny,
-        ..Permissions::default()
+        ..RbacPlan::default()
     };
     guard.reads_paths = denials.look_at_paths();
-    guard.filters.push(Extension::new(DENIALS, denials, encode::denials));
+    guard.filters.push(FilterExtension::new(DENIALS, denials, encode::denials));
     Ok(guard)
 }
 
 /// Keeps the entries for which `keep` is true, and the lists that still have one.
-fn retain(lists: &mut Vec<Permission>, keep: impl Fn(&Access) -> bool) {
+fn retain(lists: &mut Vec<RbacRule>, keep: impl Fn(&PermissionMatch) -> bool) {
     lists.iter_mut().for_each(|list| list.matches.retain(&keep));
     lists.retain(|list| !list.matches.is_empty());
 }
 
-impl Permissions {
+impl RbacPlan {
     /// Builds the allow and deny lists for an inbound. At a zone egress, each filter chain serves one SNI, so entries that match other SNIs
     /// are left out.
     fn of(rules: &InboundRules, inbound: &Inbound) -> Self {
@@ -118,13 +118,13 @@ impl Permissions {
     fn new(rules: &InboundRules) -> Self {
         let mut out = Self::default();
         for rule in rules.iter() {
-            let Some(conf) = rule.conf::<RuleConf>() else { continue };
-            let mut add = |list: fn(&mut Self) -> &mut Vec<Permission>, matches: Vec<&Access>| {
+            let Some(conf) = rule.conf::<PermissionConf>() else { continue };
+            let mut add = |list: fn(&mut Self) -> &mut Vec<RbacRule>, matches: Vec<&PermissionMatch>| {
                 // Skip empty matches, which match nobody. Validation refuses them, and Envoy would
                 // reject the predicate.
-                let matches: Vec<Access> = matches.into_iter().filter(|m| !m.is_empty()).cloned().collect();
+                let matches: Vec<PermissionMatch> = matches.into_iter().filter(|m| !m.is_empty()).cloned().collect();
                 if !matches.is_empty() {
-                    list(&mut out).push(Permission {
+                    list(&mut out).push(RbacRule {
                         policy: rule.origin.policy.to_string(),
                         matches,
                     });

@@ -13,16 +13,16 @@ use prost::Message;
 use ursa_model::{
     Kind,
     envoy::{self, DynamicMessage, Field, ReflectMessage},
-    kind::mesh_proxy_patch::{Change, Conf, FilterMatch, Modification, Operation},
+    kind::mesh_proxy_patch::{EnvoyModification, EnvoyPatch, FilterMatch, PatchOperation, ProxyPatchConf},
 };
-use ursa_policy::Matched;
+use ursa_policy::ProxyPolicies;
 
 use super::metric;
 use crate::{
     encode::{ByType, changed, connection_filters},
     names,
-    plan::{Plan, cluster::Members, listener::Direction},
-    snapshot::{Fallbacks, XdsResource, XdsType},
+    plan::{ProxyConfigPlan, cluster::ClusterDiscovery, listener::ListenerDirection},
+    snapshot::{ResourceFallbacks, XdsResource, XdsType},
 };
 
 mod filters;
@@ -35,14 +35,17 @@ const OWN: &str = "mesh-proxy-patch";
 const MAX_ALONE: usize = 8;
 
 /// Returns the modifications that apply to a proxy.
-pub(crate) fn of(matched: &Matched) -> Vec<Modification> {
-    let said = matched.proxy.get(&Kind::MeshProxyPatch).and_then(|rule| rule.conf::<Conf>());
+pub(crate) fn of(matched: &ProxyPolicies) -> Vec<EnvoyModification> {
+    let said = matched
+        .proxy
+        .get(&Kind::MeshProxyPatch)
+        .and_then(|rule| rule.conf::<ProxyPatchConf>());
     said.and_then(|conf| conf.append_modifications).unwrap_or_default()
 }
 
 /// Returns the names of the plan's listeners that its modifications match or replace.
-pub(crate) fn listeners(plan: &Plan) -> Vec<String> {
-    let all: Vec<(usize, &Modification)> = plan.patches.iter().enumerate().collect();
+pub(crate) fn listeners(plan: &ProxyConfigPlan) -> Vec<String> {
+    let all: Vec<(usize, &EnvoyModification)> = plan.patches.iter().enumerate().collect();
     let added = added(&all, &mut BTreeSet::new());
     let is_patched = |name: &&String| {
         let matches = |modification| is_about(plan, modification, XdsType::Listener, name, origin(plan, XdsType::Listener, name));
@@ -68,12 +71,12 @@ struct Original<'a> {
 }
 
 /// Applies a plan's modifications to its resources. Returns the fallbacks for resources that Envoy rejects, and warnings.
-pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<String>) {
-    let (mut fallbacks, mut problems) = (Fallbacks::new(), BTreeSet::new());
+pub(crate) fn apply(plan: &ProxyConfigPlan, resources: &mut ByType) -> (ResourceFallbacks, Vec<String>) {
+    let (mut fallbacks, mut problems) = (ResourceFallbacks::new(), BTreeSet::new());
     if plan.patches.is_empty() {
         return (fallbacks, Vec::new());
     }
-    let all: Vec<(usize, &Modification)> = plan.patches.iter().enumerate().collect();
+    let all: Vec<(usize, &EnvoyModification)> = plan.patches.iter().enumerate().collect();
     let mut originals = added(&all, &mut problems);
     for (kind, message) in [
         (XdsType::Cluster, envoy::CLUSTER),
@@ -106,7 +109,7 @@ pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<Stri
         let about = all.iter().filter(|(index, modification)| {
             *index >= original.since && is_about(plan, modification, original.kind, &original.name, original.origin)
         });
-        let about: Vec<(usize, &Modification)> = about.copied().collect();
+        let about: Vec<(usize, &EnvoyModification)> = about.copied().collect();
         let made = original.with(&about);
         problems.extend(
             made.problems
@@ -132,7 +135,7 @@ pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<Stri
 }
 
 /// Returns the resources that modifications add.
-fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>) -> Vec<Original<'a>> {
+fn added<'a>(all: &[(usize, &'a EnvoyModification)], problems: &mut BTreeSet<String>) -> Vec<Original<'a>> {
     let mut out: Vec<Original<'a>> = Vec::new();
     for (index, modification) in all {
         let cluster = modification.cluster.as_ref().map(|change| (change.operation, &change.value));
@@ -142,7 +145,9 @@ fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>)
             (XdsType::Listener, envoy::LISTENER, listener),
         ];
         for (kind, message, change) in parts {
-            let Some((Operation::Add, Some(value))) = change else { continue };
+            let Some((PatchOperation::Add, Some(value))) = change else {
+                continue;
+            };
             let read = envoy::from_yaml(message, value, false).and_then(|message| match text(&message, "name") {
                 name if name.is_empty() => Err("it has no name".to_owned()),
                 name => Ok((name, message)),
@@ -170,7 +175,7 @@ fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>)
 }
 
 /// Returns Kuma's `origin` of a resource.
-fn origin(plan: &Plan, kind: XdsType, name: &str) -> &'static str {
+fn origin(plan: &ProxyConfigPlan, kind: XdsType, name: &str) -> &'static str {
     if name.starts_with("self_transparentproxy_") {
         return "transparent";
     }
@@ -197,11 +202,14 @@ fn origin(plan: &Plan, kind: XdsType, name: &str) -> &'static str {
     }
     // Zone proxies and sidecars both name their clusters and routes after services. So the name alone does not show the origin, and the
     // kind of proxy must be checked too.
-    let is_of_zone = plan.listeners.values().any(|listener| listener.direction == Direction::Unspecified);
+    let is_of_zone = plan
+        .listeners
+        .values()
+        .any(|listener| listener.direction == ListenerDirection::Unspecified);
     let leads_outside = plan
         .clusters
         .get(name)
-        .is_some_and(|cluster| matches!(cluster.members, Members::Outside(_)));
+        .is_some_and(|cluster| matches!(cluster.members, ClusterDiscovery::Outside(_)));
     match is_of_zone {
         true if leads_outside || kind == XdsType::Route => "egress",
         true => "ingress",
@@ -214,14 +222,14 @@ fn fits(wanted: Option<&String>, is: &str) -> bool {
 }
 
 /// Whether a modification matches this resource. Its content is not checked.
-fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str, origin: &str) -> bool {
+fn is_about(plan: &ProxyConfigPlan, modification: &EnvoyModification, kind: XdsType, name: &str, origin: &str) -> bool {
     let tagged = |wanted: Option<&ursa_model::Labels>| {
         let tags = plan.listeners.get(name).map(|listener| &listener.tags);
         let has = |(key, value): (&String, &String)| tags.and_then(|tags| tags.get(key)).is_some_and(|is| value == "*" || is == value);
         wanted.into_iter().flatten().all(has)
     };
     let name = name.strip_suffix(names::SECOND_ADDRESS).unwrap_or(name);
-    let of_filter = |change: &Option<Change<FilterMatch>>| {
+    let of_filter = |change: &Option<EnvoyPatch<FilterMatch>>| {
         change.as_ref().is_some_and(|change| {
             change.matching.as_ref().is_none_or(|matching| {
                 fits(matching.listener_name.as_ref(), name)
@@ -233,12 +241,12 @@ fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str,
     match kind {
         XdsType::Cluster => modification.cluster.as_ref().is_some_and(|change| {
             let matching = change.matching.clone().unwrap_or_default();
-            change.operation != Operation::Add && fits(matching.name.as_ref(), name) && fits(matching.origin.as_ref(), origin)
+            change.operation != PatchOperation::Add && fits(matching.name.as_ref(), name) && fits(matching.origin.as_ref(), origin)
         }),
         XdsType::Listener => {
             let of_listener = modification.listener.as_ref().is_some_and(|change| {
                 let matching = change.matching.clone().unwrap_or_default();
-                change.operation != Operation::Add
+                change.operation != PatchOperation::Add
                     && fits(matching.name.as_ref(), name)
                     && fits(matching.origin.as_ref(), origin)
                     && tagged(matching.tags.as_ref())
@@ -264,7 +272,7 @@ struct Patched {
 }
 
 impl Original<'_> {
-    fn with(&self, modifications: &[(usize, &Modification)]) -> Patched {
+    fn with(&self, modifications: &[(usize, &EnvoyModification)]) -> Patched {
         let (mut by, mut problems, mut because) = (Vec::new(), Vec::new(), Vec::new());
         let mut now = Some(self.message.clone());
         for (index, modification) in modifications {
@@ -303,9 +311,9 @@ impl Original<'_> {
 
     /// Returns the versions to send if Envoy rejects the patched resource: first versions that each omit one modification, then the
     /// unmodified resource.
-    fn instead(&self, modifications: &[(usize, &Modification)], by: &[usize]) -> Vec<XdsResource> {
+    fn instead(&self, modifications: &[(usize, &EnvoyModification)], by: &[usize]) -> Vec<XdsResource> {
         let without = |left_out: &usize| {
-            let others: Vec<(usize, &Modification)> = modifications.iter().filter(|(index, _)| index != left_out).copied().collect();
+            let others: Vec<(usize, &EnvoyModification)> = modifications.iter().filter(|(index, _)| index != left_out).copied().collect();
             self.with(&others).resource
         };
         let alone = by.iter().filter(|_| (2..=MAX_ALONE).contains(&by.len())).filter_map(without);
@@ -314,7 +322,7 @@ impl Original<'_> {
 }
 
 /// Whether modifications may set a `serverName`, and do not ask for the application's `server` header themselves.
-fn sets_server_name(modifications: &[&Modification]) -> bool {
+fn sets_server_name(modifications: &[&EnvoyModification]) -> bool {
     let written = serde_json::to_string(modifications).unwrap_or_default();
     (written.contains("serverName") || written.contains("server_name")) && !written.contains("PASS_THROUGH")
 }
@@ -326,7 +334,7 @@ fn text(message: &DynamicMessage, field: &str) -> String {
 }
 
 /// Applies a modification to a cluster, listener or route configuration that it matches. `resource` becomes `None` if it is removed.
-fn change(resource: &mut Option<DynamicMessage>, modification: &Modification) -> Result<(), String> {
+fn change(resource: &mut Option<DynamicMessage>, modification: &EnvoyModification) -> Result<(), String> {
     let Some(message) = resource else { return Ok(()) };
     let whole = match message.descriptor().full_name() {
         envoy::CLUSTER => modification.cluster.as_ref().map(|c| (c.operation, &c.value, &c.json_patches)),
@@ -334,8 +342,8 @@ fn change(resource: &mut Option<DynamicMessage>, modification: &Modification) ->
         _ => None,
     };
     match whole {
-        Some((Operation::Remove, ..)) => *resource = None,
-        Some((Operation::Patch, value, patches)) => merge::patch(message, value.as_deref(), patches.as_deref())?,
+        Some((PatchOperation::Remove, ..)) => *resource = None,
+        Some((PatchOperation::Patch, value, patches)) => merge::patch(message, value.as_deref(), patches.as_deref())?,
         Some(_) => {}
         None => {
             if let Some(change) = &modification.network_filter {

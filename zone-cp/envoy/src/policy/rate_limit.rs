@@ -26,14 +26,14 @@ use envoy_types::{
 use serde::Serialize;
 use ursa_model::{
     Kind,
-    kind::mesh_rate_limit::{Conf, Local, LocalHttp, Rate, is_status},
+    kind::mesh_rate_limit::{LocalHttpLimit, LocalRateLimit, RateLimitConf, RatePerInterval, is_status},
 };
 use ursa_policy::InboundRules;
 
 use super::{Effect, Inbound};
 use crate::{
     encode::{self, duration, uint},
-    plan::{Cluster, Extension, listener::FilterChain, route::HeaderEdits},
+    plan::{ClusterPlan, FilterExtension, listener::FilterChain, route::HeaderEdits},
 };
 
 const HTTP: &str = "envoy.filters.http.local_ratelimit";
@@ -53,45 +53,45 @@ impl Effect for RateLimits {
         Kind::MeshRateLimit
     }
 
-    fn inbound_filters(&self) -> Vec<Extension> {
+    fn inbound_filters(&self) -> Vec<FilterExtension> {
         let empty = |(): &()| {
             pack_any(HttpLimit {
                 stat_prefix: HTTP_STATS.into(),
                 ..HttpLimit::default()
             })
         };
-        vec![Extension::new(HTTP, (), empty)]
+        vec![FilterExtension::new(HTTP, (), empty)]
     }
 
     /// Adds the limits to an inbound. Each route has its own bucket, so a caller that a rule names does not use up the limit of other callers.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
-        let common: Option<Local> = rules.for_all::<Conf>().and_then(|conf| conf.local);
+        let common: Option<LocalRateLimit> = rules.for_all::<RateLimitConf>().and_then(|conf| conf.local);
         limit_connections(common.as_ref(), &mut inbound.chain);
         let callers = rules.of_callers();
         let at_gateway = inbound.at_gateway;
         for (caller, route) in inbound.routes() {
             let local = match caller {
-                Some(caller) => callers.get::<Conf>(&caller).and_then(|conf| conf.local),
+                Some(caller) => callers.get::<RateLimitConf>(&caller).and_then(|conf| conf.local),
                 None => common.clone(),
             };
             let limit = local.and_then(|local| RequestLimit::of(&local.http?, at_gateway));
             route
                 .filters
-                .extend(limit.map(|limit| Extension::new(HTTP, limit, RequestLimit::encode)));
+                .extend(limit.map(|limit| FilterExtension::new(HTTP, limit, RequestLimit::encode)));
         }
     }
 
-    fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, _cluster: &mut Cluster) {
-        let conf: Option<Conf> = rules.for_sni(sni).or_else(|| rules.for_all());
+    fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, _cluster: &mut ClusterPlan) {
+        let conf: Option<RateLimitConf> = rules.for_sni(sni).or_else(|| rules.for_all());
         limit_connections(conf.and_then(|conf| conf.local).as_ref(), chain);
     }
 }
 
 /// Adds the limit of new connections.
-fn limit_connections(local: Option<&Local>, chain: &mut FilterChain) {
+fn limit_connections(local: Option<&LocalRateLimit>, chain: &mut FilterChain) {
     let tcp = local.and_then(|local| local.tcp.as_ref()).filter(|tcp| tcp.disabled != Some(true));
     if let Some(rate) = tcp.and_then(|tcp| tcp.connection_rate) {
-        chain.filters.push(Extension::new(
+        chain.filters.push(FilterExtension::new(
             crate::encode::CONNECTION_LIMIT,
             Bucket::from(rate),
             |bucket: &Bucket| {
@@ -112,8 +112,8 @@ struct Bucket {
     interval: Duration,
 }
 
-impl From<Rate> for Bucket {
-    fn from(rate: Rate) -> Self {
+impl From<RatePerInterval> for Bucket {
+    fn from(rate: RatePerInterval) -> Self {
         Self {
             tokens: rate.num,
             interval: rate.interval.0,
@@ -144,7 +144,7 @@ struct RequestLimit {
 }
 
 impl RequestLimit {
-    fn of(http: &LocalHttp, at_gateway: bool) -> Option<Self> {
+    fn of(http: &LocalHttpLimit, at_gateway: bool) -> Option<Self> {
         let rate = http.request_rate.filter(|_| http.disabled != Some(true))?;
         let answer = http.on_rate_limit.clone().unwrap_or_default();
         Some(Self {

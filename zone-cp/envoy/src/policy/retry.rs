@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use ursa_model::{
     Kind, Kri,
-    kind::mesh_retry::{self, Conf, HttpRetryOn, PredicateType, grpc_retry_on},
+    kind::mesh_retry::{self, HttpRetryOn, RetryConf, RetryPredicateType, grpc_retry_on},
 };
-use ursa_policy::{Backend, Matched, ResourceRules, defaults};
+use ursa_policy::{DestinationPort, ProxyPolicies, ResourceRules, defaults};
 
 use super::{Effect, failover};
 use crate::plan::{
-    listener::Handler,
-    retry::{BackOff, HostPredicate, RateLimitedBackOff, RetryPolicy, present},
-    route::Forward,
+    listener::ConnectionHandler,
+    retry::{BackOffPlan, HostPredicate, RateLimitedBackOffPlan, RetryPolicy, present},
+    route::ForwardAction,
 };
 
 pub(crate) mod budget;
@@ -27,9 +27,9 @@ impl Effect for Retries {
     }
 
     /// Sets the number of connection attempts of a TCP proxy, including the first one.
-    fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut Handler) {
-        let Handler::Tcp(tcp) = handler else { return };
-        let conf: Option<Conf> = rules.get(destination).and_then(|rule| rule.conf());
+    fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
+        let ConnectionHandler::Tcp(tcp) = handler else { return };
+        let conf: Option<RetryConf> = rules.get(destination).and_then(|rule| rule.conf());
         let attempts = conf.and_then(|conf| conf.tcp?.max_connect_attempt);
         tcp.max_connect_attempts = attempts.filter(|n| *n > 0);
         if destination.kind() == Some(Kind::MeshMultiZoneService) {
@@ -45,13 +45,13 @@ impl Effect for Retries {
     ///
     /// If a MeshRetry applies but has no `grpc` section, a gRPC call is retried only if it never reached the application. This behaviour
     /// cannot be expressed with `grpc.retryOn`.
-    fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
+    fn route(&self, rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         forward.retry = of_route(rules, to, over);
     }
 }
 
 /// Returns the retries of a route to a port. `over` is its MeshHTTPRoute, or `None` for the default route.
-fn of_route(rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>) -> Option<RetryPolicy> {
+fn of_route(rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>) -> Option<RetryPolicy> {
     let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
     let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
     let of_route = over.and_then(|route| of(rules.get_for_route(route, &destination)));
@@ -71,7 +71,7 @@ fn covers_undelivered(retry: &RetryPolicy) -> bool {
 }
 
 /// Whether retries take every undelivered request for a port to the endpoints of the next priority.
-pub(crate) fn reaches_next_priority(matched: &Matched, to: &Backend<'_>) -> bool {
+pub(crate) fn reaches_next_priority(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> bool {
     let retry = matched.outbound.get(&Kind::MeshRetry).and_then(|rules| of_route(rules, to, None));
     retry.is_some_and(|retry| covers_undelivered(&retry) && retry.previous_priorities.is_some() && retry.num_retries >= Some(2))
 }
@@ -87,7 +87,7 @@ const BASE_INTERVAL: Duration = Duration::from_millis(25);
 /// Returns the retries for a protocol. Returns `None` if the policy has no section for it, and
 /// `Some(None)` if the policy turns retries off.
 #[allow(clippy::option_option)]
-fn retry_policy(conf: &Conf, protocol: &str) -> Option<Option<RetryPolicy>> {
+fn retry_policy(conf: &RetryConf, protocol: &str) -> Option<Option<RetryPolicy>> {
     match protocol {
         "http" => conf.http.as_ref().map(http_policy),
         "grpc" => conf.grpc.as_ref().map(grpc_policy),
@@ -95,26 +95,26 @@ fn retry_policy(conf: &Conf, protocol: &str) -> Option<Option<RetryPolicy>> {
     }
 }
 
-fn back_off(conf: Option<&mesh_retry::BackOff>) -> Option<BackOff> {
+fn back_off(conf: Option<&mesh_retry::RetryBackOff>) -> Option<BackOffPlan> {
     let conf = conf?;
     // After merging policies, the base interval may be missing or above the maximum. Envoy would reject both.
     let base = conf.base_interval.map(|d| d.0).filter(|d| !d.is_zero()).unwrap_or(BASE_INTERVAL);
-    Some(BackOff {
+    Some(BackOffPlan {
         base,
         max: conf.max_interval.map(|d| d.0.max(base)),
     })
 }
 
-fn rate_limited(conf: Option<&mesh_retry::RateLimitedBackOff>) -> Option<RateLimitedBackOff> {
+fn rate_limited(conf: Option<&mesh_retry::RateLimitedBackOff>) -> Option<RateLimitedBackOffPlan> {
     let conf = conf?;
     let reset_headers = conf.reset_headers.clone().filter(|h| !h.is_empty())?;
-    Some(RateLimitedBackOff {
+    Some(RateLimitedBackOffPlan {
         reset_headers,
         max: conf.max_interval.map(|d| d.0),
     })
 }
 
-fn grpc_policy(conf: &mesh_retry::Grpc) -> Option<RetryPolicy> {
+fn grpc_policy(conf: &mesh_retry::GrpcRetry) -> Option<RetryPolicy> {
     if conf.num_retries == Some(0) {
         return None;
     }
@@ -134,7 +134,7 @@ fn grpc_policy(conf: &mesh_retry::Grpc) -> Option<RetryPolicy> {
     })
 }
 
-fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
+fn http_policy(conf: &mesh_retry::HttpRetry) -> Option<RetryPolicy> {
     if conf.num_retries == Some(0) {
         return None;
     }
@@ -183,12 +183,12 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
     out.retry_on = conditions.join(",");
     for predicate in conf.host_selection.iter().flatten() {
         match predicate.kind {
-            PredicateType::OmitPreviousHosts => out.host_predicates.push(HostPredicate::PreviousHosts),
-            PredicateType::OmitHostsWithTags => {
+            RetryPredicateType::OmitPreviousHosts => out.host_predicates.push(HostPredicate::PreviousHosts),
+            RetryPredicateType::OmitHostsWithTags => {
                 out.host_predicates
                     .push(HostPredicate::OmitHostMetadata(predicate.tags.clone().unwrap_or_default()));
             }
-            PredicateType::OmitPreviousPriorities => out.previous_priorities = Some(predicate.update_frequency),
+            RetryPredicateType::OmitPreviousPriorities => out.previous_priorities = Some(predicate.update_frequency),
         }
     }
     Some(out)

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use ursa_model::{Kind, Kri, duration::GoDuration, kind::mesh_timeout::Conf};
-use ursa_policy::{Backend, InboundRules, Matched, ResourceRules};
+use ursa_model::{Kind, Kri, duration::GoDuration, kind::mesh_timeout::MeshTimeoutConf};
+use ursa_policy::{DestinationPort, InboundRules, ProxyPolicies, ResourceRules};
 
 use super::{Effect, Inbound, failover, forward, rules_of_cluster};
 use crate::plan::{
-    Cluster,
-    listener::{FilterChain, Handler},
+    ClusterPlan,
+    listener::{ConnectionHandler, FilterChain},
     protocol::HttpProtocol,
-    route::Forward,
+    route::ForwardAction,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ impl TimeoutConf {
     };
 
     /// Applies a route's request timeouts: `request` always, and `stream_idle` only if it is set.
-    fn for_route(&mut self, conf: &Conf) {
+    fn for_route(&mut self, conf: &MeshTimeoutConf) {
         let http = conf.http.clone().unwrap_or_default();
         self.request = http.request_timeout.map_or(Self::default().request, |d| d.0);
         if let Some(stream_idle) = http.stream_idle_timeout {
@@ -82,9 +82,9 @@ impl TimeoutConf {
     }
 }
 
-impl From<&Conf> for TimeoutConf {
+impl From<&MeshTimeoutConf> for TimeoutConf {
     /// Converts a merged MeshTimeout, and uses the defaults for missing fields.
-    fn from(conf: &Conf) -> Self {
+    fn from(conf: &MeshTimeoutConf) -> Self {
         let default = Self::default();
         let or = |set: Option<GoDuration>, default: Duration| set.map_or(default, |d| d.0);
         let http = conf.http.clone().unwrap_or_default();
@@ -109,7 +109,7 @@ impl Effect for Timeouts {
     }
 
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
-        let mut common = match rules.for_all::<Conf>() {
+        let mut common = match rules.for_all::<MeshTimeoutConf>() {
             Some(conf) => TimeoutConf::from(&conf),
             None if rules.is_empty() && inbound.sni.is_none() => TimeoutConf::default(),
             None => TimeoutConf::UNTOUCHED_INBOUND,
@@ -123,7 +123,7 @@ impl Effect for Timeouts {
         let callers = rules.of_callers();
         for (caller, route) in inbound.routes() {
             let own = caller
-                .and_then(|caller| callers.get::<Conf>(&caller))
+                .and_then(|caller| callers.get::<MeshTimeoutConf>(&caller))
                 .and_then(|conf| conf.http)
                 .unwrap_or_default();
             if let Some(forward) = forward(route) {
@@ -135,19 +135,19 @@ impl Effect for Timeouts {
 
     /// Sets the timeouts of a zone ingress' filter chain. It uses the rules that match exactly this SNI without naming a caller. If there
     /// are none, it uses the rules for all traffic.
-    fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, cluster: &mut Cluster) {
-        let conf: Option<Conf> = rules.for_sni(sni).or_else(|| rules.for_all());
+    fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, cluster: &mut ClusterPlan) {
+        let conf: Option<MeshTimeoutConf> = rules.for_sni(sni).or_else(|| rules.for_all());
         let timeout = conf.map_or(TimeoutConf::UNTOUCHED_INBOUND, |conf| TimeoutConf::from(&conf));
         timeout.set_cluster(None, cluster);
         timeout.set_handler(&mut chain.handler);
     }
 
-    fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut Handler) {
+    fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
         TimeoutConf::of(rules, destination).set_handler(handler);
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
-        let conf: Conf = rules.get(&to.kri()).and_then(|rule| rule.conf()).unwrap_or_default();
+    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+        let conf: MeshTimeoutConf = rules.get(&to.kri()).and_then(|rule| rule.conf()).unwrap_or_default();
         let mut timeout = TimeoutConf::from(&conf);
         if conf.connection_timeout.is_none() && to.destination.spans_zones() {
             let pings = cluster.http.as_ref().and_then(|http| http.pings);
@@ -156,7 +156,7 @@ impl Effect for Timeouts {
         timeout.set_cluster(HttpProtocol::parse(&to.port.app_protocol), cluster);
     }
 
-    fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
+    fn route(&self, rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         let destination = to.kri();
         let mut timeout = TimeoutConf::of(rules, &destination);
         let of_route = over.and_then(|route| rules.get_for_route(route, &destination)?.conf());
@@ -169,8 +169,8 @@ impl Effect for Timeouts {
 
     /// Applies an external service's connection timeouts at the zone egress, because the egress opens the connections to the external
     /// servers. Request timeouts are set in the caller's proxy, or by the `rules` of a policy that targets the egress.
-    fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
-        let Some(conf) = rules.get(&to.kri()).and_then(|rule| rule.conf::<Conf>()) else {
+    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
+        let Some(conf) = rules.get(&to.kri()).and_then(|rule| rule.conf::<MeshTimeoutConf>()) else {
             return;
         };
         if let Some(connect) = conf.connection_timeout {
@@ -189,8 +189,9 @@ impl Effect for Timeouts {
 }
 
 /// Whether some requests to a port have a request timeout.
-pub(super) fn limits_requests(matched: &Matched, to: &Backend<'_>) -> bool {
-    let timeouts = rules_of_cluster(matched, Kind::MeshTimeout, to).map(|rule| TimeoutConf::from(&rule.conf::<Conf>().unwrap_or_default()));
+pub(super) fn limits_requests(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> bool {
+    let timeouts =
+        rules_of_cluster(matched, Kind::MeshTimeout, to).map(|rule| TimeoutConf::from(&rule.conf::<MeshTimeoutConf>().unwrap_or_default()));
     timeouts.map(|timeouts| timeouts.request).max() != Some(Duration::ZERO)
 }
 
@@ -203,11 +204,11 @@ fn has_limits(protocol: Option<HttpProtocol>) -> bool {
 impl TimeoutConf {
     /// Returns the timeouts that apply to a destination as a whole.
     fn of(rules: &ResourceRules, destination: &Kri) -> Self {
-        let conf: Option<Conf> = rules.get(destination).and_then(|rule| rule.conf());
+        let conf: Option<MeshTimeoutConf> = rules.get(destination).and_then(|rule| rule.conf());
         Self::from(&conf.unwrap_or_default())
     }
 
-    fn set_cluster(&self, protocol: Option<HttpProtocol>, cluster: &mut Cluster) {
+    fn set_cluster(&self, protocol: Option<HttpProtocol>, cluster: &mut ClusterPlan) {
         cluster.connect_timeout = self.connect;
         if let Some(http) = cluster.http.as_mut().filter(|_| has_limits(protocol)) {
             let on = |d: Duration| (!d.is_zero()).then_some(d);
@@ -217,10 +218,10 @@ impl TimeoutConf {
         }
     }
 
-    fn set_handler(&self, handler: &mut Handler) {
+    fn set_handler(&self, handler: &mut ConnectionHandler) {
         match handler {
-            Handler::Http(http) => http.request_headers_timeout = self.request_headers,
-            Handler::Tcp(tcp) => tcp.idle_timeout = self.tcp_idle,
+            ConnectionHandler::Http(http) => http.request_headers_timeout = self.request_headers,
+            ConnectionHandler::Tcp(tcp) => tcp.idle_timeout = self.tcp_idle,
         }
     }
 }

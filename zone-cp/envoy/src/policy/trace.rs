@@ -20,22 +20,22 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         mesh_http_route::IntOrString,
-        mesh_trace::{ApiVersion, Backend, BackendType, Conf, Tag},
-        telemetry::Address,
+        mesh_trace::{SpanTag, TraceBackend, TraceBackendType, TraceConf, ZipkinApiVersion},
+        telemetry::CollectorAddress,
     },
     labels,
 };
-use ursa_policy::{Matched, Parsed};
-use ursa_zone_world::world::MeshWorld;
+use ursa_policy::{ParsedResource, ProxyPolicies};
+use ursa_zone_world::world::MeshSnapshot;
 
 use super::collectors::{self, Collector};
 use crate::{
     encode::grpc,
     encode::{boolean, duration},
     plan::{
-        Extension, Plan,
+        FilterExtension, ProxyConfigPlan,
         cluster::HttpVersion,
-        listener::{Direction, Handler, Tracing},
+        listener::{ConnectionHandler, ListenerDirection, TracingPlan},
     },
 };
 
@@ -45,8 +45,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The tracing settings of a proxy.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Tracer {
-    backend: Backend,
-    conf: Conf,
+    backend: TraceBackend,
+    conf: TraceConf,
     /// Name of the collector's cluster.
     cluster: String,
     collector: Collector,
@@ -60,14 +60,14 @@ impl Tracer {
     ///
     /// # Errors
     /// A policy asks for tracing, but its backend cannot be used.
-    pub(crate) fn of(matched: &Matched, mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Result<Option<Self>, String> {
-        let conf = matched.proxy.get(&Kind::MeshTrace).and_then(|rule| rule.conf::<Conf>());
+    pub(crate) fn of(matched: &ProxyPolicies, mesh: &MeshSnapshot, dataplane: &ParsedResource<Dataplane>) -> Result<Option<Self>, String> {
+        let conf = matched.proxy.get(&Kind::MeshTrace).and_then(|rule| rule.conf::<TraceConf>());
         let backend = conf.as_ref().and_then(|conf| conf.backends.as_ref()?.first().cloned());
         let (Some(conf), Some(backend)) = (conf, backend) else {
             return Ok(None);
         };
         let at = |url: &str| {
-            Address::parse(url).map(|address| Collector {
+            CollectorAddress::parse(url).map(|address| Collector {
                 host: address.host.to_owned(),
                 port: address.port,
                 is_tls: address.is_https,
@@ -76,15 +76,15 @@ impl Tracer {
             })
         };
         let found = match backend.kind {
-            BackendType::Zipkin => backend
+            TraceBackendType::Zipkin => backend
                 .zipkin
                 .as_ref()
                 .map(|b| (format!("zipkin_{}", collectors::clean(&b.url)), at(&b.url))),
-            BackendType::Datadog => backend
+            TraceBackendType::Datadog => backend
                 .datadog
                 .as_ref()
                 .map(|b| (format!("datadog_{}", collectors::clean(&b.url)), at(&b.url))),
-            BackendType::OpenTelemetry => {
+            TraceBackendType::OpenTelemetry => {
                 let reference = backend.open_telemetry.as_ref().and_then(|otel| otel.backend_ref.as_ref());
                 let found = reference
                     .map(|reference| Collector::of(reference, mesh, &dataplane.resource))
@@ -128,10 +128,10 @@ impl Tracer {
     }
 
     /// Enables tracing on all HTTP listeners of the plan.
-    pub(crate) fn trace(&self, plan: &mut Plan) {
+    pub(crate) fn trace(&self, plan: &mut ProxyConfigPlan) {
         for (name, listener) in &mut plan.listeners {
             for chain in &mut listener.chains {
-                if let Handler::Http(http) = &mut chain.handler {
+                if let ConnectionHandler::Http(http) = &mut chain.handler {
                     let name = if name.starts_with(crate::names::POD) {
                         &http.stat_prefix
                     } else {
@@ -143,17 +143,17 @@ impl Tracer {
         }
     }
 
-    fn tracing(&self, direction: Direction, listener: &str) -> Tracing {
+    fn tracing(&self, direction: ListenerDirection, listener: &str) -> TracingPlan {
         let percentage = |value: Option<&IntOrString>| value.and_then(IntOrString::millionths);
         let sampling = self.conf.sampling.clone().unwrap_or_default();
         let said = self.conf.tags.clone().unwrap_or_default();
         let own = self.own.iter().filter(|(name, _)| !said.iter().any(|tag| tag.name == **name));
-        let own = own.map(|(name, value)| Tag {
+        let own = own.map(|(name, value)| SpanTag {
             name: (*name).to_owned(),
             literal: Some(value.clone()),
             header: None,
         });
-        Tracing {
+        TracingPlan {
             overall: percentage(sampling.overall.as_ref()),
             client: percentage(sampling.client.as_ref()),
             random: percentage(sampling.random.as_ref()),
@@ -162,7 +162,7 @@ impl Tracer {
         }
     }
 
-    fn provider(&self, direction: Direction, listener: &str) -> Extension {
+    fn provider(&self, direction: ListenerDirection, listener: &str) -> FilterExtension {
         let cluster = self.cluster.clone();
         let Collector {
             host,
@@ -177,7 +177,7 @@ impl Tracer {
             format!("{host}:{port}")
         };
         match self.backend.kind {
-            BackendType::Zipkin => {
+            TraceBackendType::Zipkin => {
                 let said = self.backend.zipkin.as_ref();
                 let conf = Zipkin {
                     cluster,
@@ -185,21 +185,21 @@ impl Tracer {
                     path: if path.is_empty() { "/".into() } else { path.clone() },
                     long_ids: said.is_some_and(|zipkin| zipkin.trace_id_128bit),
                     shared_context: said.is_none_or(|zipkin| zipkin.shared_span_context),
-                    is_proto: said.is_some_and(|zipkin| zipkin.api_version == ApiVersion::HttpProto),
+                    is_proto: said.is_some_and(|zipkin| zipkin.api_version == ZipkinApiVersion::HttpProto),
                 };
-                Extension::new("envoy.tracers.zipkin", conf, Zipkin::encode)
+                FilterExtension::new("envoy.tracers.zipkin", conf, Zipkin::encode)
             }
-            BackendType::Datadog => {
+            TraceBackendType::Datadog => {
                 let is_split = self.backend.datadog.as_ref().is_some_and(|datadog| datadog.split_service);
                 let service = match direction {
-                    Direction::Inbound if is_split => format!("{}_INBOUND", self.service),
-                    Direction::Outbound if is_split => {
+                    ListenerDirection::Inbound if is_split => format!("{}_INBOUND", self.service),
+                    ListenerDirection::Outbound if is_split => {
                         let to = listener.parse::<Kri>().map_or_else(|_| listener.to_owned(), |kri| kri.name);
                         format!("{}_OUTBOUND_{to}", self.service)
                     }
                     _ => self.service.clone(),
                 };
-                Extension::new("envoy.tracers.datadog", (cluster, service), |(cluster, service)| {
+                FilterExtension::new("envoy.tracers.datadog", (cluster, service), |(cluster, service)| {
                     pack_any(DatadogConfig {
                         collector_cluster: cluster.clone(),
                         service_name: service.clone(),
@@ -207,14 +207,14 @@ impl Tracer {
                     })
                 })
             }
-            BackendType::OpenTelemetry => {
+            TraceBackendType::OpenTelemetry => {
                 let scheme = if *is_tls { "https" } else { "http" };
                 let conf = Otel {
                     cluster,
                     service: self.service.clone(),
                     url: (*version == HttpVersion::Http1).then(|| format!("{scheme}://{authority}{path}/v1/traces")),
                 };
-                Extension::new("envoy.tracers.opentelemetry", conf, Otel::encode)
+                FilterExtension::new("envoy.tracers.opentelemetry", conf, Otel::encode)
             }
         }
     }

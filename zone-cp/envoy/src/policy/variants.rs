@@ -5,19 +5,19 @@
 //! a variant never lets a request in.
 
 use ursa_model::kind::{
-    mesh_http_route::{HeaderMatch, HeaderMatchType, Match, Method, PathMatch as ModelPath, PathMatchType},
-    mesh_traffic_permission::{RequestPath, RequestPathType},
+    mesh_http_route::{HeaderMatch, HeaderMatchType, HttpMethod, HttpRouteMatch, PathMatch as ModelPath, PathMatchType},
+    mesh_traffic_permission::{RequestPathMatch, RequestPathType},
 };
 
 use super::matches::matcher;
 use crate::{
     encode::request_patterns::{self, NO_PARAMETERS, Spelling},
-    plan::route::{PathMatch, RouteMatch},
+    plan::route::{PathMatchPlan, RouteMatch},
 };
 
 /// Returns a match for all spellings of `matching`, which has only conditions on headers and the query. Returns `None` if `matching` names
 /// neither a method nor a path.
-pub(crate) fn of(matching: &Match) -> Option<RouteMatch> {
+pub(crate) fn of(matching: &HttpRouteMatch) -> Option<RouteMatch> {
     let method = matching.method.map(|method| request_patterns::method(method, Spelling::Lenient));
     let path = named_path(matching).map(|path| {
         let kind = match path.kind {
@@ -26,12 +26,12 @@ pub(crate) fn of(matching: &Match) -> Option<RouteMatch> {
             PathMatchType::PathPrefix => RequestPathType::Prefix,
         };
         let value = unescaped(&path.value);
-        request_patterns::path(&RequestPath { kind, value }, Spelling::Lenient)
+        request_patterns::path(&RequestPathMatch { kind, value }, Spelling::Lenient)
     });
     if method.is_none() && path.is_none() {
         return None;
     }
-    let mut all = matcher(matching, PathMatch::Prefix("/".into()));
+    let mut all = matcher(matching, PathMatchPlan::Prefix("/".into()));
     all.method = None;
     all.headers.extend(method.map(|pattern| header(":method", pattern)));
     all.headers.extend(path.map(|pattern| header(":path", pattern)));
@@ -41,13 +41,13 @@ pub(crate) fn of(matching: &Match) -> Option<RouteMatch> {
 /// Keeps a regular expression from matching a path with parameters, unless it has a semicolon itself. Otherwise `.*\.css` would open
 /// `/admin;.css`, which Java servers read as `/admin`.
 pub(crate) fn exclude_parameters(matching: &mut RouteMatch) {
-    if matches!(&matching.path, PathMatch::Regex(expression) if !expression.contains(';')) {
+    if matches!(&matching.path, PathMatchPlan::Regex(expression) if !expression.contains(';')) {
         matching.headers.push(header(":path", NO_PARAMETERS.into()));
     }
 }
 
 /// Whether a match takes every request.
-pub(crate) fn takes_all(matching: &Match) -> bool {
+pub(crate) fn takes_all(matching: &HttpRouteMatch) -> bool {
     named_path(matching).is_none()
         && matching.method.is_none()
         && matching.headers.as_ref().is_none_or(Vec::is_empty)
@@ -55,11 +55,11 @@ pub(crate) fn takes_all(matching: &Match) -> bool {
 }
 
 /// Whether one request may be a spelling of both matches. It is `true` if that is not known.
-pub(crate) fn may_overlap(a: &Match, b: &Match) -> bool {
-    let method = |matching: &Match| {
+pub(crate) fn may_overlap(a: &HttpRouteMatch, b: &HttpRouteMatch) -> bool {
+    let method = |matching: &HttpRouteMatch| {
         matching
             .method
-            .map(|method| if method == Method::Head { Method::Get } else { method })
+            .map(|method| if method == HttpMethod::Head { HttpMethod::Get } else { method })
     };
     let same_method = method(a).zip(method(b)).is_none_or(|(a, b)| a == b);
     same_method && a.path.as_ref().zip(b.path.as_ref()).is_none_or(|(a, b)| paths_may_overlap(a, b))
@@ -83,7 +83,7 @@ fn paths_may_overlap(a: &ModelPath, b: &ModelPath) -> bool {
 }
 
 /// Returns the path of a match, unless it covers all paths.
-fn named_path(matching: &Match) -> Option<&ModelPath> {
+fn named_path(matching: &HttpRouteMatch) -> Option<&ModelPath> {
     matching
         .path
         .as_ref()

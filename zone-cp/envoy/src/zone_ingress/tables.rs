@@ -9,7 +9,7 @@
 
 use sha2::{Digest, Sha256};
 use ursa_model::Kind;
-use ursa_policy::Matched;
+use ursa_policy::ProxyPolicies;
 use ursa_zone_xds::ingress::{IngressPorts, TABLES};
 
 use super::{Port, hash_by_sni};
@@ -20,9 +20,9 @@ use crate::{
     names,
     outbound::EdsCluster,
     plan::{
-        Cluster,
-        cluster::{Leg, Members},
-        listener::{FilterChain, Handler, Table, TcpProxy},
+        ClusterPlan,
+        cluster::{ClusterDiscovery, CrossZoneHop},
+        listener::{ConnectionHandler, FilterChain, SharedChainPorts, TcpProxy},
     },
     policy,
 };
@@ -33,7 +33,7 @@ pub(super) const FEW_PORTS: usize = 100;
 const COUNT: usize = 32;
 
 /// Whether a table can hold this port. A patch may change any chain or cluster, and a rule for one SNI needs a chain with that SNI.
-pub(super) fn can_hold(matched: &Matched, section: &str, port: &Port<'_>) -> bool {
+pub(super) fn can_hold(matched: &ProxyPolicies, section: &str, port: &Port<'_>) -> bool {
     let rules = matched.inbound.get(section).into_iter().flat_map(|kinds| kinds.values());
     let mut named = rules
         .flat_map(|rules| rules.iter())
@@ -49,9 +49,9 @@ pub(super) fn build(
     ports: &[&Port<'_>],
     built: &mut IngressPorts,
 ) -> Vec<FilterChain> {
-    let mut chain = FilterChain::new(Handler::Tcp(TcpProxy::to(TABLES)));
-    let mut cluster = Cluster::new(Members::OriginalDestination, CONNECT_TIMEOUT);
-    cluster.leg = Some(Leg::FromIngress);
+    let mut chain = FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to(TABLES)));
+    let mut cluster = ClusterPlan::new(ClusterDiscovery::OriginalDestination, CONNECT_TIMEOUT);
+    cluster.leg = Some(CrossZoneHop::FromIngress);
     policy::ingress(builder.matched, section, "", &mut chain, &mut cluster);
     // The limits of one port must not apply to the sum of all.
     cluster.breaker = Default::default();
@@ -80,7 +80,7 @@ pub(super) fn build(
             // Envoy uses this match only while no table has an SNI. No two chains may then have the same.
             server_names: vec![format!("{name}.invalid")],
             name: Some(name),
-            table: Some(Table { server_names, text }),
+            table: Some(SharedChainPorts { server_names, text }),
             ..chain.clone()
         }
     });

@@ -20,25 +20,25 @@ use ursa_model::{
     kind::{
         caller::{SpiffeIdMatch, SpiffeIdMatchType},
         mesh_service::{MeshService, ServiceState},
-        mesh_traffic_permission::Access,
+        mesh_traffic_permission::PermissionMatch,
     },
     relay::{self, RELAY},
     sni::sni as sni_of,
 };
-use ursa_policy::{Destination, Parsed};
+use ursa_policy::{ParsedResource, ServiceDestination};
 use ursa_zone_world::{
     addresses::authority,
     world::{FORWARD_PORTS, egress_zone, uses_proxy},
 };
-use ursa_zone_xds::snapshot::Settings;
+use ursa_zone_xds::snapshot::SidecarSettings;
 
 use crate::{
     Builder, CONNECT_TIMEOUT, names,
     plan::{
-        Cluster, Listener, Socket,
-        cluster::{Leg, Members},
-        listener::{Direction, DownstreamTls, FilterChain, Handler, Source, TcpProxy},
-        permission::{Permission, Permissions},
+        ClusterPlan, IpAndPort, ListenerPlan,
+        cluster::{ClusterDiscovery, CrossZoneHop},
+        listener::{ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, ListenerDirection, TcpProxy},
+        permission::{RbacPlan, RbacRule},
     },
     policy,
     tls::{MeshTls, Security},
@@ -56,7 +56,7 @@ const MAX_CONNECTIONS: u32 = 100_000;
 const MAX_SIBLINGS: usize = 32;
 
 /// Adds the listeners, clusters and settings for tunnels. Returns the chains for the ingress' listener, which listens at `socket`.
-pub(super) fn build(builder: &mut Builder<'_>, section: &str, socket: &Socket) -> Vec<FilterChain> {
+pub(super) fn build(builder: &mut Builder<'_>, section: &str, socket: &IpAndPort) -> Vec<FilterChain> {
     let (mesh, own) = (builder.mesh, &builder.dataplane.resource);
     let files = builder.files.clone().filter(|_| mesh.relays.ingresses.contains_key(own.name()));
     let Some(files) = files.filter(|_| builder.plan.tunnels.is_none()) else {
@@ -74,9 +74,9 @@ pub(super) fn build(builder: &mut Builder<'_>, section: &str, socket: &Socket) -
     chains
 }
 
-fn pipe_cluster(path: String) -> Cluster {
-    let mut cluster = Cluster::new(Members::Pipe(path), CONNECT_TIMEOUT);
-    cluster.leg = Some(Leg::ToTunnel);
+fn pipe_cluster(path: String) -> ClusterPlan {
+    let mut cluster = ClusterPlan::new(ClusterDiscovery::Pipe(path), CONNECT_TIMEOUT);
+    cluster.leg = Some(CrossZoneHop::ToTunnel);
     cluster.breaker.limits.max_connections = Some(MAX_CONNECTIONS);
     cluster.breaker.limits.max_pending_requests = Some(MAX_CONNECTIONS);
     cluster
@@ -96,15 +96,15 @@ fn named_chain(name: String, server_names: Vec<String>, tcp: TcpProxy) -> Filter
     FilterChain {
         name: Some(name),
         server_names,
-        ..FilterChain::new(Handler::Tcp(tcp))
+        ..FilterChain::new(ConnectionHandler::Tcp(tcp))
     }
 }
 
-fn listener(socket: Socket, tcp: TcpProxy) -> Listener {
-    Listener {
+fn listener(socket: IpAndPort, tcp: TcpProxy) -> ListenerPlan {
+    ListenerPlan {
         socket,
-        source: Source::OwnSocket,
-        direction: Direction::Unspecified,
+        source: ConnectionSource::OwnSocket,
+        direction: ListenerDirection::Unspecified,
         tls_inspector: false,
         crosses_zones: true,
         has_short_queue: false,
@@ -113,7 +113,7 @@ fn listener(socket: Socket, tcp: TcpProxy) -> Listener {
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: vec![FilterChain::new(Handler::Tcp(tcp))],
+        chains: vec![FilterChain::new(ConnectionHandler::Tcp(tcp))],
         tags: BTreeMap::new(),
     }
 }
@@ -137,7 +137,7 @@ fn relay_zone(builder: &mut Builder<'_>, section: &str) -> Vec<FilterChain> {
     );
     // Apply the policies only to the filter chain, and give them a dummy cluster to modify. The chain's real cluster also carries the
     // tunnel connections, which policies must not affect.
-    let mut unused = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+    let mut unused = ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT);
     policy::ingress(builder.matched, section, "", &mut calls, &mut unused);
     let mut chains = vec![calls];
     for zone in &zones {
@@ -155,7 +155,7 @@ fn relay_zone(builder: &mut Builder<'_>, section: &str) -> Vec<FilterChain> {
     let siblings = others.filter_map(|(_, ingress)| Some(mesh.ingress_listener(ingress)?.to_string()));
     let siblings: Vec<String> = siblings.take(MAX_SIBLINGS).collect();
     let settings = json!({"hiddenZones": zones, "siblings": siblings, "sharedNames": shared_names(builder, &zones)});
-    builder.plan.tunnels = Some(Arc::new(Settings::new(settings)));
+    builder.plan.tunnels = Some(Arc::new(SidecarSettings::new(settings)));
     chains
 }
 
@@ -165,21 +165,21 @@ fn tunnel_chain(builder: &Builder<'_>, zone: &str) -> Result<FilterChain, String
     if ids.is_empty() {
         return Err("it has published no identity of its ingress".into());
     }
-    let exactly = |id: &String| Access {
+    let exactly = |id: &String| PermissionMatch {
         spiffe_id: Some(SpiffeIdMatch {
             kind: SpiffeIdMatchType::Exact,
             value: id.clone(),
         }),
-        ..Access::default()
+        ..PermissionMatch::default()
     };
     let mut tcp = to_program("tunnel", format!("tunnel:{zone}"));
     // The TLS handshake checks only a prefix of the caller's SPIFFE ID, so add a permission that checks the whole ID.
-    tcp.permissions = Some(Permissions {
-        allow: vec![Permission {
+    tcp.permissions = Some(RbacPlan {
+        allow: vec![RbacRule {
             policy: "tunnel".into(),
             matches: ids.iter().map(exactly).collect(),
         }],
-        ..Permissions::default()
+        ..RbacPlan::default()
     });
     let sni = relay::tunnel_sni(zone);
     Ok(FilterChain {
@@ -198,12 +198,12 @@ fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTree
     let (mesh, mut names) = (builder.mesh, BTreeMap::new());
     for destination in builder.destinations.iter() {
         let zones: BTreeSet<&str> = match destination {
-            Destination::Service(..) => continue,
-            Destination::External(_) => {
+            ServiceDestination::Service(..) => continue,
+            ServiceDestination::External(_) => {
                 let pinned = destination.outside().and_then(|service| egress_zone(mesh, service));
                 pinned.into_iter().filter(|zone| hidden.contains(zone)).collect()
             }
-            Destination::MultiZone(_) => {
+            ServiceDestination::MultiZone(_) => {
                 let members = destination.members().iter();
                 let members = members.filter(|member| member.resource.zone().is_some_and(|zone| hidden.contains(zone)));
                 let members: Vec<_> = members.map(|member| crate::endpoints::newest(mesh, member)).collect();
@@ -211,7 +211,7 @@ fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTree
                     builder.reads.behind(&member.resource);
                     builder.followed.states.insert(member.resource.name().into(), member.spec.state);
                 }
-                let is_empty = |member: &&Arc<Parsed<MeshService>>| member.spec.state == ServiceState::Unavailable;
+                let is_empty = |member: &&Arc<ParsedResource<MeshService>>| member.spec.state == ServiceState::Unavailable;
                 // Skip zones in which the service has no ready instance, unless that is true of all zones. The callers' proxies follow the
                 // same rule.
                 let are_all_empty = members.iter().all(is_empty);
@@ -226,13 +226,13 @@ fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTree
     names
 }
 
-fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &Socket, path: impl Fn(&str) -> String) -> Vec<FilterChain> {
+fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &IpAndPort, path: impl Fn(&str) -> String) -> Vec<FilterChain> {
     let mesh = builder.mesh;
     let settings = match dial_cluster(builder, relay, path("uplink")) {
         Ok(cluster) => {
             builder.plan.clusters.insert(DIAL.into(), cluster);
             // This listener uses a Unix socket. The address with port 0 only distinguishes it from the other listeners in the plan.
-            let mut dial = listener(Socket { port: 0, ..*socket }, TcpProxy::to(DIAL));
+            let mut dial = listener(IpAndPort { port: 0, ..*socket }, TcpProxy::to(DIAL));
             dial.pipe = Some(path("dial"));
             builder.listen(DIAL, dial);
             let addresses: Vec<String> = mesh.zone_addresses(relay).map(|(host, port)| authority(host, port)).collect();
@@ -243,7 +243,7 @@ fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &Socket, path: im
             json!({"problem": why})
         }
     };
-    builder.plan.tunnels = Some(Arc::new(Settings::new(settings)));
+    builder.plan.tunnels = Some(Arc::new(SidecarSettings::new(settings)));
     if uses_proxy(builder.dataplane) {
         forward_listeners(builder, socket);
     }
@@ -252,7 +252,7 @@ fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &Socket, path: im
 }
 
 /// Builds the cluster that adds TLS to a tunnel. It accepts only the relay's ingresses.
-fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<Cluster, String> {
+fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<ClusterPlan, String> {
     let mesh = builder.mesh;
     if let Some(problem) = mesh.relay_problem(relay) {
         return Err(problem);
@@ -263,7 +263,7 @@ fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<Cl
             "its relay {relay} has not published the identity of its ingress yet; if this lasts, `ursactl check` says why"
         ));
     }
-    Ok(Cluster {
+    Ok(ClusterPlan {
         tls: Some(own.upstream(relay::tunnel_sni(&mesh.zone), ids)),
         ..pipe_cluster(uplink)
     })
@@ -272,7 +272,7 @@ fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<Cl
 /// Adds the listeners for a zone that reaches other zones only through an HTTP proxy. There is one listener for each remote ingress
 /// address. This zone's proxies connect to that listener instead of the remote address, and the `zone-ingress` program forwards the
 /// connection through the HTTP proxy.
-fn forward_listeners(builder: &mut Builder<'_>, socket: &Socket) {
+fn forward_listeners(builder: &mut Builder<'_>, socket: &IpAndPort) {
     let ports = &builder.mesh.relays.forward_ports;
     if ports.len() == FORWARD_PORTS.len() {
         let limit = ports.len();
@@ -283,6 +283,6 @@ fn forward_listeners(builder: &mut Builder<'_>, socket: &Socket) {
     for ((host, remote_port), port) in ports {
         // Remove percent signs, which would begin a command in the format string. A valid host has none.
         let tcp = to_program("forward", format!("forward:{}", authority(host, *remote_port).replace('%', "")));
-        builder.listen(&names::forward(*port), listener(Socket { port: *port, ..*socket }, tcp));
+        builder.listen(&names::forward(*port), listener(IpAndPort { port: *port, ..*socket }, tcp));
     }
 }

@@ -8,7 +8,7 @@ use kube::{
 };
 use serde::Deserialize;
 use ursa_model::{Kind, kind::mesh_identity::MeshIdentity, labels};
-use ursa_runtime::{error::Chain, lease::within};
+use ursa_runtime::{error::ErrorChain, lease::within};
 
 use super::{Refusal, Request};
 use crate::{
@@ -35,7 +35,7 @@ async fn list(client: &Client, group: Group, kind: Kind, params: ListParams) -> 
         Ok(Ok(list)) => return Ok(list.items),
         // Kuma's CRDs are gone at the end of a move.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => return Ok(Vec::new()),
-        Ok(Err(error)) => Chain(&error).to_string(),
+        Ok(Err(error)) => ErrorChain(&error).to_string(),
         Err(late) => late.to_string(),
     };
     Err(Refusal::unavailable(format!(

@@ -8,7 +8,7 @@ use kube::{
     api::{ListParams, ObjectMeta},
 };
 use tracing::warn;
-use ursa_runtime::{error::Chain, lease::within};
+use ursa_runtime::{error::ErrorChain, lease::within};
 
 use super::Refusal;
 use crate::{
@@ -68,7 +68,7 @@ impl Injector {
 
     async fn namespace(&self, name: &str) -> Result<ObjectMeta, Refusal> {
         let found = Api::<Namespace>::all(self.client.clone()).get_opt(name).await;
-        let found = found.map_err(|error| Refusal::unavailable(format!("cannot read the namespace; try again: {}", Chain(&error))))?;
+        let found = found.map_err(|error| Refusal::unavailable(format!("cannot read the namespace; try again: {}", ErrorChain(&error))))?;
         Ok(found.unwrap_or_default().metadata)
     }
 
@@ -77,7 +77,8 @@ impl Injector {
         let host = self.sidecar.control_plane_host();
         let (name, namespace) = host.strip_suffix(".svc").and_then(|host| host.split_once('.')).unwrap_or_default();
         let found = Api::<Service>::namespaced(self.client.clone(), namespace).get(name).await;
-        let found = found.map_err(|error| Refusal::unavailable(format!("cannot read the Service {host}; try again: {}", Chain(&error))))?;
+        let found =
+            found.map_err(|error| Refusal::unavailable(format!("cannot read the Service {host}; try again: {}", ErrorChain(&error))))?;
         Ok(found.spec.and_then(|spec| spec.cluster_ip))
     }
 
@@ -96,7 +97,7 @@ impl Injector {
             Ok(Ok(is_required)) => return is_required,
             // An older chart does not grant these lists.
             Ok(Err(kube::Error::Api(status))) if status.code == 403 => {}
-            Ok(Err(error)) => warn!(namespace, error = %Chain(&error), "cannot read the quotas: the sidecar gets no CPU limit"),
+            Ok(Err(error)) => warn!(namespace, error = %ErrorChain(&error), "cannot read the quotas: the sidecar gets no CPU limit"),
             Err(_) => warn!(
                 namespace,
                 "the API server did not list the quotas in time: the sidecar gets no CPU limit"

@@ -14,9 +14,9 @@ use tracing::info;
 use ursa_runtime::{
     CancellationToken,
     lease::Deadline,
-    serve::{self, Limits, Listeners},
-    tasks::{OnExit, Tasks},
-    tls::{ServerTls, Versions},
+    serve::{self, ListenerLimits, ListenerMetricFamilies},
+    tasks::{OnExit, TaskGroup},
+    tls::{ServerTls, TlsVersions},
 };
 
 /// For this long before it stops, the server closes each connection with its answer. The API server keeps using its HTTP/1.1 connections
@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The tasks that serve the webhooks.
 #[derive(Default)]
 pub(crate) struct Server {
-    tasks: Tasks,
+    tasks: TaskGroup,
     closing: CancellationToken,
 }
 
@@ -45,16 +45,22 @@ impl Server {
     ///
     /// # Errors
     /// The port is taken.
-    pub(crate) async fn start(&self, address: SocketAddr, router: Router, tls: &ServerTls, listeners: &Listeners) -> Result<()> {
+    pub(crate) async fn start(
+        &self,
+        address: SocketAddr,
+        router: Router,
+        tls: &ServerTls,
+        listeners: &ListenerMetricFamilies,
+    ) -> Result<()> {
         let listener = serve::bind(address)
             .await
             .with_context(|| format!("cannot listen on {address} for webhooks; the chart value is controlPlane.webhooks.port"))?;
-        let limits = Limits {
+        let limits = ListenerLimits {
             metrics: listeners.metrics("webhooks"),
-            ..Limits::default()
+            ..ListenerLimits::default()
         };
         let router = router.layer(map_response_with_state(self.closing.clone(), announce_close));
-        let (config, tasks) = (tls.server_config_for(&["http/1.1"], Versions::Tls12AndTls13), self.tasks.clone());
+        let (config, tasks) = (tls.server_config_for(&["http/1.1"], TlsVersions::Tls12AndTls13), self.tasks.clone());
         tls.keep_fresh(&self.tasks);
         info!(server = "webhooks", %address, "listening");
         self.tasks.spawn("webhooks", OnExit::Shutdown, move |cancel| {

@@ -5,7 +5,7 @@
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
-use ursa_backend::validation::widening::{Widenings, empty_fields, zone_label};
+use ursa_backend::validation::widening::{ScopeWidenings, empty_fields, zone_label};
 use ursa_model::{Kind, labels::ZONE};
 
 use crate::objects::{self, Installation};
@@ -13,9 +13,9 @@ use crate::objects::{self, Installation};
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Checks a write that replaces `old`, or that creates the object.
-pub(super) fn find(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, place: &Installation) -> Widenings {
+pub(super) fn find(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, place: &Installation) -> ScopeWidenings {
     if objects::is_copy(kind, new, place) {
-        return Widenings::default();
+        return ScopeWidenings::default();
     }
     let mut spec = new.data.get("spec").cloned().unwrap_or_default();
     // An annotation that this write leaves as it is describes an earlier write.
@@ -30,7 +30,7 @@ pub(super) fn find(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>,
 
     let here = Some(place.zone.as_str()).filter(|_| !objects::is_global(new));
     let has_same_zone = old.is_some_and(|old| old.labels().get(ZONE) == new.labels().get(ZONE));
-    let Widenings { refused, warnings } = zone_label(kind, new.labels(), here).tolerated_if(has_same_zone);
+    let ScopeWidenings { refused, warnings } = zone_label(kind, new.labels(), here).tolerated_if(has_same_zone);
     for one in refused.0 {
         found.refused.add(format!("metadata.{}", one.field), one.reason);
     }

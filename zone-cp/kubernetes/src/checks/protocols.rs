@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ursa_diagnosis::{Finding, Subject, Verdict, listed};
+use ursa_diagnosis::{CheckFinding, CheckStatus, FindingSubject, listed};
 use ursa_model::{
     kind::mesh::{BY_NAME, PORT_PROTOCOLS},
     port_protocol::{PortDeclaration, declare_command},
@@ -14,7 +14,7 @@ use crate::protocols::UndeclaredPort;
 const MAX_PORTS: usize = 20;
 
 /// Returns one finding for each mesh that could read the names of ports, and one for each namespace with other undeclared ports.
-pub(super) fn findings<'a>(all: impl Iterator<Item = (&'a str, &'a UndeclaredPort)>) -> Vec<Finding> {
+pub(super) fn findings<'a>(all: impl Iterator<Item = (&'a str, &'a UndeclaredPort)>) -> Vec<CheckFinding> {
     let (mut named, mut others) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
     for (
         namespace,
@@ -39,7 +39,7 @@ pub(super) fn findings<'a>(all: impl Iterator<Item = (&'a str, &'a UndeclaredPor
             "If these ports speak what their names say, run `ursactl edit mesh {mesh}` and add the label `{PORT_PROTOCOLS}: {BY_NAME}`. \
              That closes their open connections once. With the value `declared`, you declare each port"
         );
-        Finding::new(Verdict::Warning, message, advice).about(Subject::mesh(mesh))
+        CheckFinding::new(CheckStatus::Warning, message, advice).about(FindingSubject::mesh(mesh))
     });
     let lists = others.into_iter().map(|((mesh, namespace), mut ports)| {
         let message = format!(
@@ -51,9 +51,9 @@ pub(super) fn findings<'a>(all: impl Iterator<Item = (&'a str, &'a UndeclaredPor
             "Declare each as http, http2, grpc or tcp. Check the proposed values, and run: {}",
             declare_command("kubectl", namespace, &ports)
         );
-        Finding::new(Verdict::Warning, message, advice).about(Subject {
+        CheckFinding::new(CheckStatus::Warning, message, advice).about(FindingSubject {
             namespace: namespace.to_owned(),
-            ..Subject::mesh(mesh)
+            ..FindingSubject::mesh(mesh)
         })
     });
     offers.chain(lists).collect()

@@ -22,14 +22,14 @@ fn read(pods: Vec<Pod>) -> Checks {
 }
 
 /// Returns the verdict of each finding, and the end of its message.
-fn found(checks: &Checks) -> Vec<(Verdict, String)> {
-    let end = |finding: Finding| (finding.verdict, finding.message.rsplit(": ").next().unwrap().to_owned());
+fn found(checks: &Checks) -> Vec<(CheckStatus, String)> {
+    let end = |finding: CheckFinding| (finding.verdict, finding.message.rsplit(": ").next().unwrap().to_owned());
     checks.findings().into_iter().map(end).collect()
 }
 
 #[test]
 fn pod_that_should_have_a_sidecar_is_named() {
-    assert_eq!(found(&Checks::default())[0].0, Verdict::Unknown);
+    assert_eq!(found(&Checks::default())[0].0, CheckStatus::Unknown);
     let bare: Pod = object("shop", "bare", json!({}));
     let (mut ended, mut injected) = (bare.clone(), bare.clone());
     ended.status = serde_json::from_value(json!({"phase": "Succeeded"})).unwrap();
@@ -44,7 +44,7 @@ fn pod_that_should_have_a_sidecar_is_named() {
         object("other", "outside", json!({})),
         object("other", "opted-in", json!({INJECTION: "enabled"})),
     ]);
-    assert_eq!(found(&checks), [(Verdict::Warning, "other/opted-in, shop/bare".into())]);
+    assert_eq!(found(&checks), [(CheckStatus::Warning, "other/opted-in, shop/bare".into())]);
     checks.note_pods("other", std::iter::empty());
     checks.note_pods("shop", [object("shop", "bare", json!({INJECTION: "disabled"}))].iter());
     assert_eq!(found(&checks), []);
@@ -65,7 +65,7 @@ fn locked_namespace_fails_when_it_loses_its_label_and_sidecars() {
         let mark = Resource::unstored(key, [(UNLOCKED.to_owned(), state.to_owned())].into(), spec);
         let found = checks.0.lock().lost_lock(&mark, "east");
         let found = found.map(|finding| (finding.verdict, finding.message.ends_with("other/web")));
-        assert_eq!(found, fails.then_some((Verdict::Failed, true)), "{namespace} {zone} {state}");
+        assert_eq!(found, fails.then_some((CheckStatus::Failed, true)), "{namespace} {zone} {state}");
     }
 }
 
@@ -87,7 +87,7 @@ fn sidecar_that_trusts_only_another_ca_fails() {
     checks.0.lock().ca_pem = new.clone();
     let pods = [("both", format!("{old}{new}")), ("old", old), ("new", new)].map(pod);
     checks.note_pods("shop", pods.iter());
-    assert_eq!(found(&checks), [(Verdict::Failed, "shop/old".into())]);
+    assert_eq!(found(&checks), [(CheckStatus::Failed, "shop/old".into())]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,7 +100,7 @@ async fn frozen_api_server_fails_until_it_responds() {
     for _ in 0..3 {
         checks.probe(&frozen).await;
     }
-    assert_eq!(found(&checks), [(Verdict::Failed, "requests time out".into())]);
+    assert_eq!(found(&checks), [(CheckStatus::Failed, "requests time out".into())]);
     let namespace = json!({"metadata": {"name": "ursa-system"}}).to_string();
     checks.probe(&Api::all(client(vec![(200, namespace)]))).await;
     assert_eq!(found(&checks), []);
@@ -113,7 +113,10 @@ fn cluster_address_inside_the_virtual_ip_range_fails_the_check() {
     let service: Service = serde_json::from_value(json!({"metadata": {"name": "db"}, "spec": {"clusterIP": "10.96.0.9"}})).unwrap();
     let failures = || {
         checks.note_addresses("shop", [&pod].into_iter(), [&service].into_iter());
-        let failed = checks.findings().into_iter().filter(|finding| finding.verdict == Verdict::Failed);
+        let failed = checks
+            .findings()
+            .into_iter()
+            .filter(|finding| finding.verdict == CheckStatus::Failed);
         String::from_iter(failed.map(|finding| finding.message))
     };
     assert!(failures().ends_with(": 241.10.0.5 of Pod shop/db"));

@@ -14,7 +14,7 @@ use ursa_model::{
     hash::hashed,
     kind::{
         common::TargetKind,
-        mesh_gateway::{Endpoint, GatewayBackend, MeshGateway},
+        mesh_gateway::{GatewayBackend, GatewayEndpoint, MeshGateway},
         mesh_http_route::BackendRef,
     },
     name::check_stored_name,
@@ -51,7 +51,7 @@ impl<'a> Slices<'a> {
     }
 
     /// The ready endpoints of a Service's port, in the Service's first IP family.
-    fn endpoints(&self, key: &(String, String), service: &ServiceSpec, port: &ServicePort) -> Vec<Endpoint> {
+    fn endpoints(&self, key: &(String, String), service: &ServiceSpec, port: &ServicePort) -> Vec<GatewayEndpoint> {
         let family = service.ip_families.iter().flatten().next().map_or("IPv4", String::as_str);
         let slices = self.0.get(key).into_iter().flatten();
         let slices = slices.filter_map(|slice| EndpointSlice::deserialize(&slice.data).ok());
@@ -65,7 +65,7 @@ impl<'a> Slices<'a> {
             found.extend(slice.endpoints.iter().filter_map(|endpoint| {
                 let is_ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
                 let dataplane = endpoint.target_ref.as_ref().and_then(|target| dataplane_of(target, &key.0));
-                Some(Endpoint {
+                Some(GatewayEndpoint {
                     address: endpoint.addresses.first().filter(|_| is_ready)?.clone(),
                     port,
                     dataplane: dataplane.unwrap_or_default(),
@@ -145,7 +145,7 @@ impl Backends<'_> {
             "" => return Err("is of type ExternalName, which is not supported"),
             "None" => listed,
             _ if !has_selector && listed.iter().any(|endpoint| !endpoint.dataplane.is_empty()) => listed,
-            address => vec![Endpoint {
+            address => vec![GatewayEndpoint {
                 address: address.to_owned(),
                 port: number,
                 dataplane: String::new(),

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use ursa_model::kind::secret::Secret;
 use ursa_pki::server::ServerCertificate;
-use ursa_plane::Host;
+use ursa_plane::ControlPlaneProcess;
 use ursa_runtime::tasks::OnExit;
 
 use super::{ALL_NAMESPACES, OWNER};
@@ -98,7 +98,13 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Starts the watches. Secrets, Deployments and disruption budgets are read only in `namespaces`.
-    pub(super) fn follow(client: &Client, access: &Access, namespaces: &[String], to: &mpsc::Sender<InventoryUpdate>, host: &Host) -> Self {
+    pub(super) fn follow(
+        client: &Client,
+        access: &Access,
+        namespaces: &[String],
+        to: &mpsc::Sender<InventoryUpdate>,
+        host: &ControlPlaneProcess,
+    ) -> Self {
         let everywhere = [Type::Class, Type::Gateway, Type::Grant, Type::Namespace, Type::Service]
             .into_iter()
             .chain(Type::ROUTES);

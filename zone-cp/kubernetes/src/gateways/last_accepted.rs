@@ -8,11 +8,11 @@ use kube::api::DynamicObject;
 use serde_json::json;
 use ursa_model::{
     Resource, ResourceKey,
-    kind::mesh_gateway::{Listener, MeshGateway},
+    kind::mesh_gateway::{GatewayListener, MeshGateway},
 };
 use ursa_state::{
-    Put, View,
-    records::{self, RecordKind, StoredRecord, Unreadable},
+    PutOp, StoreView,
+    records::{self, RecordKind, StoredRecord, UnreadableRecord},
 };
 
 use super::OWNER;
@@ -38,7 +38,7 @@ fn name(owner: &str) -> String {
 }
 
 /// Builds the Config that holds the `spec.listeners` of a Gateway. `owner` is the value of [`OWNER`].
-pub(super) fn record(owner: &str, listeners: &List<ListenerSpec>, place: &Installation) -> Option<Put> {
+pub(super) fn record(owner: &str, listeners: &List<ListenerSpec>, place: &Installation) -> Option<PutOp> {
     Some(put(
         records::key(&name(owner))?,
         json!({"config": listeners.written().to_string()}),
@@ -51,12 +51,12 @@ pub(super) fn record(owner: &str, listeners: &List<ListenerSpec>, place: &Instal
 ///
 /// Earlier releases did not store the accepted listeners in a Config resource. If that Config is missing, this function returns the
 /// Gateway's current listeners, limited to those that the MeshGateway also has.
-pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &View) -> Result<List<ListenerSpec>, Unreadable> {
+pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &StoreView) -> Result<List<ListenerSpec>, UnreadableRecord> {
     if let Some(Accepted(listeners)) = Accepted::load(view, &name(stored.label(OWNER).unwrap_or_default()))? {
         return Ok(List(listeners));
     }
     let served = stored.spec::<MeshGateway>().map(|spec| spec.listeners).unwrap_or_default();
-    let is_same = |spec: &ListenerSpec, served: &Listener| {
+    let is_same = |spec: &ListenerSpec, served: &GatewayListener| {
         (&spec.name, spec.port, &spec.hostname) == (&served.name, served.port, &served.hostname) && json!(served.protocol) == spec.protocol
     };
     let is_served = |spec: &ListenerSpec| served.iter().any(|served| is_same(spec, served));
@@ -66,6 +66,6 @@ pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &View)
 }
 
 /// Returns the key of a Gateway's record, if that record cannot be read.
-pub(super) fn unreadable(owner: &str, view: &View) -> Option<ResourceKey> {
+pub(super) fn unreadable(owner: &str, view: &StoreView) -> Option<ResourceKey> {
     records::key(&Accepted::load(view, &name(owner)).err()?.name)
 }

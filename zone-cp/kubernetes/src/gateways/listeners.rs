@@ -12,7 +12,7 @@ use ursa_model::{
     hash::hashed,
     kind::{
         common::{DataSourceKind, SecretRef, SecureDataSource},
-        mesh_gateway::{self, Conflict, Protocol, Tls},
+        mesh_gateway::{self, GatewayProtocol, GatewayTls, ListenerConflict},
     },
 };
 
@@ -32,7 +32,7 @@ use crate::{
 
 pub(super) struct Listener {
     /// The listener in the form of the MeshGateway.
-    pub(super) model: mesh_gateway::Listener,
+    pub(super) model: mesh_gateway::GatewayListener,
     /// The kinds of route that the listener accepts.
     pub(super) kinds: Vec<Type>,
     namespaces: Namespaces,
@@ -51,16 +51,16 @@ pub(super) fn of(gateway: &DynamicObject, specs: &List<ListenerSpec>, context: &
     let specs = specs.readable().cloned();
     let mut all: Vec<Listener> = specs.map(|spec| Listener::new(spec, gateway, context)).collect();
     let usable = all.iter().filter(|listener| listener.accepted.is_ok());
-    let usable: Vec<mesh_gateway::Listener> = usable.map(|listener| listener.model.clone()).collect();
+    let usable: Vec<mesh_gateway::GatewayListener> = usable.map(|listener| listener.model.clone()).collect();
     for listener in all.iter_mut().filter(|listener| listener.accepted.is_ok()) {
         let mut others = usable.iter().filter(|other| other.name != listener.model.name);
         listener.conflict = others.find_map(|other| {
             Some(match listener.model.conflict(other)? {
-                Conflict::Protocol => ConditionFailure(
+                ListenerConflict::Protocol => ConditionFailure(
                     "ProtocolConflict",
                     format!("listener {} has the same port: HTTP and TLS need different ports", other.name),
                 ),
-                Conflict::Hostname => ConditionFailure(
+                ListenerConflict::Hostname => ConditionFailure(
                     "HostnameConflict",
                     format!("listener {} has the same port and host name", other.name),
                 ),
@@ -74,9 +74,9 @@ pub(super) fn of(gateway: &DynamicObject, specs: &List<ListenerSpec>, context: &
 impl Listener {
     fn new(spec: ListenerSpec, gateway: &DynamicObject, context: &Context<'_>) -> Self {
         let (protocol, possible): (_, &[Type]) = match spec.protocol.as_str() {
-            "HTTP" => (Some(Protocol::Http), &[Type::HttpRoute, Type::GrpcRoute]),
-            "HTTPS" => (Some(Protocol::Https), &[Type::HttpRoute, Type::GrpcRoute]),
-            "TLS" => (Some(Protocol::Tls), &[Type::TlsRoute]),
+            "HTTP" => (Some(GatewayProtocol::Http), &[Type::HttpRoute, Type::GrpcRoute]),
+            "HTTPS" => (Some(GatewayProtocol::Https), &[Type::HttpRoute, Type::GrpcRoute]),
+            "TLS" => (Some(GatewayProtocol::Tls), &[Type::TlsRoute]),
             _ => (None, &[]),
         };
         let wanted = &spec.allowed_routes.kinds;
@@ -88,7 +88,7 @@ impl Listener {
             .filter(|kind| wanted.is_empty() || wanted.iter().any(|named| means(named, kind)));
         let unknown = wanted.iter().find(|named| !possible.iter().any(|kind| means(named, kind)));
         let unknown = unknown.map(|named| format!("protocol {} takes no {}", spec.protocol, named.kind.as_deref().unwrap_or_default()));
-        let is_too_old = protocol == Some(Protocol::Tls) && context.inventory.lacks(Type::TlsRoute);
+        let is_too_old = protocol == Some(GatewayProtocol::Tls) && context.inventory.lacks(Type::TlsRoute);
         let unknown =
             unknown.or_else(|| is_too_old.then(|| "the cluster serves no TLSRoute v1: install the Gateway API 1.5 or newer".to_owned()));
         let mut listener = Self {
@@ -109,16 +109,16 @@ impl Listener {
             secrets: Vec::new(),
             attached_routes: 0,
             namespaces: spec.allowed_routes.namespaces,
-            model: mesh_gateway::Listener {
+            model: mesh_gateway::GatewayListener {
                 name: spec.name,
                 port: spec.port,
-                protocol: protocol.unwrap_or(Protocol::Http),
+                protocol: protocol.unwrap_or(GatewayProtocol::Http),
                 hostname: spec.hostname,
                 tls: None,
-                http3: protocol == Some(Protocol::Https) && spec.tls.options.get(HTTP3).is_some_and(|value| value == "true"),
+                http3: protocol == Some(GatewayProtocol::Https) && spec.tls.options.get(HTTP3).is_some_and(|value| value == "true"),
             },
         };
-        if protocol == Some(Protocol::Https) || (protocol == Some(Protocol::Tls) && spec.tls.mode != "Passthrough") {
+        if protocol == Some(GatewayProtocol::Https) || (protocol == Some(GatewayProtocol::Tls) && spec.tls.mode != "Passthrough") {
             listener.terminate_tls(&spec.tls.certificate_refs, gateway, context);
         }
         listener
@@ -149,7 +149,7 @@ impl Listener {
             env_var: None,
             insecure_inline: None,
         };
-        self.model.tls = Some(Tls {
+        self.model.tls = Some(GatewayTls {
             certificates: self.secrets.iter().map(source).collect(),
         });
     }

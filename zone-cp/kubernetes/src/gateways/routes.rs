@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
 use ursa_model::{
-    Kind, ResourceKey, Violations,
+    FieldViolations, Kind, ResourceKey,
     hash::hashed,
     hostname,
     kind::{
         common::{TargetKind, TargetRef},
         mesh_gateway::ROUTE_ORDER,
-        mesh_http_route::{MeshHTTPRoute, Rule, To},
+        mesh_http_route::{HttpRouteRule, HttpRouteTo, MeshHTTPRoute},
         mesh_tcp_route::{self as tcp, MeshTCPRoute},
     },
 };
@@ -188,11 +188,11 @@ impl Draft<'_> {
         &self,
         gateway: &Gateway<'_>,
         sections: &BTreeSet<&String>,
-        rules: &[Rule],
+        rules: &[HttpRouteRule],
     ) -> Result<(ResourceKey, Value), ConditionFailure> {
         let hostnames: Option<Vec<String>> = self.hostnames.iter().map(|host| valid_pattern(host)).collect();
         let hostnames = hostnames.unwrap_or_default();
-        let item = |section: Option<&String>| To {
+        let item = |section: Option<&String>| HttpRouteTo {
             target_ref: TargetRef {
                 section_name: section.cloned(),
                 ..target(TargetKind::MeshGateway, &[(OWNER, &gateway.owner)])
@@ -201,7 +201,7 @@ impl Draft<'_> {
             rules: rules.to_vec(),
         };
         // Validate the route even if no listener accepts it, because its status must report the errors.
-        let to: Vec<To> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
+        let to: Vec<HttpRouteTo> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
             true => vec![item(None)],
             false => sections.iter().map(|section| item(Some(section))).collect(),
         };
@@ -234,13 +234,13 @@ impl Draft<'_> {
 }
 
 /// Converts the translated rules of a TLSRoute, which have only backends.
-fn for_connections(to: To) -> tcp::To {
-    let rule = |rule: Rule| tcp::Rule {
-        default: tcp::RuleConf {
+fn for_connections(to: HttpRouteTo) -> tcp::TcpRouteTo {
+    let rule = |rule: HttpRouteRule| tcp::TcpRouteRule {
+        default: tcp::TcpRouteConf {
             backend_refs: rule.default.backend_refs,
         },
     };
-    tcp::To {
+    tcp::TcpRouteTo {
         target_ref: to.target_ref,
         hostnames: to.hostnames,
         rules: to.rules.into_iter().map(rule).collect(),
@@ -256,7 +256,7 @@ fn valid_pattern(host: &str) -> Option<String> {
 }
 
 fn hostname_problem(host: &str) -> Option<String> {
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     hostname::validate(&format!("host name {host}"), host, &mut found);
     found.into_result().err().map(|found| found.to_string())
 }

@@ -2,10 +2,10 @@
 
 use kube::{ResourceExt, api::DynamicObject};
 use ursa_model::{
-    Resource, ResourceKey, Violations,
-    kind::mesh_gateway::{AddressSource, ClientAddress, HttpOptions, MeshGateway, PathHandling},
+    FieldViolations, Resource, ResourceKey,
+    kind::mesh_gateway::{AddressSource, ClientAddress, GatewayHttpOptions, MeshGateway, PathHandling},
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 
 use super::{
     inventory::{Inventory, Type},
@@ -33,7 +33,7 @@ pub(super) struct Settings {
     /// The user that the proxies run as.
     pub(super) user: i64,
     pub(super) client_address: Option<ClientAddress>,
-    pub(super) http: HttpOptions,
+    pub(super) http: GatewayHttpOptions,
     pub(super) service_type: &'static str,
     pub(super) infrastructure: Infrastructure,
 }
@@ -66,7 +66,7 @@ impl Settings {
         gateway: &DynamicObject,
         spec: &GatewaySpec,
         inventory: &Inventory,
-        view: &View,
+        view: &StoreView,
         zone: &Zone,
     ) -> Result<Self, ConditionFailure> {
         let namespace = gateway.namespace().unwrap_or_default();
@@ -169,10 +169,10 @@ fn check_tls_options(listener: &ListenerSpec) -> Result<(), ConditionFailure> {
     Ok(())
 }
 
-fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<HttpOptions, ConditionFailure> {
+fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<GatewayHttpOptions, ConditionFailure> {
     let lower = |name: &str| annotation(name).map(str::to_ascii_lowercase);
     let upgrades = annotation(UPGRADES).unwrap_or_default().split(',').map(str::trim);
-    let options = HttpOptions {
+    let options = GatewayHttpOptions {
         paths: match lower(PATHS).as_deref() {
             None => None,
             Some("normalized") => Some(PathHandling::Normalized),
@@ -186,7 +186,7 @@ fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<Http
         },
         upgrades: upgrades.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
     };
-    let mut found = Violations::default();
+    let mut found = FieldViolations::default();
     options.validate("http", &mut found);
     match found.0.first() {
         Some(violation) => invalid(format!(
@@ -209,7 +209,7 @@ fn client_address(text: &str) -> Result<ClientAddress, ConditionFailure> {
             "xforwardedfor" => AddressSource::XForwardedFor,
             _ => return None,
         };
-        let (address, mut found) = (ClientAddress { from, trusted_hops: hops }, Violations::default());
+        let (address, mut found) = (ClientAddress { from, trusted_hops: hops }, FieldViolations::default());
         address.validate("", &mut found);
         found.is_empty().then_some(address)
     };

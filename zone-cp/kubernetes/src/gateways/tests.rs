@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
 use ursa_pki::node::ClusterCa;
-use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
+use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
 use super::{
     CONTROLLER, OWNER,
@@ -20,7 +20,7 @@ use crate::{inject::Sidecar, objects::Installation, routes::status::year};
 /// A cluster with the class `ursa`, and a zone that runs the Gateways of namespace `shop`.
 struct Cluster {
     objects: Vec<(Type, Value)>,
-    state: State,
+    state: StoreState,
     zone: Zone,
 }
 
@@ -28,7 +28,7 @@ impl Cluster {
     fn new() -> Self {
         let mut cluster = Self {
             objects: Vec::new(),
-            state: State::default(),
+            state: StoreState::default(),
             zone: Zone {
                 place: Installation {
                     namespace: "ursa-system".into(),
@@ -52,24 +52,24 @@ impl Cluster {
                 namespaces: vec!["shop".into()],
             },
         };
-        cluster.state.apply(1, &Command::Init { history: HistoryId(1) });
+        cluster.state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         let key = ResourceKey::mesh_itself("default").unwrap();
-        cluster.store(vec![Op::Put(Put {
+        cluster.store(vec![WriteOp::Put(PutOp {
             key,
             labels: Labels::new(),
             spec: json!({}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })]);
         cluster.put(Type::Class, "", "ursa", json!({"spec": {"controllerName": CONTROLLER}}));
         cluster
     }
 
-    fn store(&mut self, ops: Vec<Op>) {
+    fn store(&mut self, ops: Vec<WriteOp>) {
         let next = self.state.view().revision() + 2;
         let set = Changeset::atomic(RequestId(next.into()), Timestamp(1), ops);
-        assert_eq!(self.state.apply(next, &Command::Change(set)).rejected, None);
+        assert_eq!(self.state.apply(next, &StoreCommand::Change(set)).rejected, None);
     }
 
     fn put(&mut self, kind: Type, namespace: &str, name: &str, mut object: Value) {

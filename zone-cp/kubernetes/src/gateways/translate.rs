@@ -9,11 +9,11 @@ use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
         common::{TargetKind, TargetRef},
-        mesh_gateway::{GatewayBackend, HttpOptions, MeshGateway},
+        mesh_gateway::{GatewayBackend, GatewayHttpOptions, MeshGateway},
     },
     labels,
 };
-use ursa_state::{Op, Put, View};
+use ursa_state::{PutOp, StoreView, WriteOp};
 
 use super::{
     ALL_NAMESPACES, CONTROLLER, OWNER,
@@ -59,7 +59,7 @@ impl Zone {
 /// The objects against which references are resolved.
 pub(super) struct Context<'a> {
     pub(super) inventory: &'a Inventory,
-    pub(super) view: &'a View,
+    pub(super) view: &'a StoreView,
     pub(super) zone: &'a Zone,
     pub(super) services: Services<'a>,
     pub(super) slices: Slices<'a>,
@@ -78,7 +78,7 @@ pub(super) struct Gateway<'a> {
     /// The Gateway's `spec.listeners`, from which the field `listeners` was built.
     listener_specs: List<ListenerSpec>,
     pub(super) listeners: Vec<Listener>,
-    pub(super) routes: Vec<Put>,
+    pub(super) routes: Vec<PutOp>,
     pub(super) backends: BTreeMap<String, GatewayBackend>,
     /// The objects that run the Gateway. Empty if it is not accepted.
     pub(super) workload: Vec<(Type, Value)>,
@@ -87,7 +87,7 @@ pub(super) struct Gateway<'a> {
 }
 
 pub(super) struct Translated<'a> {
-    pub(super) ops: Vec<Op>,
+    pub(super) ops: Vec<WriteOp>,
     pub(super) gateways: Vec<Gateway<'a>>,
     pub(super) routes: Vec<Route<'a>>,
     /// The workloads that this controller created for Gateways whose class now belongs to another controller, and the
@@ -95,7 +95,7 @@ pub(super) struct Translated<'a> {
     pub(super) abandoned: Vec<(Type, &'a DynamicObject)>,
 }
 
-pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Translated<'a> {
+pub(super) fn all<'a>(inventory: &'a Inventory, view: &StoreView, zone: &Zone) -> Translated<'a> {
     let context = Context {
         inventory,
         view,
@@ -257,7 +257,7 @@ impl<'a> Gateway<'a> {
 
     /// Returns the zone resources for this Gateway: its Secrets, its MeshGateway, a Config that stores its accepted listeners, and its
     /// routes.
-    fn resources(&mut self, place: &Installation) -> Result<Vec<Put>, ConditionFailure> {
+    fn resources(&mut self, place: &Installation) -> Result<Vec<PutOp>, ConditionFailure> {
         let settings = self.settings.as_ref().map_err(Clone::clone)?;
         if self.listeners.iter().all(|listener| listener.accepted.is_err()) {
             return Err(ConditionFailure(
@@ -271,7 +271,7 @@ impl<'a> Gateway<'a> {
             client_address: Some(settings.client_address.unwrap_or_default()),
             // Listen on all addresses, because `kubectl port-forward` connects to the Pod's loopback address.
             all_addresses: true,
-            http: Some(settings.http.clone()).filter(|http| *http != HttpOptions::default()),
+            http: Some(settings.http.clone()).filter(|http| *http != GatewayHttpOptions::default()),
             listeners: usable().map(|listener| listener.model.clone()).collect(),
             backends: self.backends.values().take(MAX_BACKENDS).cloned().collect(),
         };
@@ -289,7 +289,7 @@ impl<'a> Gateway<'a> {
             .map(|(name, spec)| resource(Kind::Secret, name, spec));
         let mut all = secrets
             .chain([resource(Kind::MeshGateway, &self.owner, &spec)])
-            .collect::<Result<Vec<Put>, ConditionFailure>>()?;
+            .collect::<Result<Vec<PutOp>, ConditionFailure>>()?;
         all.extend(last_accepted::record(&self.owner, &self.listener_specs, place));
         all.append(&mut self.routes);
         Ok(all)

@@ -3,11 +3,11 @@
 use hyper::{Method, StatusCode, header::HeaderValue};
 use serde::Deserialize;
 use serde_json::Value;
-use ursa_api::in_effect::InEffect;
-use ursa_api::owned::{Owned, OwnedResource};
-use ursa_client::{CONNECT, Connection, RESPONSE_TIMEOUT, part, request};
+use ursa_api::in_effect::PropagationStatus;
+use ursa_api::owned::{OwnedResource, OwnedResources};
+use ursa_client::{CONNECT, RESPONSE_TIMEOUT, RestConnection, part, request};
 use ursa_model::{ResourceKey, ownership::HEADER};
-use ursa_runtime::{address, error::Chain, text, tls};
+use ursa_runtime::{address, error::ErrorChain, text, tls};
 
 use super::plan::Action;
 use crate::config::GlobalApi;
@@ -30,7 +30,7 @@ pub(super) enum Failure {
 
 /// A connection to the REST API of the global control plane. Its requests act on behalf of one zone's Kubernetes cluster.
 pub(super) struct GlobalConnection<'a> {
-    connection: Connection,
+    connection: RestConnection,
     address: String,
     token: String,
     zone: &'a str,
@@ -71,8 +71,8 @@ impl<'a> GlobalConnection<'a> {
             .and_then(|file| text::token(&file).map_err(|why| why.to_string()))
             .map_err(|why| invalid("token_file", why))?;
         let tls = tls::read_pem(&config.ca_file).and_then(|pem| tls::client_config(pem.as_bytes(), &["http/1.1"]));
-        let tls = tls.map_err(|why| invalid("ca_file", Chain(&why).to_string()))?;
-        let connection = Connection::open(&address, tls, CONNECT)
+        let tls = tls.map_err(|why| invalid("ca_file", ErrorChain(&why).to_string()))?;
+        let connection = RestConnection::open(&address, tls, CONNECT)
             .await
             .map_err(|why| Failure::Unavailable(why.to_string()))?;
         Ok(Self {
@@ -103,19 +103,19 @@ impl<'a> GlobalConnection<'a> {
     }
 
     /// Reads the resources and rollouts that the cluster owns.
-    pub(super) async fn owned(&mut self) -> Result<Owned, Failure> {
+    pub(super) async fn owned(&mut self) -> Result<OwnedResources, Failure> {
         let body = self
             .exchange(Method::GET, &format!("/zones/{}/_owned", part(self.zone)), None)
             .await?;
-        Owned::deserialize(body).map_err(unreadable)
+        OwnedResources::deserialize(body).map_err(unreadable)
     }
 
     /// Asks which proxies run a revision, and gives them a second for it. Returns `None` if the global control plane is too old to know.
-    pub(super) async fn in_effect(&mut self, revision: u64, history: &str) -> Result<Option<InEffect>, Failure> {
+    pub(super) async fn in_effect(&mut self, revision: u64, history: &str) -> Result<Option<PropagationStatus>, Failure> {
         let path = format!("/_in-effect?revision={revision}&history={}&wait=1s", part(history));
         match self.exchange(Method::GET, &path, None).await {
             Err(Failure::NotFound) => Ok(None),
-            body => InEffect::deserialize(body?).map(Some).map_err(unreadable),
+            body => PropagationStatus::deserialize(body?).map(Some).map_err(unreadable),
         }
     }
 
@@ -138,7 +138,7 @@ impl<'a> GlobalConnection<'a> {
     }
 
     /// Sends the request for an action. `global` is the state of the global control plane on which the action is based.
-    pub(super) async fn perform(&mut self, action: &Action, global: &Owned) -> Result<(), Failure> {
+    pub(super) async fn perform(&mut self, action: &Action, global: &OwnedResources) -> Result<(), Failure> {
         let (path, body) = match action {
             Action::Abort { mesh, name } => (format!("/meshes/{}/rollouts/{}/_abort", part(mesh), part(name)), None),
             Action::Change(body) => (

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Map, Value, json};
 use ursa_model::{
-    Kind, Labels, ResourceKey, Violations,
+    FieldViolations, Kind, Labels, ResourceKey,
     duration::GoDuration,
     hash::hashed,
     kind::{
-        Encoding,
+        SpecEncoding,
         mesh::INITIAL_LABELS,
-        rollout::{Gate, can_change},
+        rollout::{RolloutGate, can_change},
     },
     labels, ownership,
 };
@@ -50,7 +50,7 @@ pub(super) fn chosen(labels: &Labels) -> Labels {
 /// Builds a resource in the form of the REST API.
 pub(super) fn document(key: &ResourceKey, labels: &Labels, spec: &Value) -> Value {
     let mut document = match key.kind().descriptor().encoding {
-        Encoding::Proto(_) if spec.is_object() => spec.clone(),
+        SpecEncoding::Proto(_) if spec.is_object() => spec.clone(),
         _ => json!({"spec": spec}),
     };
     (document["type"], document["name"], document["labels"]) = (key.kind().name().into(), key.name().into(), json!(labels));
@@ -61,17 +61,17 @@ pub(super) fn document(key: &ResourceKey, labels: &Labels, spec: &Value) -> Valu
 }
 
 /// Returns the key of the resource at the global control plane. Its name has no namespace.
-pub(super) fn key(kind: Kind, object: &DynamicObject) -> Result<ResourceKey, Violations> {
+pub(super) fn key(kind: Kind, object: &DynamicObject) -> Result<ResourceKey, FieldViolations> {
     ResourceKey::new(kind, objects::mesh(kind, object), &object.name_any()).map_err(|why| wrong("metadata.name", &why.to_string()))
 }
 
-fn rollout(kind: Kind, object: &DynamicObject) -> Result<Option<Map<String, Value>>, Violations> {
+fn rollout(kind: Kind, object: &DynamicObject) -> Result<Option<Map<String, Value>>, FieldViolations> {
     let mut fields = Map::new();
     for (name, text) in object.annotations() {
         let Some(setting) = name.strip_prefix(ROLLOUT) else { continue };
         let gates = || {
             text.split(',')
-                .map(|gate| serde_json::from_value::<Gate>(gate.trim().to_ascii_lowercase().into()).ok())
+                .map(|gate| serde_json::from_value::<RolloutGate>(gate.trim().to_ascii_lowercase().into()).ok())
         };
         let field = match setting {
             _ if !can_change(kind) => Err(format!("a rollout cannot change a {kind}: remove the annotation")),
@@ -87,7 +87,7 @@ fn rollout(kind: Kind, object: &DynamicObject) -> Result<Option<Map<String, Valu
                 .map(|calls| ("minCalls", json!(calls)))
                 .map_err(|_| "must be a number".into()),
             "-ignore" => gates()
-                .collect::<Option<BTreeSet<Gate>>>()
+                .collect::<Option<BTreeSet<RolloutGate>>>()
                 .map(|gates| ("ignore", json!(gates)))
                 .ok_or_else(|| "must list some of failed, refused, slow, volume, config, proxies".into()),
             _ => Err(format!(
@@ -105,7 +105,7 @@ impl Desired {
     ///
     /// # Errors
     /// Lists the object's invalid fields.
-    pub(crate) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Self, Violations> {
+    pub(crate) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Self, FieldViolations> {
         objects::check_scope(kind, object, place)?;
         let spec = object.data.get("spec").cloned().unwrap_or_else(|| json!({}));
         let spec = kind.written(&spec).map_err(in_spec)?.spec;

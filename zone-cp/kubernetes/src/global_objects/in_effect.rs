@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use ursa_api::{in_effect::InEffect, owned::Owned};
+use ursa_api::{in_effect::PropagationStatus, owned::OwnedResources};
 use ursa_model::ResourceKey;
 
 use super::api::{Failure, GlobalConnection};
@@ -13,14 +13,14 @@ use crate::progress::{Confirmation, Progress, Submission};
 
 /// The answers about proxies that one pass has got, by revision. `None` if the global control plane is too old to know.
 #[derive(Default)]
-pub(super) struct Answers(BTreeMap<u64, Option<InEffect>>);
+pub(super) struct Answers(BTreeMap<u64, Option<PropagationStatus>>);
 
 impl Answers {
     /// Adds what the proxies run to the status of an object that the connected zones have stored. `before` is the object's last status.
     pub(super) async fn complete(
         &mut self,
         connection: &mut GlobalConnection<'_>,
-        (global, key): (&Owned, &ResourceKey),
+        (global, key): (&OwnedResources, &ResourceKey),
         before: Submission,
         (progress, submission): &mut (Progress, Submission),
     ) -> Result<(), Failure> {
@@ -57,7 +57,7 @@ impl Answers {
 }
 
 /// Returns the sentence for a ready object, or the status of an object that some proxy does not run.
-fn verdict(answer: Option<&InEffect>) -> Result<String, Progress> {
+fn verdict(answer: Option<&PropagationStatus>) -> Result<String, Progress> {
     let Some(answer) = answer else {
         return Ok("What the proxies run is not known: the global control plane is of an earlier version".to_owned());
     };

@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
-use ursa_api::owned::{Owned, OwnedResource, OwnedRollout};
+use ursa_api::owned::{OwnedResource, OwnedResources, OwnedRollout};
 use ursa_model::{
     Kind, Labels, ResourceKey,
-    kind::rollout::{Phase, can_change},
+    kind::rollout::{RolloutPhase, can_change},
     ownership::{self, CLUSTER, CLUSTER_ID},
 };
 
@@ -79,7 +79,7 @@ struct Batch<'a> {
 struct Planner<'a> {
     zone: &'a str,
     objects: &'a Objects,
-    global: &'a Owned,
+    global: &'a OwnedResources,
     stored: BTreeMap<&'a ResourceKey, &'a OwnedResource>,
     plan: Plan,
     /// Writes that are applied without a rollout, because they cannot be rolled out or do not affect traffic.
@@ -96,7 +96,7 @@ struct Planner<'a> {
 
 /// Compares the cluster's global-scope `objects` with `global`, the state of the global control plane. Returns the next write and the
 /// status of each object.
-pub(super) fn plan(zone: &str, objects: &Objects, global: &Owned) -> Plan {
+pub(super) fn plan(zone: &str, objects: &Objects, global: &OwnedResources) -> Plan {
     let stored: BTreeMap<_, _> = global.resources.iter().map(|stored| (&stored.key, stored)).collect();
     let is_new = |object: &&Desired| {
         let differs = stored
@@ -166,7 +166,7 @@ impl<'a> Planner<'a> {
             ))
         };
         if let Some(rollout) = self.active().find(|rollout| rollout.change(key).is_some()) {
-            let reason = if rollout.status.phase == Phase::Paused {
+            let reason = if rollout.status.phase == RolloutPhase::Paused {
                 "RolloutPaused"
             } else {
                 "RollingOut"
@@ -202,7 +202,7 @@ impl<'a> Planner<'a> {
     /// Explains why a write that the global control plane accepted is not in effect: its rollout was undone, or somebody overwrote it.
     fn why_not_stored(&self, rollout: Option<&str>) -> Progress {
         let found = self.global.rollouts.iter().find(|known| Some(known.name.as_str()) == rollout);
-        match rollout.filter(|_| found.is_none_or(|found| found.status.phase != Phase::Succeeded)) {
+        match rollout.filter(|_| found.is_none_or(|found| found.status.phase != RolloutPhase::Succeeded)) {
             Some(name) => {
                 let why = found.map_or("", |found| &found.status.message);
                 Progress::Stalled(
@@ -226,7 +226,7 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|zone| zone.stored < Some(stored.revision) || zone.refused.iter().any(|one| one.revision == stored.revision));
         let (pending, unknown): (Vec<_>, Vec<_>) = lacking.partition(|zone| zone.online && zone.reports);
-        let names = |zones: Vec<&ursa_api::applied::ZoneState>| Vec::from_iter(zones.into_iter().map(|zone| zone.name.clone()));
+        let names = |zones: Vec<&ursa_api::applied::ZoneSyncState>| Vec::from_iter(zones.into_iter().map(|zone| zone.name.clone()));
         if !pending.is_empty() {
             return Progress::Reconciling(
                 "WaitingForZones",

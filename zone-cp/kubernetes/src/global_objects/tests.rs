@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 use ursa_api::{
-    applied::ZoneState,
+    applied::ZoneSyncState,
     owned::{OwnedResource, OwnedRollout},
 };
-use ursa_model::kind::rollout::{Change, Phase, RolloutStatus};
+use ursa_model::kind::rollout::{RolloutChange, RolloutPhase, RolloutStatus};
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn key(name: &str) -> ResourceKey {
 #[derive(Default)]
 struct Model {
     objects: Objects,
-    global: Owned,
+    global: OwnedResources,
     last: Plan,
 }
 
@@ -68,7 +68,7 @@ impl Model {
             self.global.revision += 1;
             actions.push(match action {
                 Action::Abort { .. } => {
-                    self.end(Phase::Aborted);
+                    self.end(RolloutPhase::Aborted);
                     "abort"
                 }
                 Action::Change(body) => {
@@ -77,7 +77,7 @@ impl Model {
                 }
                 Action::RollOut { mesh, name, body } => {
                     let status = RolloutStatus {
-                        phase: Phase::Running,
+                        phase: RolloutPhase::Running,
                         ..RolloutStatus::default()
                     };
                     self.global.rollouts.push(OwnedRollout {
@@ -93,10 +93,10 @@ impl Model {
         }
     }
 
-    fn changes(&self, body: &Value) -> Vec<Change> {
+    fn changes(&self, body: &Value) -> Vec<RolloutChange> {
         let all = ["put", "delete"].into_iter().flat_map(|list| body[list].as_array().unwrap());
         let change = |document: &Value| {
-            let mut change: Change = serde_json::from_value(document.clone()).unwrap();
+            let mut change: RolloutChange = serde_json::from_value(document.clone()).unwrap();
             change.replaces = self
                 .global
                 .resources
@@ -108,8 +108,8 @@ impl Model {
         all.map(change).collect()
     }
 
-    fn store(&mut self, changes: Vec<Change>) {
-        for Change { name, labels, spec, .. } in changes {
+    fn store(&mut self, changes: Vec<RolloutChange>) {
+        for RolloutChange { name, labels, spec, .. } in changes {
             let (key, revision) = (key(&name), self.global.revision);
             self.global.resources.retain(|stored| stored.key != key);
             self.global.resources.extend(spec.map(|spec| OwnedResource {
@@ -123,10 +123,10 @@ impl Model {
         }
     }
 
-    fn end(&mut self, phase: Phase) {
+    fn end(&mut self, phase: RolloutPhase) {
         let rollout = self.global.rollouts.last_mut().unwrap();
         rollout.status.phase = phase;
-        let changes = if phase == Phase::Succeeded {
+        let changes = if phase == RolloutPhase::Succeeded {
             rollout.changes.clone()
         } else {
             Vec::new()
@@ -193,7 +193,7 @@ fn one_annotation_takes_the_whole_commit_into_the_rollout() {
     let mut model = Model::with(&[("old", 1, None), ("other", 1, None)]);
     assert_eq!(model.commit(&[("new", 1, Some(WAVES)), ("other", 2, None)]), ["rollout"]);
     assert_eq!((model.stored(), model.reason("other")), ("old=1s other=1s".into(), "RollingOut"));
-    model.end(Phase::Succeeded);
+    model.end(RolloutPhase::Succeeded);
     assert_eq!(
         (model.settle(), model.stored(), model.reason("new")),
         (vec![], "new=1s other=2s".into(), "Ready")
@@ -206,7 +206,7 @@ fn one_annotation_takes_the_whole_commit_into_the_rollout() {
 fn nothing_of_a_commit_that_was_rolled_back_is_applied_until_it_is_corrected() {
     let mut model = Model::with(&[("old", 1, None), ("other", 1, None)]);
     model.commit(&[("new", 1, Some(WAVES)), ("other", 2, None)]);
-    model.end(Phase::TakenBack);
+    model.end(RolloutPhase::TakenBack);
     model.settle();
     // Simulate that the global control plane deletes its finished rollouts after some time.
     model.global.rollouts.clear();
@@ -216,7 +216,7 @@ fn nothing_of_a_commit_that_was_rolled_back_is_applied_until_it_is_corrected() {
     );
     assert_eq!(model.last.kept, [key("old")]);
     assert_eq!(model.commit(&[("new", 5, Some(WAVES)), ("other", 2, None)]), ["rollout"]);
-    model.end(Phase::Succeeded);
+    model.end(RolloutPhase::Succeeded);
     assert_eq!(model.stored(), "new=5s old=1s other=2s");
 }
 
@@ -258,12 +258,12 @@ fn forced_write_holds_until_the_object_changes_or_the_global_is_restored() {
 #[test]
 fn object_is_ready_when_the_connected_zones_have_it() {
     let mut model = Model::with(&[("a", 1, None)]);
-    let zone = |name: &str, online, stored| ZoneState {
+    let zone = |name: &str, online, stored| ZoneSyncState {
         name: name.into(),
         online,
         reports: true,
         stored: Some(stored),
-        ..ZoneState::default()
+        ..ZoneSyncState::default()
     };
     model.global.zones = vec![zone("east", true, 1), zone("west", true, 0)];
     assert_eq!((model.settle(), model.reason("a")), (vec![], "WaitingForZones"));

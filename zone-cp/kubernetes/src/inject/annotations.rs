@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod};
 use ursa_model::{
     duration::GoDuration,
-    labels::table::{self, Form},
+    labels::table::{self, LabelOrAnnotation},
 };
 
 use super::{Error, INJECTION, MESH, annotation, containers, must_be};
@@ -101,7 +101,7 @@ pub(super) fn apply(pod: &Pod, sidecar: &mut Container) -> Result<(), Error> {
 /// Returns a warning for each of a Pod's annotations that is meant for the mesh and has no effect.
 pub(crate) fn ignored<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
     let warning = |(key, value): (&str, &str)| {
-        let is_known = table::find(key).is_some_and(|known| known.form == Form::Annotation && known.on.contains(&"Pod"));
+        let is_known = table::find(key).is_some_and(|known| known.form == LabelOrAnnotation::Annotation && known.on.contains(&"Pod"));
         let is_default = ALWAYS_ON.contains(&key) && matches!(value, "true" | "enabled" | "yes");
         let advice = match key {
             INJECTION | MESH => ": make it a label",

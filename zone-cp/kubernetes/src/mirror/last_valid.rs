@@ -16,7 +16,7 @@ use kube::{ResourceExt, api::DynamicObject};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use ursa_model::{Kind, Labels, Origin, ownership::can_be_owned};
+use ursa_model::{Kind, Labels, ResourceOrigin, ownership::can_be_owned};
 
 use crate::{
     objects::{self, ClusterResource, Installation, STORED},
@@ -120,7 +120,7 @@ impl LastValid {
     /// Saves a valid object. It skips generated objects and copies from the global control plane, which have another source.
     pub(super) fn remember(&mut self, object: &DynamicObject, resource: &ClusterResource) {
         let (kind, labels) = (resource.put.key.kind(), &resource.put.labels);
-        if !can_be_owned(kind) || objects::is_made(labels) || Origin::of(labels) == Some(Origin::Global) {
+        if !can_be_owned(kind) || objects::is_made(labels) || ResourceOrigin::of(labels) == Some(ResourceOrigin::Global) {
             return self.forget(kind, object);
         }
         let version = Version {

@@ -7,8 +7,8 @@ use kube::api::DynamicObject;
 use tracing::warn;
 use ursa_model::{Kind, ResourceKey, ownership::can_be_owned};
 use ursa_state::{
-    View,
-    events::{Reason, Recorder, Report, Subject},
+    StoreView,
+    events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 
 use super::last_valid::LastValid;
@@ -25,16 +25,16 @@ const MAX_REPEATED: usize = 100;
 /// Reads the objects of the cluster.
 pub(super) struct Reader {
     place: Installation,
-    events: Recorder,
+    events: EventRecorder,
     pub(super) last_valid: LastValid,
     /// The subject and the message of the event for each invalid object, by its kind and `namespace/name`.
-    invalid: BTreeMap<(Kind, String), (Subject, String)>,
+    invalid: BTreeMap<(Kind, String), (EventSubject, String)>,
     /// The meshes in the last list. At the start, the store does not have them yet.
     listed_meshes: BTreeSet<ResourceKey>,
 }
 
 impl Reader {
-    pub(super) fn new(place: Installation, events: Recorder) -> Self {
+    pub(super) fn new(place: Installation, events: EventRecorder) -> Self {
         Self {
             place,
             events,
@@ -46,7 +46,7 @@ impl Reader {
 
     /// Returns what a watch event means for the zone's store, which has the content `view`. At the start, pass the list of
     /// [`Kind::Secret`] first, because it has the last valid versions, and then that of [`Kind::Mesh`].
-    pub(super) fn news(&mut self, kind: Kind, update: &Update<DynamicObject>, view: &View) -> Option<News> {
+    pub(super) fn news(&mut self, kind: Kind, update: &Update<DynamicObject>, view: &StoreView) -> Option<News> {
         if kind == Kind::Secret {
             self.last_valid.apply_secrets(update);
         }
@@ -71,7 +71,8 @@ impl Reader {
     /// Repeats the events of the invalid objects, so that `ursactl check` knows that they are still invalid.
     pub(super) fn repeat_events(&self) {
         for (subject, message) in self.invalid.values().take(MAX_REPEATED) {
-            self.events.record(Report::new(Reason::ObjectInvalid, subject.clone(), message));
+            self.events
+                .record(NewEvent::new(EventReason::ObjectInvalid, subject.clone(), message));
         }
     }
 
@@ -79,7 +80,7 @@ impl Reader {
         objects::key(kind, object, &self.place).ok().flatten()
     }
 
-    fn read_list(&mut self, kind: Kind, listed: &[DynamicObject], view: &View) -> News {
+    fn read_list(&mut self, kind: Kind, listed: &[DynamicObject], view: &StoreView) -> News {
         self.last_valid.keep_only(kind, listed);
         if kind == Kind::Mesh {
             self.listed_meshes = listed.iter().filter_map(|mesh| self.key(kind, mesh)).collect();
@@ -105,7 +106,7 @@ impl Reader {
     }
 
     /// Returns the version of an object that applies, and reports an invalid object. With `None`, the stored resource stays.
-    fn read(&mut self, kind: Kind, object: &DynamicObject, view: &View) -> Option<ClusterResource> {
+    fn read(&mut self, kind: Kind, object: &DynamicObject, view: &StoreView) -> Option<ClusterResource> {
         let (resource, violations) = self.read_quietly(kind, object, view);
         let id = (kind, objects::path(object));
         let Some(violations) = violations else {
@@ -118,15 +119,15 @@ impl Reader {
             None if self.key(kind, object).is_none_or(|key| view.get(&key).is_none()) => "it is not applied",
             _ => "its last valid version applies",
         };
-        let subject = Subject::named(kind, objects::mesh(kind, object), &id.1);
+        let subject = EventSubject::named(kind, objects::mesh(kind, object), &id.1);
         let event = (subject, format!("{kind} {} is invalid, and {effect}: {violations}", id.1));
         if self.invalid.get(&id) != Some(&event) {
             if self.invalid.get(&id).is_some_and(|(subject, _)| *subject != event.0) {
                 self.clear(&id);
             }
             warn!("{}", event.1);
-            for reason in [Reason::ResourceRefused, Reason::ObjectInvalid] {
-                self.events.record(Report::new(reason, event.0.clone(), &event.1));
+            for reason in [EventReason::ResourceRefused, EventReason::ObjectInvalid] {
+                self.events.record(NewEvent::new(reason, event.0.clone(), &event.1));
             }
             self.invalid.insert(id, event);
         }
@@ -134,7 +135,7 @@ impl Reader {
     }
 
     /// Returns the version of an object that applies, and the object's violations if it is invalid.
-    fn read_quietly(&mut self, kind: Kind, object: &DynamicObject, view: &View) -> (Option<ClusterResource>, Option<String>) {
+    fn read_quietly(&mut self, kind: Kind, object: &DynamicObject, view: &StoreView) -> (Option<ClusterResource>, Option<String>) {
         let (as_written, violations) = match objects::read(kind, object, &self.place) {
             Ok(Some(resource)) if resource.defects.is_empty() => {
                 // A misspelt mesh must not take a policy out of the mesh that it was in.
@@ -168,7 +169,7 @@ impl Reader {
     fn clear(&mut self, id: &(Kind, String)) {
         if let Some((subject, _)) = self.invalid.remove(id) {
             let message = format!("{} {} was corrected or deleted", id.0, id.1);
-            self.events.record(Report::new(Reason::ObjectCorrected, subject, message));
+            self.events.record(NewEvent::new(EventReason::ObjectCorrected, subject, message));
         }
     }
 }

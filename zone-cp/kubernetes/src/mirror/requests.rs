@@ -4,7 +4,7 @@ use kube::{
     Api, Client, Error,
     api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions},
 };
-use ursa_model::{Kind, Resource, Violations};
+use ursa_model::{FieldViolations, Kind, Resource};
 
 use super::last_valid::SecretWrite;
 use crate::{
@@ -116,14 +116,14 @@ async fn now(api: &Api<DynamicObject>, name: &str, kind: Kind, place: &Installat
 }
 
 /// Returns why an object is invalid or has defects.
-fn violations(read: &Result<Option<ClusterResource>, Violations>) -> Option<&Violations> {
+fn violations(read: &Result<Option<ClusterResource>, FieldViolations>) -> Option<&FieldViolations> {
     match read {
         Ok(read) => read.as_ref().map(|read| &read.defects).filter(|defects| !defects.is_empty()),
         Err(found) => Some(found),
     }
 }
 
-fn unusable(name: &str, why: &Violations) -> Written {
+fn unusable(name: &str, why: &FieldViolations) -> Written {
     Written::Refused(format!("object {name} exists, but cannot be used: {why}"))
 }
 

@@ -2,7 +2,7 @@
 
 use kube::ResourceExt;
 use serde_json::Value;
-use ursa_state::State;
+use ursa_state::StoreState;
 
 use super::*;
 use crate::{
@@ -17,13 +17,13 @@ use crate::{
 struct Cluster {
     secrets: BTreeMap<String, DynamicObject>,
     reader: Reader,
-    reports: mpsc::Receiver<Report>,
+    reports: mpsc::Receiver<NewEvent>,
     writes: usize,
 }
 
 impl Cluster {
     fn new() -> Self {
-        let (events, reports) = Recorder::new();
+        let (events, reports) = EventRecorder::new();
         Self {
             secrets: BTreeMap::new(),
             reader: Reader::new(place(), events),
@@ -42,7 +42,7 @@ impl Cluster {
 
     /// Passes a watch event to the reader, and makes the writes that follow from it.
     fn apply(&mut self, kind: Kind, update: &Update<DynamicObject>) -> Option<News> {
-        let news = self.reader.news(kind, update, State::default().view());
+        let news = self.reader.news(kind, update, StoreState::default().view());
         while let Some(write) = self.reader.last_valid.next_write() {
             self.writes += 1;
             let update = match &write.secret {
@@ -54,7 +54,7 @@ impl Cluster {
                 None => Update::Deleted(Box::new(self.secrets.remove(&write.name).unwrap())),
             };
             self.reader.last_valid.written(write, true);
-            self.reader.news(Kind::Secret, &update, State::default().view());
+            self.reader.news(Kind::Secret, &update, StoreState::default().view());
         }
         news
     }
@@ -66,9 +66,9 @@ impl Cluster {
         let Some(News::All { objects, unusable, .. }) = self.apply(kind, &listed) else {
             panic!("a list gives a list")
         };
-        let ops = Sides::default().begin(objects, &unusable, State::default().view()).into_iter();
+        let ops = Sides::default().begin(objects, &unusable, StoreState::default().view()).into_iter();
         ops.map(|op| match op {
-            Op::Put(put) => json!([put.labels, put.spec]),
+            WriteOp::Put(put) => json!([put.labels, put.spec]),
             other => panic!("{other:?}"),
         })
         .collect()
@@ -176,7 +176,9 @@ fn last_valid_version_is_tied_to_its_object_and_deleted_with_it() {
 fn last_valid_secret_is_rewritten_if_lost_and_validated_on_read() {
     let (mut cluster, (kind, good, bad)) = (Cluster::new(), permission());
     cluster.restart();
-    cluster.reader.news(kind, &Update::Applied(Box::new(good)), State::default().view());
+    cluster
+        .reader
+        .news(kind, &Update::Applied(Box::new(good)), StoreState::default().view());
     let last_valid = &mut cluster.reader.last_valid;
     let write = last_valid.next_write().unwrap();
     last_valid.written(write, false);

@@ -7,15 +7,17 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
-    kind::dataplane::{Dataplane, Gateway, Inbound, InboundState, NO_SERVICE_PORT, Networking, TransparentProxying},
+    kind::dataplane::{
+        Dataplane, DataplaneGateway, DataplaneInbound, DataplaneNetworking, InboundState, NO_SERVICE_PORT, TransparentProxying,
+    },
     kind::mesh::serves_declared_ports,
     kind::mesh_metric::MeshMetric,
     kuma_tags,
     port_protocol::TCP,
     service_labels::{EXCLUDED_PORT, NOT_READY, POD_PHASE, SECOND_ADDRESS, STARTING, TERMINATING, address_value},
 };
-use ursa_state::View;
-use ursa_zone_world::phase::{self, Phase};
+use ursa_state::StoreView;
+use ursa_zone_world::phase::{self, ProxyPhase};
 
 use crate::{
     generated::{self, Translation},
@@ -45,12 +47,12 @@ pub(super) fn inbounds(pod: &Pod, services: &[&Service], ending: &[&Service], pr
     let soon = services.iter().filter(|service| is_other_version(service, pod));
     for service in services.iter().filter(|service| selects(service, pod)).chain(soon) {
         for (number, name) in ports(service).filter_map(|port| target(pod, port)) {
-            let inbound = inbounds.entry(number).or_insert_with(|| Inbound {
+            let inbound = inbounds.entry(number).or_insert_with(|| DataplaneInbound {
                 port: number.into(),
                 name,
                 protocol: protocols.get(&number).map_or(TCP, |(protocol, _)| protocol).to_owned(),
                 state: state(is_ready(pod)),
-                ..Inbound::default()
+                ..DataplaneInbound::default()
             });
             if is_endpoint(service, pod) {
                 inbound.state = InboundState::Ready;
@@ -76,7 +78,7 @@ fn is_excluded(excluded: &[String], port: u32) -> bool {
 }
 
 /// Whether a MeshMetric makes sidecars serve metrics at this port themselves. Pods declare such a port for Prometheus.
-fn is_of_mesh_metric(view: &View, mesh: &str, port: u32) -> bool {
+fn is_of_mesh_metric(view: &StoreView, mesh: &str, port: u32) -> bool {
     let policies = view
         .list_in(Kind::MeshMetric, mesh)
         .filter_map(|policy| policy.spec::<MeshMetric>().ok());
@@ -100,7 +102,7 @@ fn bypassing_ports(pod: &Pod, inbounds: &Inbounds, excluded: &[String]) -> Vec<u
 
 /// Adds an inbound for each other port that the Pod declares. Callers reach it only at the Pod's own address. `standby` has the
 /// protocols of the ports that a Service may switch to.
-fn add_unlisted(pod: &Pod, excluded: &[String], standby: &BTreeMap<u32, &str>, view: &View, inbounds: &mut Vec<Inbound>) {
+fn add_unlisted(pod: &Pod, excluded: &[String], standby: &BTreeMap<u32, &str>, view: &StoreView, inbounds: &mut Vec<DataplaneInbound>) {
     let scraped = pod
         .annotations()
         .get(SCRAPED_PORT)
@@ -113,12 +115,12 @@ fn add_unlisted(pod: &Pod, excluded: &[String], standby: &BTreeMap<u32, &str>, v
             // Two containers may give different ports one name.
             let name = name.filter(|name| inbounds.iter().all(|other| other.name != *name));
             let is_scrapable = |protocol: &&str| *protocol == "http" || scraped.is_none_or(|scraped| u32::from(scraped.get()) != port);
-            inbounds.push(Inbound {
+            inbounds.push(DataplaneInbound {
                 port,
                 name: name.unwrap_or_default(),
                 protocol: standby.get(&port).copied().filter(is_scrapable).unwrap_or(TCP).to_owned(),
                 state: InboundState::Ignored,
-                ..Inbound::default()
+                ..DataplaneInbound::default()
             });
         }
     }
@@ -140,7 +142,7 @@ pub(super) fn of_pod(
     inbounds: &Inbounds,
     standby: &BTreeMap<u32, &str>,
     mut labels: Labels,
-    view: &View,
+    view: &StoreView,
 ) -> Option<Translation> {
     let address = address(pod)?;
     let key = ResourceKey::new(Kind::Dataplane, mesh_of(pod), &format!("{}.{}", pod.name_any(), pod.namespace()?)).ok()?;
@@ -170,20 +172,20 @@ pub(super) fn of_pod(
         reachable_backends: listed.and_then(|text| reachable::parse(text).ok().or_else(last_valid)),
         ..TransparentProxying::default()
     };
-    let mut networking = Networking {
+    let mut networking = DataplaneNetworking {
         address: address.to_owned(),
-        gateway: is_gateway(pod).then(Gateway::default),
-        ..Networking::default()
+        gateway: is_gateway(pod).then(DataplaneGateway::default),
+        ..DataplaneNetworking::default()
     };
     if !is_gateway(pod) {
         redirection.redirect_port_inbound = INBOUND;
         networking.inbound = inbounds.values().cloned().collect();
         // Add a placeholder if no Service selects the Pod, because a Dataplane needs an inbound to get an identity.
-        networking.inbound.extend(inbounds.is_empty().then(|| Inbound {
+        networking.inbound.extend(inbounds.is_empty().then(|| DataplaneInbound {
             port: NO_SERVICE_PORT,
             protocol: TCP.to_owned(),
             state: state(is_ready(pod)),
-            ..Inbound::default()
+            ..DataplaneInbound::default()
         }));
         let excluded = redirect_values(pod, "--exclude-inbound-ports=");
         let bypassed = bypassing_ports(pod, inbounds, &excluded).into_iter();
@@ -194,7 +196,7 @@ pub(super) fn of_pod(
             add_unlisted(pod, &excluded, standby, view, &mut networking.inbound);
         }
     }
-    if !is_ready(pod) && !serves_while_terminating(pod) && networking.inbound.iter().any(Inbound::is_ready) {
+    if !is_ready(pod) && !serves_while_terminating(pod) && networking.inbound.iter().any(DataplaneInbound::is_ready) {
         labels.insert(NOT_READY.to_owned(), "true".to_owned());
     }
     labels.extend(pod_phase(pod, stored.map(AsRef::as_ref)).map(|phase| (POD_PHASE.to_owned(), phase.to_owned())));
@@ -202,10 +204,13 @@ pub(super) fn of_pod(
     networking.transparent_proxying = (!is_alone).then_some(redirection);
     let mut translation = generated::put(key, labels, &Dataplane { networking });
     // If the stored Dataplane is draining, keep it in that phase. Only the control plane sets the phase, so it cannot be derived from the Pod.
-    if let (Ok(put), Some(stored)) = (&mut translation, stored.filter(|stored| Phase::of(stored) == Phase::Draining)) {
+    if let (Ok(put), Some(stored)) = (
+        &mut translation,
+        stored.filter(|stored| ProxyPhase::of(stored) == ProxyPhase::Draining),
+    ) {
         put.labels
             .extend(stored.label(phase::LABEL).map(|label| (phase::LABEL.to_owned(), label.to_owned())));
-        put.spec = Phase::Draining.apply(&put.spec, true);
+        put.spec = ProxyPhase::Draining.apply(&put.spec, true);
     }
     Some(translation)
 }

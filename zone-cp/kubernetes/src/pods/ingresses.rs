@@ -8,17 +8,20 @@ use ursa_model::{
     Resource, labels,
     service_labels::{POD_PHASE, TERMINATING},
 };
-use ursa_state::Op;
-use ursa_zone_world::phase::{self, Phase};
+use ursa_state::WriteOp;
+use ursa_zone_world::phase::{self, ProxyPhase};
 
 use super::objects::{Cluster, of_namespace};
 use crate::pod_state::is_ready;
 
 /// Returns the operation that marks an ingress whose Pod is gone and has a ready successor, or that unmarks one whose Pod exists.
 /// The chart names an ingress `POD.NAMESPACE`, and names its workload after its ServiceAccount.
-pub(super) fn mark_replaced(cluster: &Cluster, namespace: &str, stored: &Resource) -> Option<Op> {
+pub(super) fn mark_replaced(cluster: &Cluster, namespace: &str, stored: &Resource) -> Option<WriteOp> {
     let name = stored.name().strip_suffix(namespace)?.strip_suffix('.')?;
-    if stored.label(labels::LISTENER_ZONE_INGRESS).is_none() || !phase::is_by_proxy(stored) || Phase::of(stored) == Phase::Draining {
+    if stored.label(labels::LISTENER_ZONE_INGRESS).is_none()
+        || !phase::is_by_proxy(stored)
+        || ProxyPhase::of(stored) == ProxyPhase::Draining
+    {
         return None;
     }
     let workload = stored.label(labels::WORKLOAD)?;
@@ -65,7 +68,8 @@ mod tests {
                 own.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
                 json!({}),
             );
-            let marks = mark_replaced(&cluster, "shop", &stored).map(|op| matches!(op, Op::Put(put) if put.labels.contains_key(POD_PHASE)));
+            let marks =
+                mark_replaced(&cluster, "shop", &stored).map(|op| matches!(op, WriteOp::Put(put) if put.labels.contains_key(POD_PHASE)));
             assert_eq!(marks, wanted, "{name} {workload} {is_ready} {was_marked}");
         }
     }

@@ -13,7 +13,7 @@ use ursa_model::{
     port_protocol::TCP,
     service_labels,
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 
 use crate::{
     inject::is_gateway,
@@ -27,7 +27,7 @@ const PROTOCOL: &str = "kuma.io/protocol";
 const INSTANCE: &str = "kuma.io/instance";
 
 /// Whether the policies or the certificates of a mesh need the tags of its Pods.
-pub(super) fn needs_tags(view: &View, mesh: &str) -> bool {
+pub(super) fn needs_tags(view: &StoreView, mesh: &str) -> bool {
     let stored = ResourceKey::mesh_itself(mesh).ok().and_then(|key| view.get(&key));
     let mut identities = view
         .list_in(Kind::MeshIdentity, mesh)

@@ -4,10 +4,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use ursa_model::{
     Resource,
-    kind::mesh_service::{MeshService, TargetPort, WithoutSidecar, is_behind},
+    kind::mesh_service::{MeshService, TargetPort, UnmeshedEndpoints, is_behind},
     service_labels::{NOT_READY, POD_PHASE, excludes_port, second_address, withholds},
 };
-use ursa_state::{Expect, State};
+use ursa_state::{StoreState, WritePrecondition};
 
 use super::{
     objects::{WatchEvent, trim},
@@ -19,7 +19,7 @@ use crate::watch::{Availability, Update};
 /// A cluster, and the store of its zone.
 pub(super) struct Zone {
     pub(super) cluster: Cluster,
-    pub(super) view: View,
+    pub(super) view: StoreView,
 }
 
 impl Zone {
@@ -27,7 +27,7 @@ impl Zone {
     pub(super) fn new(services: Vec<Service>) -> Self {
         let mut zone = Self {
             cluster: Cluster::default(),
-            view: State::default().view().clone(),
+            view: StoreState::default().view().clone(),
         };
         zone.cluster
             .hear(WatchEvent::Services(Update::Listed(services, Availability::Served)));
@@ -35,9 +35,9 @@ impl Zone {
         zone
     }
 
-    fn store(&mut self, mut ops: Vec<Op>) {
+    fn store(&mut self, mut ops: Vec<WriteOp>) {
         for op in &mut ops {
-            if let Op::Put(put) = op {
+            if let WriteOp::Put(put) = op {
                 put.owner = None;
             }
         }
@@ -47,24 +47,24 @@ impl Zone {
     }
 
     fn write(&mut self, kind: Kind, spec: Value) {
-        self.store(vec![Op::Put(Put {
+        self.store(vec![WriteOp::Put(PutOp {
             key: ResourceKey::new(kind, "default", "only").unwrap(),
             labels: Labels::new(),
             spec,
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })]);
     }
 
     pub(super) fn label_mesh(&mut self, labels: &[(&str, &str)]) {
-        self.store(vec![Op::Put(Put {
+        self.store(vec![WriteOp::Put(PutOp {
             key: ResourceKey::mesh_itself("default").unwrap(),
             labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
             spec: json!({}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })]);
     }
 
@@ -99,7 +99,7 @@ impl Zone {
 
     /// Returns the addresses that `web:80` calls in plain text, and the number of refused ones.
     fn plain(&self) -> (Vec<String>, u32) {
-        let found = WithoutSidecar::of(self.get(Kind::MeshService, "web").unwrap());
+        let found = UnmeshedEndpoints::of(self.get(Kind::MeshService, "web").unwrap());
         (
             found.at(80).map(|(one, port)| format!("{}:{port}", one.ip)).collect(),
             found.refused,

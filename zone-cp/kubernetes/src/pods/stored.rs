@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::{Kind, Resource, ResourceKey, labels};
-use ursa_state::View;
+use ursa_state::StoreView;
 
 use super::scope::Scope;
 use crate::{generated::is_ours, objects::Installation};
@@ -15,7 +15,7 @@ const KINDS: [Kind; 3] = [Kind::Dataplane, Kind::MeshService, Kind::MeshZoneAddr
 pub(super) struct Stored(BTreeMap<String, BTreeSet<ResourceKey>>);
 
 impl Stored {
-    pub(super) fn of(view: &View, place: &Installation) -> Self {
+    pub(super) fn of(view: &StoreView, place: &Installation) -> Self {
         let mut stored = Self::default();
         KINDS
             .into_iter()
@@ -25,7 +25,7 @@ impl Stored {
     }
 
     /// Applies the changes after the revision `since`.
-    pub(super) fn follow(&mut self, view: &View, since: u64, place: &Installation) {
+    pub(super) fn follow(&mut self, view: &StoreView, since: u64, place: &Installation) {
         let Ok(revisions) = view.changes_since(since) else {
             *self = Self::of(view, place);
             return;
@@ -51,7 +51,7 @@ impl Stored {
         }
     }
 
-    pub(super) fn in_scope<'a>(&self, namespace: &str, scope: &Scope, view: &'a View) -> Vec<&'a Resource> {
+    pub(super) fn in_scope<'a>(&self, namespace: &str, scope: &Scope, view: &'a StoreView) -> Vec<&'a Resource> {
         self.0
             .get(namespace)
             .into_iter()

@@ -11,11 +11,11 @@ use kube::{Api, Client};
 use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::{Kind, ResourceKey};
-use ursa_plane::{Host, Plane};
+use ursa_plane::{ControlPlane, ControlPlaneProcess};
 use ursa_runtime::{Backoff, CancellationToken, tasks::OnExit};
 use ursa_state::{
-    Op, View,
-    events::{Reason, Recorder, Report, Subject},
+    StoreView, WriteOp,
+    events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 
 use super::{
@@ -29,7 +29,7 @@ use crate::{
     generated::{self, is_ours},
     inject::is_of_kuma,
     objects::Installation,
-    restarts::Restarts,
+    restarts::WorkloadRestarter,
     watch::{Access, Update, Watch},
 };
 
@@ -48,8 +48,8 @@ pub(crate) fn start(
     place: Installation,
     addresses: &[String],
     checks: Checks,
-    restarts: Restarts,
-    host: &Host,
+    restarts: WorkloadRestarter,
+    host: &ControlPlaneProcess,
 ) {
     fn watch<K>(what: &str, api: Api<K>, labels: Option<&str>, access: &Access) -> Watch<K> {
         Watch {
@@ -103,9 +103,9 @@ pub(crate) fn start(
 struct Task {
     cluster: Cluster,
     checks: Checks,
-    restarts: Restarts,
-    plane: Plane,
-    events: Recorder,
+    restarts: WorkloadRestarter,
+    plane: ControlPlane,
+    events: EventRecorder,
     place: Installation,
     stored: Stored,
     /// The kinds that have received their first list. Until all have, objects that are not loaded yet would look deleted.
@@ -130,7 +130,7 @@ impl Task {
     }
 
     /// Marks the objects that the store's changes after revision `since` affect.
-    fn follow_store(&mut self, view: &View, since: u64) {
+    fn follow_store(&mut self, view: &StoreView, since: u64) {
         self.stored.follow(view, since, &self.place);
         let changes = || view.changes_since(since).into_iter().flatten().flat_map(|changes| &changes.changes);
         // Pods may have been waiting for their Mesh. The other kinds decide which Pods without a sidecar and which ports get calls.
@@ -152,7 +152,7 @@ impl Task {
     }
 
     /// Reconciles the stale objects. Returns `false` if the caller must retry.
-    async fn reconcile(&mut self, view: &View) -> bool {
+    async fn reconcile(&mut self, view: &StoreView) -> bool {
         for namespace in std::mem::take(&mut self.unchecked) {
             let not_of_kuma = || of_namespace(&self.cluster.pods, &namespace).filter(|pod| !is_of_kuma(pod));
             self.checks.note_pods(&namespace, not_of_kuma());
@@ -174,7 +174,7 @@ impl Task {
             self.checks.note_undeclared(namespace, |key| scope.has_key(key), wanted.undeclared);
             let before = self.reported.remove(namespace).unwrap_or_default();
             // The problems of the objects outside of the scope stay reported.
-            let written = BTreeSet::from_iter(wanted.ops.iter().map(Op::key));
+            let written = BTreeSet::from_iter(wanted.ops.iter().map(WriteOp::key));
             let mut now = BTreeSet::from_iter(
                 before
                     .iter()
@@ -185,12 +185,12 @@ impl Task {
             let differences = wanted
                 .differences
                 .into_iter()
-                .map(|(key, why)| (key, (Reason::ServiceDiffers, why)));
+                .map(|(key, why)| (key, (EventReason::ServiceDiffers, why)));
             for (key, (reason, why)) in wanted.wrong.into_iter().chain(differences) {
                 let problem = (key, why);
                 if let (false, (key, why)) = (before.contains(&problem), &problem) {
                     warn!(%key, why, "a Pod or Service is not correctly in the mesh");
-                    self.events.record(Report::new(reason, Subject::from(key), why.clone()));
+                    self.events.record(NewEvent::new(reason, EventSubject::from(key), why.clone()));
                 }
                 now.insert(problem);
             }

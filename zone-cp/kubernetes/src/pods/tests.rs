@@ -2,7 +2,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::core::PartialObjectMeta;
 use serde_json::{Value, json};
 use ursa_model::{Timestamp, labels};
-use ursa_state::{Changeset, Command, Expect, HistoryId, RequestId, State};
+use ursa_state::{Changeset, HistoryId, RequestId, StoreCommand, StoreState, WritePrecondition};
 
 use super::{objects::WatchEvent, *};
 use crate::{
@@ -41,26 +41,26 @@ pub(super) fn service() -> Service {
 #[test]
 fn pod_becomes_a_dataplane_and_its_service_a_mesh_service() {
     let place = place();
-    let mut state = State::default();
-    state.apply(1, &Command::Init { history: HistoryId(1) });
-    let mesh = Put {
+    let mut state = StoreState::default();
+    state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
+    let mesh = PutOp {
         key: ResourceKey::mesh_itself("default").unwrap(),
         labels: Labels::new(),
         spec: json!({}),
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     };
     let mut index = 1;
-    let mut store = |state: &mut State, ops: Vec<Op>| {
+    let mut store = |state: &mut StoreState, ops: Vec<WriteOp>| {
         index += 1;
         let set = Changeset::atomic(RequestId(index.into()), Timestamp(index), ops);
         let (mut stored, since) = (Stored::of(state.view(), &place), state.view().revision());
-        assert_eq!(state.apply(index, &Command::Change(set)).rejected, None);
+        assert_eq!(state.apply(index, &StoreCommand::Change(set)).rejected, None);
         stored.follow(state.view(), since, &place);
         assert_eq!(stored, Stored::of(state.view(), &place), "the index follows the store");
     };
-    store(&mut state, vec![Op::Put(mesh)]);
+    store(&mut state, vec![WriteOp::Put(mesh)]);
     let mut cluster = Cluster::default();
     cluster.hear(WatchEvent::Services(Update::Listed(vec![service()], Availability::Served)));
     assert!(
@@ -70,7 +70,7 @@ fn pod_becomes_a_dataplane_and_its_service_a_mesh_service() {
     cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", false)))));
     let ops = cluster.wanted("shop", state.view(), &place).ops;
     store(&mut state, ops);
-    let get = |state: &State, kind, name| state.view().get(&ResourceKey::new(kind, "default", name).unwrap()).cloned();
+    let get = |state: &StoreState, kind, name| state.view().get(&ResourceKey::new(kind, "default", name).unwrap()).cloned();
     let dataplane = get(&state, Kind::Dataplane, "web-1.shop").unwrap();
     let inbound = &dataplane.spec["networking"]["inbound"][0];
     assert_eq!(
@@ -104,11 +104,11 @@ fn pod_becomes_a_dataplane_and_its_service_a_mesh_service() {
 }
 
 /// Returns the write of the Dataplane that is generated for the cluster's Pod when the store is empty.
-fn dataplane(cluster: &Cluster) -> Put {
-    let wanted = cluster.wanted("shop", State::default().view(), &place());
+fn dataplane(cluster: &Cluster) -> PutOp {
+    let wanted = cluster.wanted("shop", StoreState::default().view(), &place());
     assert_eq!(wanted.wrong, BTreeMap::new());
     let puts = wanted.ops.into_iter().filter_map(|op| match op {
-        Op::Put(put) if put.key.kind() == Kind::Dataplane => Some(put),
+        WriteOp::Put(put) if put.key.kind() == Kind::Dataplane => Some(put),
         _ => None,
     });
     puts.last().unwrap()
@@ -173,7 +173,7 @@ fn pod_with_an_invalid_address_is_reported() {
     let mut pod = pod("web-1", true);
     pod.status.as_mut().unwrap().pod_ip = Some("nowhere at all".into());
     cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod))));
-    let wanted = cluster.wanted("shop", State::default().view(), &place());
+    let wanted = cluster.wanted("shop", StoreState::default().view(), &place());
     assert!(wanted.ops.is_empty());
     let (key, (_, why)) = wanted.wrong.first_key_value().unwrap();
     assert!(key.name() == "web-1.shop" && why.contains("address"), "{why}");
@@ -190,7 +190,7 @@ fn pod_that_points_at_another_control_plane_is_reported() {
         let sidecar = json!([{"name": SIDECAR, "args": ["run", format!("--cp-address=https://{asked}.svc:5678")]}]);
         pod.spec.as_mut().unwrap().init_containers = serde_json::from_value(sidecar).unwrap();
         cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod))));
-        let wanted = cluster.wanted("shop", State::default().view(), &place());
+        let wanted = cluster.wanted("shop", StoreState::default().view(), &place());
         let told = wanted.wrong.values().any(|(_, why)| why.contains(asked) && why.contains("restart"));
         assert_eq!((wanted.ops.len(), told), (1, is_wrong), "{wanted:?}");
     }
@@ -207,7 +207,7 @@ fn invalid_reachable_backends_are_reported_and_keep_the_pod_meshed() {
     let spec = dataplane(&with_list("refs: [{kind: MeshService, name: cart}]")).spec;
     let list = &spec["networking"]["transparentProxying"]["reachableBackends"];
     assert_eq!(list["refs"], json!([{"kind": "MeshService", "name": "cart"}]));
-    let wanted = with_list("cart").wanted("shop", State::default().view(), &place());
+    let wanted = with_list("cart").wanted("shop", StoreState::default().view(), &place());
     assert_eq!((wanted.ops.len(), wanted.wrong.len()), (1, 1));
 }
 
@@ -238,9 +238,9 @@ fn oldest_service_that_names_a_protocol_decides_whatever_the_names_are() {
             cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", true)))));
             let services = vec![service_with(names[0], 1, first), service_with(names[1], second_at, second)];
             cluster.hear(WatchEvent::Services(Update::Listed(services, Availability::Served)));
-            let wanted = cluster.wanted("shop", State::default().view(), &place());
+            let wanted = cluster.wanted("shop", StoreState::default().view(), &place());
             let protocol = |name: &str, path: &str| match wanted.ops.iter().find(|op| op.key().name() == format!("{name}.shop")) {
-                Some(Op::Put(put)) => put.spec.pointer(path).and_then(Value::as_str).unwrap().to_owned(),
+                Some(WriteOp::Put(put)) => put.spec.pointer(path).and_then(Value::as_str).unwrap().to_owned(),
                 other => panic!("{other:?}"),
             };
             let [of_first, of_second] = names.map(|name| protocol(name, "/ports/0/appProtocol"));
@@ -270,7 +270,7 @@ fn oldest_pod_decides_the_mesh_of_a_service() {
         let mut cluster = Cluster::default();
         cluster.hear(WatchEvent::Pods(Update::Listed(pods.into(), Availability::Served)));
         cluster.hear(WatchEvent::Services(Update::Applied(Box::new(service()))));
-        let ops = cluster.wanted("shop", State::default().view(), &place()).ops;
+        let ops = cluster.wanted("shop", StoreState::default().view(), &place()).ops;
         assert_eq!(ops.last().unwrap().key().to_string(), "MeshService/old/web.shop");
     }
 }
@@ -292,18 +292,18 @@ fn pod_or_service_that_becomes_invalid_keeps_its_resources() {
         cluster.hear(WatchEvent::Services(Update::Applied(Box::new(service))));
         cluster
     };
-    let mut state = State::default();
+    let mut state = StoreState::default();
     let mut ops = cluster("refs: [{kind: MeshService, name: cart}]", "192.0.2.1:443", 1)
         .wanted("shop", state.view(), &place)
         .ops;
     for op in &mut ops {
-        if let Op::Put(put) = op {
+        if let WriteOp::Put(put) = op {
             put.owner = None;
         }
     }
     assert_eq!(
         state
-            .apply(1, &Command::Change(Changeset::atomic(RequestId(1), Timestamp(1), ops)))
+            .apply(1, &StoreCommand::Change(Changeset::atomic(RequestId(1), Timestamp(1), ops)))
             .rejected,
         None
     );
@@ -315,17 +315,20 @@ fn pod_or_service_that_becomes_invalid_keeps_its_resources() {
 
 #[test]
 fn address_of_an_ingress_keeps_the_labels_that_the_zone_derives() {
-    let address = |labels: Labels| Put {
+    let address = |labels: Labels| PutOp {
         key: ResourceKey::new(Kind::MeshZoneAddress, "default", "ingress").unwrap(),
         labels,
         spec: json!({}),
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     };
     let mut derived = ursa_model::relay::id_labels(&["spiffe://default.east.mesh.local/ingress".to_owned()]);
     derived.extend(DERIVED_LABELS.map(|key| (key.to_owned(), "true".to_owned())));
-    let (view, _) = State::default().view().preview(vec![Op::Put(address(derived.clone()))]).unwrap();
+    let (view, _) = StoreState::default()
+        .view()
+        .preview(vec![WriteOp::Put(address(derived.clone()))])
+        .unwrap();
     let mut wanted = address(Labels::new());
     keep_derived_labels(&mut wanted, &view);
     assert_eq!(wanted.labels, derived, "otherwise the two writers undo each other for ever");

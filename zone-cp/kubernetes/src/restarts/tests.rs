@@ -41,19 +41,23 @@ fn workload_is_done_only_when_its_old_pods_are_gone_and_its_new_ones_are_ready()
         pod("2b", "mirror/ursa-proxy:2", state)
     });
     assert_eq!(state(std::slice::from_ref(&old)).controllers(), Ok([&owner("web")].into()));
-    assert!(matches!(state(&[old.clone(), new("ready")]).progress(), State::Busy(_)));
-    assert!(matches!(state(&[new("PodInitializing")]).progress(), State::Busy(_)));
-    assert_eq!(state(&[new("ready")]).progress(), State::Done, "another registry is the same image");
+    assert!(matches!(state(&[old.clone(), new("ready")]).progress(), UpgradeState::Busy(_)));
+    assert!(matches!(state(&[new("PodInitializing")]).progress(), UpgradeState::Busy(_)));
+    assert_eq!(
+        state(&[new("ready")]).progress(),
+        UpgradeState::Done,
+        "another registry is the same image"
+    );
     let mut patched = json!(pod("2b", "own/build:7", "ready"));
     patched["spec"]["initContainers"][0]["env"] = json!([{"name": "INJECTED_IMAGE", "value": "example.com/ursa-proxy:2"}]);
     assert_eq!(
         state(&[read(patched), pod("2b", "ursa-proxy:2@sha256:0a", "ready")]).progress(),
-        State::Done
+        UpgradeState::Done
     );
     let broken = "the container kuma-sidecar of Pod web-2b-abcde is in CrashLoopBackOff";
     assert_eq!(
         state(&[old.clone(), new("CrashLoopBackOff")]).progress(),
-        State::Failed(broken.to_owned())
+        UpgradeState::Failed(broken.to_owned())
     );
     let mut alone = old;
     alone.metadata.owner_references = None;
@@ -128,10 +132,10 @@ fn trial_pod_matches_no_selector_and_passes_once_its_sidecar_starts() {
     );
 
     let verdict = |state: &str| trial::verdict(Some(&pod("2b", "p:2", state)));
-    assert_eq!([verdict("PodInitializing"), verdict("unready")], [None, Some(State::Done)]);
+    assert_eq!([verdict("PodInitializing"), verdict("unready")], [None, Some(UpgradeState::Done)]);
     assert!(matches!(
         [verdict("ImagePullBackOff"), trial::verdict(None)],
-        [Some(State::Failed(_)), Some(State::Blocked(_))]
+        [Some(UpgradeState::Failed(_)), Some(UpgradeState::Blocked(_))]
     ));
     let mut failed = json!(pod("2b", "p:2", ""));
     let status = &mut failed["status"]["initContainerStatuses"][0];
@@ -139,7 +143,7 @@ fn trial_pod_matches_no_selector_and_passes_once_its_sidecar_starts() {
         json!(INIT),
         json!({"terminated": {"exitCode": 1, "reason": "Error", "message": "a\nno nft\n"}}),
     );
-    assert!(matches!(trial::verdict(Some(&read(failed))), Some(State::Failed(why)) if why.ends_with("(Error: no nft)")));
+    assert!(matches!(trial::verdict(Some(&read(failed))), Some(UpgradeState::Failed(why)) if why.ends_with("(Error: no nft)")));
 }
 
 #[test]

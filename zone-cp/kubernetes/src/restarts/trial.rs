@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 use ursa_model::labels::table;
-use ursa_questions::upgrade::State;
+use ursa_questions::upgrade::UpgradeState;
 use ursa_runtime::{
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, within},
 };
 
@@ -100,8 +100,8 @@ pub(super) fn pod(owner: &Owner, template: &PodTemplateSpec, mesh: &str, image: 
     }
 }
 
-fn undecided(why: &str) -> State {
-    State::Blocked(format!("its trial Pod {why}. {WAY_OUT}"))
+fn undecided(why: &str) -> UpgradeState {
+    UpgradeState::Blocked(format!("its trial Pod {why}. {WAY_OUT}"))
 }
 
 /// Says why a container of a trial Pod does not work, if that is certain.
@@ -122,7 +122,7 @@ fn failure(status: &ContainerStatus) -> Option<String> {
 }
 
 /// Returns the result of a trial, once its Pod shows one.
-pub(super) fn verdict(pod: Option<&Pod>) -> Option<State> {
+pub(super) fn verdict(pod: Option<&Pod>) -> Option<UpgradeState> {
     let Some(pod) = pod.filter(|pod| pod.metadata.deletion_timestamp.is_none()) else {
         return Some(undecided("was deleted"));
     };
@@ -132,7 +132,7 @@ pub(super) fn verdict(pod: Option<&Pod>) -> Option<State> {
         return Some(undecided("got no sidecar: run `ursactl check`"));
     }
     if has_started(pod) || matches!(phase, Some("Running" | "Succeeded")) {
-        return Some(State::Done);
+        return Some(UpgradeState::Done);
     }
     let ended = || {
         undecided(&format!(
@@ -142,14 +142,14 @@ pub(super) fn verdict(pod: Option<&Pod>) -> Option<State> {
     };
     own_statuses(pod)
         .find_map(failure)
-        .map(State::Failed)
+        .map(UpgradeState::Failed)
         .or_else(|| (phase == Some("Failed")).then(ended))
 }
 
 /// The newest trial of one controller.
 struct Trial {
     rollout: u64,
-    state: State,
+    state: UpgradeState,
     /// The Pod that is yet to be created.
     due: Option<Box<Pod>>,
     /// When a trial without a result may be repeated.
@@ -164,14 +164,14 @@ pub(super) struct Trials {
 }
 
 impl Trials {
-    /// Returns the state of a controller's trial, and starts one if needed. [`State::Done`] means that the sidecar works.
-    pub(super) fn state(&self, owner: &Owner, rollout: u64, pod: impl FnOnce() -> Pod) -> State {
+    /// Returns the state of a controller's trial, and starts one if needed. [`UpgradeState::Done`] means that the sidecar works.
+    pub(super) fn state(&self, owner: &Owner, rollout: u64, pod: impl FnOnce() -> Pod) -> UpgradeState {
         let mut all = self.all.lock();
         let state = match all.get(owner).filter(|trial| trial.rollout == rollout) {
             // The state stays while the trial is repeated. A change would count as progress, and the wave would never pause.
             Some(trial) if trial.retry.as_ref().is_some_and(Deadline::has_passed) => trial.state.clone(),
             Some(trial) => return trial.state.clone(),
-            None => State::Busy("a trial Pod starts the new sidecar".to_owned()),
+            None => UpgradeState::Busy("a trial Pod starts the new sidecar".to_owned()),
         };
         all.insert(
             owner.clone(),
@@ -191,7 +191,7 @@ impl Trials {
         let selector = ListParams::default().labels(TRIAL).match_any();
         match Api::<Pod>::all(client.clone()).list(&selector).await {
             Ok(left) => drop(futures::future::join_all(left.items.iter().map(|pod| delete(client, pod))).await),
-            Err(error) => warn!(error = %Chain(&error), "cannot list the trial Pods of earlier upgrades"),
+            Err(error) => warn!(error = %ErrorChain(&error), "cannot list the trial Pods of earlier upgrades"),
         }
         let mut running = FuturesUnordered::new();
         loop {
@@ -216,22 +216,22 @@ impl Trials {
                 state
             }
             Err(kube::Error::Api(status)) => undecided(&format!("is refused: {}", status.message)),
-            Err(error) => undecided(&format!("cannot be created: {}", Chain(&error))),
+            Err(error) => undecided(&format!("cannot be created: {}", ErrorChain(&error))),
         };
         info!(workload = %owner, ?state, "the trial of the new sidecar has ended");
         if let Some(trial) = self.all.lock().get_mut(&owner).filter(|trial| trial.rollout == rollout) {
-            trial.retry = matches!(state, State::Blocked(_)).then(|| Deadline::after(RETRY));
+            trial.retry = matches!(state, UpgradeState::Blocked(_)).then(|| Deadline::after(RETRY));
             trial.state = state;
         }
     }
 }
 
 /// Watches a trial Pod until it has a result, or its time is over.
-async fn follow(pods: Api<Pod>, name: &str) -> State {
+async fn follow(pods: Api<Pod>, name: &str) -> UpgradeState {
     let decided = await_condition(pods, name, |pod: Option<&Pod>| verdict(pod).is_some());
     match within(TIMEOUT, Box::pin(decided)).await {
         Ok(Ok(pod)) => verdict(pod.as_ref()).unwrap_or_else(|| undecided("has no result")),
-        Ok(Err(error)) => undecided(&format!("cannot be watched: {}", Chain(&error))),
+        Ok(Err(error)) => undecided(&format!("cannot be watched: {}", ErrorChain(&error))),
         Err(_) => undecided(&format!(
             "had no ready sidecar after {} minutes: see `kubectl events --for pod/{name}`, and your NetworkPolicies",
             TIMEOUT.as_secs() / 60
@@ -246,7 +246,7 @@ async fn delete(client: &Client, pod: &Pod) {
     );
     match pods.delete(&name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {}
-        Err(error) => warn!(pod = name, error = %Chain(&error), "cannot delete a trial Pod"),
+        Err(error) => warn!(pod = name, error = %ErrorChain(&error), "cannot delete a trial Pod"),
         Ok(_) => {}
     }
 }

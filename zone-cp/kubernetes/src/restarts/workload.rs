@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, ResourceRequirements};
 use kube::ResourceExt;
-use ursa_questions::upgrade::{State, unit_of_pod};
+use ursa_questions::upgrade::{UpgradeState, unit_of_pod};
 
 use super::controller::Owner;
 use crate::{
@@ -116,11 +116,11 @@ pub(super) fn unsettled<'a>(pods: impl Iterator<Item = &'a Pod>, image: &str) ->
 
 impl Workload {
     /// Returns the state of a workload whose restart has begun, or is not needed.
-    pub(super) fn progress(&self) -> State {
+    pub(super) fn progress(&self) -> UpgradeState {
         match (&self.broken, self.outdated.len(), self.unready) {
-            (Some(why), ..) => State::Failed(why.clone()),
-            (_, 0, 0) => State::Done,
-            (_, outdated, unready) => State::Busy(format!(
+            (Some(why), ..) => UpgradeState::Failed(why.clone()),
+            (_, 0, 0) => UpgradeState::Done,
+            (_, outdated, unready) => UpgradeState::Busy(format!(
                 "Pods with the old sidecar: {outdated}; new Pods that are not ready: {unready}"
             )),
         }

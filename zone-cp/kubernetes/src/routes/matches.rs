@@ -141,12 +141,12 @@ fn convert<T: DeserializeOwned>(draft: &impl Serialize) -> Option<T> {
     serde_json::from_value(json!(draft)).ok()
 }
 
-fn is_valid(matching: &model::Match) -> bool {
-    let rule = model::Rule {
+fn is_valid(matching: &model::HttpRouteMatch) -> bool {
+    let rule = model::HttpRouteRule {
         matches: vec![matching.clone()],
-        ..model::Rule::default()
+        ..model::HttpRouteRule::default()
     };
-    let to = vec![model::To {
+    let to = vec![model::HttpRouteTo {
         target_ref: any_target(TargetKind::MeshService),
         hostnames: Vec::new(),
         rules: vec![rule],
@@ -157,7 +157,7 @@ fn is_valid(matching: &model::Match) -> bool {
 /// Replaces an invalid match with valid, broader matches that select at least the same requests. A valid match is returned unchanged.
 ///
 /// An invalid condition on a header or query parameter becomes "is present", so the match keeps its precedence.
-pub(super) fn widen(draft: &Draft) -> Vec<model::Match> {
+pub(super) fn widen(draft: &Draft) -> Vec<model::HttpRouteMatch> {
     if let Some(valid) = convert(draft).filter(is_valid) {
         return vec![valid];
     }
@@ -171,13 +171,13 @@ pub(super) fn widen(draft: &Draft) -> Vec<model::Match> {
         name,
         value: ".*".into(),
     };
-    let wide = model::Match {
+    let wide = model::HttpRouteMatch {
         path: None,
         method: convert(&draft.method),
         headers: widen_list(&draft.headers, has_header, |alone| &mut alone.headers),
         query_params: widen_list(&draft.query_params, has_parameter, |alone| &mut alone.query_params),
     };
-    let with_path = |path| model::Match {
+    let with_path = |path| model::HttpRouteMatch {
         path: Some(path),
         ..wide.clone()
     };
@@ -188,9 +188,9 @@ pub(super) fn widen(draft: &Draft) -> Vec<model::Match> {
 fn widen_list<T: DeserializeOwned>(
     given: &[Condition],
     present: impl Fn(String) -> T,
-    field: fn(&mut model::Match) -> &mut Option<Vec<T>>,
+    field: fn(&mut model::HttpRouteMatch) -> &mut Option<Vec<T>>,
 ) -> Option<Vec<T>> {
-    let mut alone = model::Match::default();
+    let mut alone = model::HttpRouteMatch::default();
     for condition in given {
         for candidate in convert(condition).into_iter().chain([present(condition.name.clone())]) {
             field(&mut alone).get_or_insert_default().push(candidate);
@@ -204,9 +204,9 @@ fn widen_list<T: DeserializeOwned>(
 }
 
 fn widen_path(path: &PathMatch) -> Vec<model::PathMatch> {
-    let alone = model::Match {
+    let alone = model::HttpRouteMatch {
         path: convert(path),
-        ..model::Match::default()
+        ..model::HttpRouteMatch::default()
     };
     if let Some(valid) = alone.path.as_ref().filter(|_| is_valid(&alone)) {
         return vec![valid.clone()];

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use kube::{ResourceExt, api::DynamicObject};
 use serde::Deserialize;
 use serde_json::json;
-use ursa_model::kind::mesh_http_route::{Match, MeshHTTPRoute, NO_MATCHING_RULE, Rule};
+use ursa_model::kind::mesh_http_route::{HttpRouteMatch, HttpRouteRule, MeshHTTPRoute, NO_MATCHING_RULE};
 
 use super::{TranslatedRoute, rules::failure};
 
 /// Builds the last rule of a route, for unmatched requests. Its match has no path, because the prefix `/` would win against every regular expression.
-pub(super) fn unmatched() -> Rule {
-    Rule {
-        matches: vec![Match::default()],
+pub(super) fn unmatched() -> HttpRouteRule {
+    HttpRouteRule {
+        matches: vec![HttpRouteMatch::default()],
         default: failure(NO_MATCHING_RULE, "404"),
     }
 }
@@ -28,7 +28,7 @@ pub(crate) fn settle(made: &mut [(&DynamicObject, TranslatedRoute)]) {
     });
     // Records which route uses each match first. The outer key is the callers and the service, the inner key is the match, and the value is
     // the route's index.
-    let mut taken: BTreeMap<String, BTreeMap<Match, usize>> = BTreeMap::new();
+    let mut taken: BTreeMap<String, BTreeMap<HttpRouteMatch, usize>> = BTreeMap::new();
     let unmatched = unmatched();
     // The rule for unmatched requests comes after all other rules.
     for is_last in [false, true] {

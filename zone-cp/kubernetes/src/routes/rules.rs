@@ -72,7 +72,7 @@ struct DraftActions {
 /// The translated rules of a route, and the data needed to write the route's status.
 pub(crate) struct Rules {
     /// The translated rules. All of them are valid. Those of a TLSRoute have only backends.
-    pub(crate) rules: Vec<model::Rule>,
+    pub(crate) rules: Vec<model::HttpRouteRule>,
     /// The first reference that does not resolve.
     pub(crate) resolved: Result<(), ConditionFailure>,
     /// One sentence for each invalid rule.
@@ -116,7 +116,7 @@ impl Rules {
             let rule = checked.unwrap_or_else(|problem| {
                 let problem: String = problem.to_string().chars().take(MAX_PROBLEM).collect();
                 all.problems.push(format!("spec.rules[{index}]: {problem}"));
-                model::Rule {
+                model::HttpRouteRule {
                     matches: drafts.iter().flat_map(matches::widen).collect(),
                     default: failure(UNSUPPORTED, "500"),
                 }
@@ -205,7 +205,7 @@ impl Rules {
     }
 
     /// Validates a single translated rule. Rules are validated separately, so that an invalid rule does not break the other rules.
-    fn validate(&self, rule: &Draft<'_>) -> Result<model::Rule, Invalid> {
+    fn validate(&self, rule: &Draft<'_>) -> Result<model::HttpRouteRule, Invalid> {
         let kind = if self.is_tls { Kind::MeshTCPRoute } else { Kind::MeshHTTPRoute };
         let target = any_target(match self.parent {
             ParentKind::Service => TargetKind::MeshService,
@@ -247,10 +247,10 @@ pub(crate) fn backend(kind: TargetKind, labels: Option<Labels>) -> model::Backen
 }
 
 /// Builds the actions of a rule that fails every request that it matches.
-pub(super) fn failure(reason: &str, status: &str) -> model::RuleConf {
-    model::RuleConf {
+pub(super) fn failure(reason: &str, status: &str) -> model::HttpRouteConf {
+    model::HttpRouteConf {
         backend_refs: Some(vec![nowhere(reason, status)]),
-        ..model::RuleConf::default()
+        ..model::HttpRouteConf::default()
     }
 }
 

@@ -7,7 +7,7 @@ use ursa_model::{
     kind::{common::TargetKind, mesh_http_route::BackendRef, mesh_multi_zone_service::MeshMultiZoneService, mesh_service::MeshService},
     labels,
 };
-use ursa_state::View;
+use ursa_state::StoreView;
 
 use super::{ConditionFailure, rules::backend};
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct Services<'a> {
     /// The MeshServices, keyed by Kubernetes namespace and object name.
     by_object: BTreeMap<(String, String), Service<'a>>,
-    view: &'a View,
+    view: &'a StoreView,
 }
 
 pub(super) struct Service<'a> {
@@ -31,7 +31,7 @@ pub(super) struct Service<'a> {
 }
 
 impl<'a> Services<'a> {
-    pub(crate) fn of(view: &'a View, place: &Installation) -> Self {
+    pub(crate) fn of(view: &'a StoreView, place: &Installation) -> Self {
         // Skip headless Services. Callers reach their Pods at the Pods' own addresses, where no route for the Service would apply.
         let with_address = view
             .list(Kind::MeshService)

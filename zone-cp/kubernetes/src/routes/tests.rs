@@ -1,7 +1,7 @@
 mod invalid;
 
 use ursa_model::Timestamp;
-use ursa_state::{Changeset, Command, HistoryId, Op, RequestId, State};
+use ursa_state::{Changeset, HistoryId, RequestId, StoreCommand, StoreState, WriteOp};
 
 use super::{status::year, *};
 
@@ -14,9 +14,9 @@ fn place() -> Installation {
 }
 
 /// Returns a store with three MeshServices that were generated from Services: `shop/web` with port 80, `shop/next` with port `http`, and `bank/vault`.
-fn state() -> State {
-    let mut state = State::default();
-    state.apply(1, &Command::Init { history: HistoryId(1) });
+fn state() -> StoreState {
+    let mut state = StoreState::default();
+    state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
     let service = |name: &str, namespace: &str, port: Value| {
         let given = [
             (labels::K8S_NAMESPACE, namespace),
@@ -24,13 +24,13 @@ fn state() -> State {
             (labels::ZONE, "east"),
         ];
         let given = given.map(|(label, value)| (label.to_owned(), value.to_owned())).into();
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key: ResourceKey::new(Kind::MeshService, "default", &format!("{name}.{namespace}")).unwrap(),
-            labels: computed(Site::Zone("east"), Kind::MeshService, "default", name, given, None),
+            labels: computed(WritingControlPlane::Zone("east"), Kind::MeshService, "default", name, given, None),
             spec: json!({"ports": [port], "selector": {"dataplaneLabels": {"matchLabels": {}}}}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         })
     };
     let ops = vec![
@@ -41,17 +41,17 @@ fn state() -> State {
             json!({"name": "http", "port": 80, "targetPort": 8080, "appProtocol": "http"}),
         ),
         service("vault", "bank", json!({"port": 443, "targetPort": 8443, "appProtocol": "http"})),
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key: ResourceKey::new(Kind::MeshMultiZoneService, "default", "everywhere").unwrap(),
             labels: ursa_model::Labels::new(),
             spec: json!({"ports": [{"port": 80}], "selector": {"meshService": {"matchLabels": {"a": "b"}}}}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         }),
     ];
     let set = Changeset::atomic(RequestId(1), Timestamp(1), ops);
-    assert_eq!(state.apply(2, &Command::Change(set)).rejected, None);
+    assert_eq!(state.apply(2, &StoreCommand::Change(set)).rejected, None);
     state
 }
 

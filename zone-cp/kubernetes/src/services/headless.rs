@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use ursa_model::{
     hash::hashed,
-    kind::mesh_service::{DataplaneRef, Port, Selector, TargetPort, WithoutSidecar},
+    kind::mesh_service::{DataplaneRef, MeshServicePort, ServiceSelector, TargetPort, UnmeshedEndpoints},
     service_labels::{MULTI_ZONE, MULTI_ZONE_NAMESPACE},
 };
 use ursa_zone_world::directory::HEADLESS;
@@ -18,7 +18,7 @@ const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
 /// Returns the Service's ports and the Pod's ports behind them. Without a mesh, clients call the latter. A port of the Service is left out
 /// if its number stands for another port at the Pod's address. `all` has the headless Services of the namespace.
-fn offered(service: &Service, pod: &Pod, all: &[&Service]) -> Vec<Port> {
+fn offered(service: &Service, pod: &Pod, all: &[&Service]) -> Vec<MeshServicePort> {
     // A Pod may lack some of a Service's ports.
     let targets = |service| ports(service).filter_map(|port| Some((port, i32::from(target(pod, port)?.0))));
     let of_services = all.iter().filter(|other| selects(other, pod)).flat_map(|other| targets(other));
@@ -26,13 +26,13 @@ fn offered(service: &Service, pod: &Pod, all: &[&Service]) -> Vec<Port> {
     let meanings = Vec::from_iter(of_services.chain(declared(pod).map(|port| (port.container_port, port.container_port))));
     let is_clear = |number: i32, target: i32| number == target || meanings.iter().all(|other| other.0 != number || other.1 == target);
     let to = |(port, target): (_, i32)| mesh_port(service, port, TargetPort::Number(target.unsigned_abs()));
-    let mut offered: Vec<Port> = targets(service)
+    let mut offered: Vec<MeshServicePort> = targets(service)
         .filter(|(port, target)| is_clear(port.port, *target))
         .map(to)
         .collect();
     for (port, target) in targets(service) {
         if offered.iter().all(|known| known.port != target.unsigned_abs()) {
-            offered.push(Port {
+            offered.push(MeshServicePort {
                 name: target.to_string(),
                 port: target.unsigned_abs(),
                 ..to((port, target))
@@ -64,13 +64,13 @@ pub(super) fn of_pod<'a>(service: &'a Service, pod: &'a Pod, all: &[&Service]) -
         mesh: mesh_of(pod),
         addresses: addresses(pod).collect(),
         ports: offered,
-        selector: Selector {
+        selector: ServiceSelector {
             dataplane_ref: Some(DataplaneRef {
                 name: format!("{pod_name}.{namespace}"),
             }),
             dataplane_labels: None,
         },
         more: [(POD_NAME, pod_name), (HEADLESS, "true")].into_iter().chain(index).collect(),
-        without_sidecar: WithoutSidecar::default(),
+        without_sidecar: UnmeshedEndpoints::default(),
     })
 }

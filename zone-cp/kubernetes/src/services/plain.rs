@@ -15,15 +15,15 @@ use kube::{ResourceExt, api::ObjectMeta};
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
-        dataplane::{Dataplane, Inbound},
+        dataplane::{Dataplane, DataplaneInbound},
         mesh_identity::MeshIdentity,
-        mesh_service::{PlainEndpoint, WithoutSidecar},
-        mesh_tls::{Conf, Mode},
+        mesh_service::{PlainEndpoint, UnmeshedEndpoints},
+        mesh_tls::{MtlsMode, TlsConf},
     },
     service_labels::TOPOLOGY,
 };
-use ursa_policy::{Destinations, Parsed, Policies, identity, match_proxy};
-use ursa_state::View;
+use ursa_policy::{DestinationIndex, ParsedResource, PolicyIndex, identity, match_proxy};
+use ursa_state::StoreView;
 
 use super::{
     Inbounds, Namespace,
@@ -43,16 +43,16 @@ pub(crate) struct Strictness(RefCell<BTreeMap<String, Rules>>);
 
 struct Rules {
     /// `None` if one of them cannot be read. It then counts as selecting every Pod.
-    identities: Option<Vec<Arc<Parsed<MeshIdentity>>>>,
-    policies: Policies,
+    identities: Option<Vec<Arc<ParsedResource<MeshIdentity>>>>,
+    policies: PolicyIndex,
 }
 
 impl Rules {
-    fn read(view: &View, mesh: &str) -> Self {
+    fn read(view: &StoreView, mesh: &str) -> Self {
         let identities = view
             .list_in(Kind::MeshIdentity, mesh)
-            .map(|stored| Parsed::parse(stored.clone()).ok().map(Arc::new));
-        let mut policies = Policies::default();
+            .map(|stored| ParsedResource::parse(stored.clone()).ok().map(Arc::new));
+        let mut policies = PolicyIndex::default();
         policies.set(
             Kind::MeshTLS,
             policies.next_of(Kind::MeshTLS, view.list_in(Kind::MeshTLS, mesh), &mut Vec::new()),
@@ -64,35 +64,35 @@ impl Rules {
     }
 
     /// Returns the ports at which a proxy accepts plain text.
-    fn open_ports(&self, proxy: &Parsed<Dataplane>) -> BTreeSet<u32> {
+    fn open_ports(&self, proxy: &ParsedResource<Dataplane>) -> BTreeSet<u32> {
         let has_identity = self
             .identities
             .as_ref()
             .is_none_or(|all| !identity::selecting(all, proxy).is_empty());
-        let matched = match_proxy(&self.policies, &Destinations::default(), proxy, proxy.resource.mesh());
-        let mode = |inbound: &Inbound| {
+        let matched = match_proxy(&self.policies, &DestinationIndex::default(), proxy, proxy.resource.mesh());
+        let mode = |inbound: &DataplaneInbound| {
             matched
                 .inbound
                 .get(&inbound.section())?
                 .get(&Kind::MeshTLS)?
-                .for_all::<Conf>()?
+                .for_all::<TlsConf>()?
                 .mode
         };
         let inbounds = proxy.spec.networking.inbound.iter();
-        let open = inbounds.filter(|inbound| !has_identity || mode(inbound) == Some(Mode::Permissive));
+        let open = inbounds.filter(|inbound| !has_identity || mode(inbound) == Some(MtlsMode::Permissive));
         open.map(|inbound| inbound.port).collect()
     }
 }
 
 impl Namespace<'_> {
     /// Returns the ports at which a Pod accepts plain text, or would with a sidecar.
-    fn open_ports(&self, pod: &Pod, mesh: &str, inbounds: impl Iterator<Item = Inbound>) -> BTreeSet<u32> {
+    fn open_ports(&self, pod: &Pod, mesh: &str, inbounds: impl Iterator<Item = DataplaneInbound>) -> BTreeSet<u32> {
         let name = format!("{}.{}", pod.name_any(), pod.namespace().unwrap_or_default());
         let Ok(key) = ResourceKey::new(Kind::Dataplane, mesh, &name) else {
             return BTreeSet::new();
         };
         let labels = labels_of_pod(pod, mesh, self.nodes, self.place);
-        let mut proxy = Parsed {
+        let mut proxy = ParsedResource {
             resource: Arc::new(Resource::unstored(key, labels, serde_json::Value::Null)),
             spec: Dataplane::default(),
         };
@@ -106,7 +106,10 @@ impl Namespace<'_> {
 
     /// Whether a Pod of the mesh refuses plain text at one of its inbounds, or at the ports that have no inbound.
     pub(super) fn is_strict(&self, pod: &Pod, inbounds: &Inbounds) -> bool {
-        let all = inbounds.values().cloned().chain(inbounds.is_empty().then(Inbound::default));
+        let all = inbounds
+            .values()
+            .cloned()
+            .chain(inbounds.is_empty().then(DataplaneInbound::default));
         self.open_ports(pod, mesh_of(pod), all).len() < inbounds.len().max(1)
     }
 
@@ -117,7 +120,7 @@ impl Namespace<'_> {
         mesh: &str,
         listed: &Listed,
         differences: &mut Vec<Difference>,
-    ) -> WithoutSidecar {
+    ) -> UnmeshedEndpoints {
         // A listed address may be any machine. Only policies for the whole namespace or mesh select it.
         let machine = Pod {
             metadata: ObjectMeta {
@@ -136,14 +139,14 @@ impl Namespace<'_> {
                 ports(service).filter_map(|port| target(pod, port).map(|(number, name)| (port.port.unsigned_abs(), number, name)));
             Some((address(pod)?.parse::<IpAddr>().ok()?, *pod, Vec::from_iter(targets)))
         });
-        let mut found = WithoutSidecar::default();
+        let mut found = UnmeshedEndpoints::default();
         let mut endpoints = of_slices.chain(of_pods).peekable();
         let has_endpoints = endpoints.peek().is_some();
         for (ip, pod, targets) in endpoints {
-            let inbounds = targets.iter().map(|(_, number, name)| Inbound {
+            let inbounds = targets.iter().map(|(_, number, name)| DataplaneInbound {
                 port: (*number).into(),
                 name: name.clone(),
-                ..Inbound::default()
+                ..DataplaneInbound::default()
             });
             let open = self.open_ports(pod, mesh, inbounds);
             let called = targets.iter().filter(|(_, number, _)| open.contains(&(*number).into()));

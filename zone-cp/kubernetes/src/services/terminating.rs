@@ -6,7 +6,7 @@
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use ursa_model::{Kind, ResourceKey, kind::mesh_multi_zone_service::MeshMultiZoneService};
-use ursa_state::View;
+use ursa_state::StoreView;
 use ursa_zone_world::services::SCALE_FROM_ZERO;
 
 use super::{calls_not_ready, is_endpoint, joins_zones, selects};
@@ -14,7 +14,7 @@ use crate::pod_state::serves_while_terminating;
 
 /// Whether a Service's calls go to its terminating Pods. They do not if they can go to another zone, or wait for a new Pod. `mesh` is the
 /// mesh of the stored MeshService.
-pub(crate) fn calls_terminating(service: &Service, pods: &[&Pod], mesh: &str, view: &View) -> bool {
+pub(crate) fn calls_terminating(service: &Service, pods: &[&Pod], mesh: &str, view: &StoreView) -> bool {
     let has_only_terminating =
         pods.iter().any(|pod| serves_while_terminating(pod) && selects(service, pod)) && !pods.iter().any(|pod| is_endpoint(service, pod));
     let fails_over = || {

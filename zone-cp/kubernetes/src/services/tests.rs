@@ -1,11 +1,11 @@
 //! Tests the translation of single Services.
 
 use serde_json::{Value, json};
-use ursa_state::State;
+use ursa_state::StoreState;
 
 use super::{headless::POD_NAME, *};
 
-fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Translation> {
+fn of_service(service: &Service, pods: &[&Pod], view: &StoreView, place: &Installation) -> Vec<Translation> {
     let namespace = Namespace {
         members: pods.iter().map(|pod| (*pod, Inbounds::new())).collect(),
         others: Vec::new(),
@@ -30,7 +30,7 @@ fn service_joins_other_zones_only_in_its_own_namespace() {
         let spec = json!({"clusterIP": address, "selector": {"app": "web"}, "ports": [{"port": 80}], "trafficDistribution": "PreferClose"});
         serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
     };
-    let made = of_service(&service("10.96.0.9"), &[], State::default().view(), &place);
+    let made = of_service(&service("10.96.0.9"), &[], StoreState::default().view(), &place);
     let made = Vec::from_iter(made.into_iter().map(Result::unwrap));
     let label = |key: &str| made[0].labels[key].as_str();
     assert_eq!((label(MULTI_ZONE_NAMESPACE), label(TRAFFIC_DISTRIBUTION)), ("shop", "PreferClose"));
@@ -75,7 +75,7 @@ fn pod_behind_a_headless_service_is_called_at_its_own_address() {
         .unwrap()
     };
     let (first, second) = (pod("db-0", "10.0.0.7"), pod(&"d".repeat(63), "10.0.0.8"));
-    let made = of_service(&service, &[&first, &second], State::default().view(), &place);
+    let made = of_service(&service, &[&first, &second], StoreState::default().view(), &place);
     let made = Vec::from_iter(made.into_iter().map(Result::unwrap));
     let joins = made.iter().map(|put| put.labels.contains_key(MULTI_ZONE));
     assert_eq!(Vec::from_iter(joins), [false, false, true], "the last one is the whole Service");

@@ -1,34 +1,34 @@
 use serde_json::json;
 use ursa_model::{Labels, Timestamp, labels};
-use ursa_state::{Changeset, Command, Expect, HistoryId, Put, RequestId, State};
+use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WritePrecondition};
 
 use super::*;
 
 /// Test fixture: a zone store, a simulated Kubernetes cluster, and the [`Sides`] that keeps them in sync.
 struct Both {
-    state: State,
+    state: StoreState,
     index: u64,
     sides: Sides,
-    cluster: BTreeMap<ResourceKey, (u64, Put)>,
+    cluster: BTreeMap<ResourceKey, (u64, PutOp)>,
     version: u64,
 }
 
-fn put(name: &str, origin: Origin, value: &str) -> Put {
-    Put {
+fn put(name: &str, origin: ResourceOrigin, value: &str) -> PutOp {
+    PutOp {
         key: ResourceKey::new(Kind::MeshTimeout, "default", name).unwrap(),
         labels: Labels::from([(labels::ORIGIN.into(), origin.as_str().into())]),
         spec: json!({"value": value}),
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     }
 }
 
-fn seen(put: &Put, version: u64) -> ClusterResource {
+fn seen(put: &PutOp, version: u64) -> ClusterResource {
     ClusterResource {
         put: put.clone(),
         version,
-        defects: ursa_model::Violations::default(),
+        defects: ursa_model::FieldViolations::default(),
         address: Address {
             namespace: None,
             name: put.key.name().into(),
@@ -48,8 +48,8 @@ fn all(unusable: Vec<ResourceKey>) -> News {
 
 impl Both {
     fn new() -> Self {
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(1) });
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         Self {
             state,
             index: 1,
@@ -59,17 +59,17 @@ impl Both {
         }
     }
 
-    fn store(&mut self, ops: Vec<Op>) {
+    fn store(&mut self, ops: Vec<WriteOp>) {
         if !ops.is_empty() {
             self.index += 1;
             let set = Changeset::each(RequestId(self.index.into()), Timestamp(self.index), ops);
-            self.state.apply(self.index, &Command::Change(set));
+            self.state.apply(self.index, &StoreCommand::Change(set));
         }
         self.sides.read_changes(self.state.view());
     }
 
     /// Simulates a user's write in the cluster. `None` deletes the object.
-    fn kubectl(&mut self, name: &str, put: Option<Put>) -> News {
+    fn kubectl(&mut self, name: &str, put: Option<PutOp>) -> News {
         self.version += 1;
         let key = ResourceKey::new(Kind::MeshTimeout, "default", name).unwrap();
         match put {
@@ -100,13 +100,13 @@ impl Both {
             let done = if there.as_ref().map(|(version, _)| *version) != write.held.as_ref().map(|held| held.version) {
                 Written::Changed(there.map(|(version, put)| Box::new(seen(&put, version))))
             } else {
-                let put = write.resource.as_ref().map(|r| Put {
+                let put = write.resource.as_ref().map(|r| PutOp {
                     key: r.key.clone(),
                     labels: r.labels.clone(),
                     spec: r.spec.to_value(),
                     status: None,
                     owner: None,
-                    expect: Expect::Any,
+                    expect: WritePrecondition::Any,
                 });
                 news.push(self.kubectl(write.key.name(), put.clone()));
                 Written::Done(put.map(|put| held(&seen(&put, self.version))))
@@ -134,7 +134,10 @@ impl Both {
 #[test]
 fn store_and_cluster_changes_sync_both_ways() {
     let mut both = Both::new();
-    both.store(vec![Op::Put(put("a", Origin::Global, "1")), Op::Put(put("b", Origin::Zone, "1"))]);
+    both.store(vec![
+        WriteOp::Put(put("a", ResourceOrigin::Global, "1")),
+        WriteOp::Put(put("b", ResourceOrigin::Zone, "1")),
+    ]);
     let own = both.write();
     both.check(&["a=1", "b=1"]);
     own.into_iter().for_each(|news| both.hear(news));
@@ -143,7 +146,11 @@ fn store_and_cluster_changes_sync_both_ways() {
     // A user edits both objects in the cluster. The edit of the zone's own resource is kept, and the edit of the global resource is
     // reverted.
     for name in ["a", "b"] {
-        let origin = if name == "a" { Origin::Global } else { Origin::Zone };
+        let origin = if name == "a" {
+            ResourceOrigin::Global
+        } else {
+            ResourceOrigin::Zone
+        };
         let news = both.kubectl(name, Some(put(name, origin, "2")));
         both.hear(news);
     }
@@ -160,15 +167,15 @@ fn store_and_cluster_changes_sync_both_ways() {
 #[test]
 fn stale_watch_events_do_not_resurrect_deleted_resources() {
     let mut both = Both::new();
-    both.store(vec![Op::Put(put("a", Origin::Zone, "1"))]);
+    both.store(vec![WriteOp::Put(put("a", ResourceOrigin::Zone, "1"))]);
     let mut own = both.write();
-    both.store(vec![Op::delete(put("a", Origin::Zone, "").key)]);
+    both.store(vec![WriteOp::delete(put("a", ResourceOrigin::Zone, "").key)]);
     own.extend(both.write());
     own.into_iter().for_each(|news| both.hear(news));
     both.write();
     both.check(&[]);
     // A resource that the global control plane has deleted is not read from the cluster again.
-    let news = both.kubectl("g", Some(put("g", Origin::Global, "1")));
+    let news = both.kubectl("g", Some(put("g", ResourceOrigin::Global, "1")));
     both.hear(news);
     both.write();
     both.check(&[]);
@@ -178,19 +185,19 @@ fn stale_watch_events_do_not_resurrect_deleted_resources() {
 fn change_during_a_rejected_write_is_still_written() {
     let mut both = Both::new();
     let through = |both: &Both| both.sides.through() == both.state.view().revision();
-    both.store(vec![Op::Put(put("a", Origin::Zone, "bad"))]);
+    both.store(vec![WriteOp::Put(put("a", ResourceOrigin::Zone, "bad"))]);
     let refuse = |both: &mut Both, write: &Write| {
         let ops = both.sides.written(&write.key, Written::Refused("no".into()), both.state.view());
         assert!(ops.is_empty());
     };
     let write = both.sides.next_write(both.state.view()).unwrap();
-    both.store(vec![Op::Put(put("a", Origin::Zone, "worse"))]);
+    both.store(vec![WriteOp::Put(put("a", ResourceOrigin::Zone, "worse"))]);
     refuse(&mut both, &write);
     assert!(!through(&both) && both.sides.refused().is_empty());
     let write = both.sides.next_write(both.state.view()).unwrap();
     refuse(&mut both, &write);
     assert!(through(&both) && both.sides.refused().len() == 1 && both.sides.next_write(both.state.view()).is_none());
-    both.store(vec![Op::Put(put("a", Origin::Zone, "good"))]);
+    both.store(vec![WriteOp::Put(put("a", ResourceOrigin::Zone, "good"))]);
     both.write();
     both.check(&["a=good"]);
 }
@@ -198,7 +205,7 @@ fn change_during_a_rejected_write_is_still_written() {
 #[test]
 fn permanently_rejected_object_blocks_no_other_write() {
     let mut both = Both::new();
-    both.store(vec![Op::Put(put("big", Origin::Global, "1"))]);
+    both.store(vec![WriteOp::Put(put("big", ResourceOrigin::Global, "1"))]);
     let fail = |both: &mut Both, written: Written| {
         let write = both.sides.next_write(both.state.view()).unwrap();
         assert_eq!(write.key.name(), "big");
@@ -214,7 +221,7 @@ fn permanently_rejected_object_blocks_no_other_write() {
     assert_eq!(both.sides.refused().len(), 1);
     assert!(both.sides.next_write(both.state.view()).is_none());
 
-    both.store(vec![Op::Put(put("small", Origin::Zone, "1"))]);
+    both.store(vec![WriteOp::Put(put("small", ResourceOrigin::Zone, "1"))]);
     both.write();
     assert_eq!(both.values().1, ["small=1"]);
     assert_eq!(both.sides.through(), both.state.view().revision(), "who writes waits for this");
@@ -237,9 +244,9 @@ fn permanently_rejected_object_blocks_no_other_write() {
 fn new_store_imports_all_objects_and_an_old_one_only_changes() {
     let mut both = Both::new();
     both.store(vec![
-        Op::Put(put("a", Origin::Global, "1")),
-        Op::Put(put("b", Origin::Zone, "1")),
-        Op::Put(put("c", Origin::Zone, "1")),
+        WriteOp::Put(put("a", ResourceOrigin::Global, "1")),
+        WriteOp::Put(put("b", ResourceOrigin::Zone, "1")),
+        WriteOp::Put(put("c", ResourceOrigin::Zone, "1")),
     ]);
     both.write();
     let there = |both: &Both| both.cluster.values().map(|(version, put)| seen(put, *version)).collect::<Vec<_>>();
@@ -252,7 +259,7 @@ fn new_store_imports_all_objects_and_an_old_one_only_changes() {
     next.check(&["a=1", "b=1", "c=1"]);
 
     // Restart with the same store, after the cluster has changed in the meantime.
-    let _ = both.kubectl("b", Some(put("b", Origin::Zone, "2")));
+    let _ = both.kubectl("b", Some(put("b", ResourceOrigin::Zone, "2")));
     let _ = both.kubectl("c", None);
     let _ = both.kubectl("a", None);
     both.sides = Sides::default();
@@ -265,15 +272,15 @@ fn new_store_imports_all_objects_and_an_old_one_only_changes() {
 #[test]
 fn unparsable_object_is_not_treated_as_deleted() {
     let mut both = Both::new();
-    let b = put("b", Origin::Zone, "1");
-    both.store(vec![Op::Put(b.clone())]);
+    let b = put("b", ResourceOrigin::Zone, "1");
+    both.store(vec![WriteOp::Put(b.clone())]);
     both.write();
     assert_eq!(both.sides.news(all(vec![b.key.clone()]), both.state.view()), []);
     assert_eq!(
         Sides::default().begin(Vec::new(), std::slice::from_ref(&b.key), both.state.view()),
         []
     );
-    assert_eq!(both.sides.news(all(Vec::new()), both.state.view()), [Op::delete(b.key)]);
+    assert_eq!(both.sides.news(all(Vec::new()), both.state.view()), [WriteOp::delete(b.key)]);
 }
 
 /// Two objects are missing from a list response: one was created after the list was read, and one was deleted before. Their versions do not
@@ -282,7 +289,7 @@ fn unparsable_object_is_not_treated_as_deleted() {
 fn object_that_a_list_lacks_is_deleted_only_if_the_cluster_confirms_it() {
     let mut both = Both::new();
     for name in ["older", "deleted", "newer"] {
-        let news = both.kubectl(name, Some(put(name, Origin::Zone, "1")));
+        let news = both.kubectl(name, Some(put(name, ResourceOrigin::Zone, "1")));
         both.hear(news);
     }
     both.hear(News::All {

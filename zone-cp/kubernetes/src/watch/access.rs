@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io::ErrorKind, path::Path, sync::Arc};
 
 use anyhow::{Context, Result};
 use ursa_runtime::text;
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
 /// The file in which the chart lists the [`ADDED_LATER`] kinds that it grants. It is no setting, because an older image would refuse an
 /// unknown setting.
@@ -40,16 +40,16 @@ const ADDED_LATER: [&str; 10] = [
 #[derive(Clone, Default)]
 pub(crate) struct Access {
     granted: Arc<BTreeSet<String>>,
-    zone: Subject,
-    events: Recorder,
+    zone: EventSubject,
+    events: EventRecorder,
 }
 
 impl Access {
     /// Creates the access of a zone whose chart grants the kinds in the text `granted`.
-    pub(crate) fn new(granted: &str, zone: &str, events: Recorder) -> Self {
+    pub(crate) fn new(granted: &str, zone: &str, events: EventRecorder) -> Self {
         Self {
             granted: Arc::new(granted.split_whitespace().map(str::to_owned).collect()),
-            zone: Subject::zone(zone),
+            zone: EventSubject::zone(zone),
             events,
         }
     }
@@ -58,7 +58,7 @@ impl Access {
     ///
     /// # Errors
     /// The file exists, but cannot be read.
-    pub(crate) fn of_chart(file: &Path, zone: &str, events: Recorder) -> Result<Self> {
+    pub(crate) fn of_chart(file: &Path, zone: &str, events: EventRecorder) -> Result<Self> {
         let granted = match text::read(file, MAX_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             read => read.with_context(|| format!("cannot read {}", file.display()))?,
@@ -79,7 +79,7 @@ impl Access {
         };
         let message = format!("objects of kind {kind} cannot be read, so the zone keeps what it has: {why}. {advice}");
         self.events
-            .record(Report::new(Reason::ObjectsUnreadable, self.zone.clone(), message));
+            .record(NewEvent::new(EventReason::ObjectsUnreadable, self.zone.clone(), message));
     }
 }
 
@@ -102,12 +102,12 @@ mod tests {
         let (folder, key) = GRANTED_KINDS.rsplit_once('/').unwrap();
         assert!(chart.contains(&format!("{{ name: settings, mountPath: {folder}, ")));
         let granted = chart.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(':'));
-        let access = Access::new(granted.unwrap(), "east", Recorder::default());
+        let access = Access::new(granted.unwrap(), "east", EventRecorder::default());
         for kind in ADDED_LATER {
             assert!(!access.may_lack_permission(kind), "{kind}");
             assert!(rbac.contains(&format!("{}s", kind.to_lowercase())), "{kind}");
         }
-        let older = Access::of_chart(Path::new("/no/such/file"), "east", Recorder::default()).unwrap();
+        let older = Access::of_chart(Path::new("/no/such/file"), "east", EventRecorder::default()).unwrap();
         assert!(older.may_lack_permission("Node") && !older.may_lack_permission("Gateway"));
     }
 }

@@ -11,16 +11,16 @@ use kube::{
 use parking_lot::Mutex;
 use serde_json::json;
 use tracing::{Dispatch, instrument::WithSubscriber, warn};
-use ursa_diagnosis::{Code, Finding, Verdict};
+use ursa_diagnosis::{CheckFinding, CheckStatus, FindingCode};
 use ursa_model::{Kind, ZoneName};
-use ursa_plane::Host;
+use ursa_plane::ControlPlaneProcess;
 use ursa_runtime::{
     Backoff,
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, within},
     tasks::OnExit,
 };
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
 use crate::{Config, admission::PROBE_NAME};
 
@@ -35,18 +35,18 @@ struct Prober {
     client: Client,
     config: Config,
     /// The finding for the health check. `None` while the webhooks work.
-    finding: Mutex<Option<Finding>>,
+    finding: Mutex<Option<CheckFinding>>,
 }
 
-fn unknown(why: &str) -> Finding {
+fn unknown(why: &str) -> CheckFinding {
     let message = format!("It is not known whether the Kubernetes API server can call the zone's webhooks: {why}");
-    Finding::new(Verdict::Unknown, message, "").code(Code::WebhooksUnreachable)
+    CheckFinding::new(CheckStatus::Unknown, message, "").code(FindingCode::WebhooksUnreachable)
 }
 
 /// Adds the check to the host, and starts the task that probes.
-pub(crate) fn start(client: &Client, config: &Config, zone: &ZoneName, host: &Host) {
+pub(crate) fn start(client: &Client, config: &Config, zone: &ZoneName, host: &ControlPlaneProcess) {
     let prober = Arc::new(Prober::new(client.clone(), config.clone()));
-    let (checked, zone, events) = (prober.clone(), Subject::zone(zone.as_str()), host.events.clone());
+    let (checked, zone, events) = (prober.clone(), EventSubject::zone(zone.as_str()), host.events.clone());
     host.add_check("webhooks", move || Vec::from_iter(checked.finding.lock().clone()));
     host.tasks.spawn("webhooks-probe", OnExit::Ignore, |cancel| async move {
         cancel.run_until_cancelled(Box::pin(prober.run(zone, events))).await;
@@ -60,7 +60,7 @@ impl Prober {
     }
 
     /// Probes until it is dropped.
-    async fn run(&self, zone: Subject, events: Recorder) {
+    async fn run(&self, zone: EventSubject, events: EventRecorder) {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         let (mut grace, mut next_event) = (Deadline::after(GRACE), Deadline::after(Duration::ZERO));
         loop {
@@ -72,10 +72,10 @@ impl Prober {
                 continue;
             };
             if grace.has_passed() {
-                if finding.verdict == Verdict::Failed && next_event.has_passed() {
+                if finding.verdict == CheckStatus::Failed && next_event.has_passed() {
                     let message = format!("{}. {}", finding.message, finding.advice);
                     warn!("{message}");
-                    events.record(Report::new(Reason::WebhooksUnreachable, zone.clone(), message));
+                    events.record(NewEvent::new(EventReason::WebhooksUnreachable, zone.clone(), message));
                     next_event.renew(REPEAT);
                 }
                 *self.finding.lock() = Some(finding);
@@ -85,7 +85,7 @@ impl Prober {
     }
 
     /// Makes one dry run. Returns `None` if the webhook has answered.
-    async fn probe(&self) -> Option<Finding> {
+    async fn probe(&self) -> Option<CheckFinding> {
         let resource = self.config.group().resource(Kind::MeshTimeout);
         let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), &self.config.namespace, &resource);
         let mut object = DynamicObject::new("ursa-webhook-probe", &resource).data(json!({"spec": {}}));
@@ -101,13 +101,13 @@ impl Prober {
             // The task that registers the webhooks reports why they are missing.
             Ok(Ok(_)) => unknown("they are not registered"),
             Ok(Err(Error::Api(status))) if status.code >= 500 && status.message.contains(PROBE_NAME) => self.failed(&status.message),
-            Ok(Err(error)) => unknown(&format!("the dry run of a MeshTimeout failed: {}", Chain(&error))),
+            Ok(Err(error)) => unknown(&format!("the dry run of a MeshTimeout failed: {}", ErrorChain(&error))),
             Err(_) => unknown("it does not answer a dry run"),
         })
     }
 
     /// Builds the finding for the API server's error. Only its text tells a wrong certificate from a closed port.
-    fn failed(&self, error: &str) -> Finding {
+    fn failed(&self, error: &str) -> CheckFinding {
         let Config {
             namespace,
             service,
@@ -126,7 +126,7 @@ impl Prober {
         let message = format!(
             "The Kubernetes API server cannot call the zone's webhooks, so it refuses new Pods of the mesh and accepts invalid policies: {why}"
         );
-        Finding::new(Verdict::Failed, message, advice).code(Code::WebhooksUnreachable)
+        CheckFinding::new(CheckStatus::Failed, message, advice).code(FindingCode::WebhooksUnreachable)
     }
 }
 
@@ -147,13 +147,16 @@ mod tests {
     }
 
     /// Probes an API server that gives each answer so many times. Returns the finding after `seconds`, and whether there was an event.
-    async fn after(seconds: u64, answers: &[((u16, String), usize)]) -> (Option<Finding>, bool) {
+    async fn after(seconds: u64, answers: &[((u16, String), usize)]) -> (Option<CheckFinding>, bool) {
         let answers = answers.iter().flat_map(|(answer, times)| vec![answer.clone(); *times]);
         let prober = Prober::new(client(answers.collect()), Config::default());
-        let (events, mut reports) = Recorder::new();
-        within(Duration::from_secs(seconds), Box::pin(prober.run(Subject::zone("east"), events)))
-            .await
-            .unwrap_err();
+        let (events, mut reports) = EventRecorder::new();
+        within(
+            Duration::from_secs(seconds),
+            Box::pin(prober.run(EventSubject::zone("east"), events)),
+        )
+        .await
+        .unwrap_err();
         (prober.finding.into_inner(), reports.try_recv().is_ok())
     }
 
@@ -161,8 +164,8 @@ mod tests {
     async fn unreachable_webhook_port_fails_the_check_and_names_chart_values() {
         let outage = |length| [(created("answered"), 1), (failure(500, CLOSED), length), (created("answered"), 100)];
         let (finding, has_event) = after(30, &outage(100)).await;
-        let Finding { verdict, advice, .. } = finding.unwrap();
-        assert_eq!((verdict, has_event), (Verdict::Failed, true));
+        let CheckFinding { verdict, advice, .. } = finding.unwrap();
+        assert_eq!((verdict, has_event), (CheckStatus::Failed, true));
         assert!(
             ["port 5443", "controlPlane.webhooks.port", "controlPlane.hostNetwork"]
                 .iter()
@@ -182,7 +185,7 @@ mod tests {
             (created(""), 0),
         ] {
             let (finding, has_event) = after(40, &[(created("answered"), 1), answers]).await;
-            assert_eq!((finding.unwrap().verdict, has_event), (Verdict::Unknown, false));
+            assert_eq!((finding.unwrap().verdict, has_event), (CheckStatus::Unknown, false));
         }
     }
 }

@@ -85,7 +85,7 @@ async fn answer(server: &watch::Sender<Server>, request: Request<Body>) -> (u16,
 struct Zone {
     server: Arc<watch::Sender<Server>>,
     lease: watch::Sender<Deadline>,
-    reports: mpsc::Receiver<Report>,
+    reports: mpsc::Receiver<NewEvent>,
     has_service: watch::Sender<Option<bool>>,
     _tasks: JoinSet<()>,
 }
@@ -109,7 +109,7 @@ impl Zone {
                 Ok::<_, Infallible>(response.unwrap())
             }
         });
-        let (events, reports) = Recorder::new();
+        let (events, reports) = EventRecorder::new();
         let (lease, until) = watch::channel(Deadline::after(HOUR * 24));
         let has_service = watch::Sender::new(Some(true));
         let forms = Registration {

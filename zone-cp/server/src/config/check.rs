@@ -7,7 +7,7 @@ use ursa_plane::commands::check::{self, warn_if_unreadable};
 use ursa_runtime::{text, tls};
 
 use super::Config;
-use crate::{signing::vault::Vault, traffic::Exporter};
+use crate::{signing::vault::VaultClient, traffic::OtlpExporter};
 
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 
@@ -35,8 +35,8 @@ impl Config {
         let own = [
             self.check_global_ca().context("global.ca_file"),
             check::distinct_addresses(("api.address", self.api.address), ("dp_server.address", self.dp_server.address)),
-            Vault::new(&self.vault).map(drop),
-            Exporter::check(&self.traffic.otlp),
+            VaultClient::new(&self.vault).map(drop),
+            OtlpExporter::check(&self.traffic.otlp),
         ];
         check::run(&self.node_settings(), &self.login, own)
     }

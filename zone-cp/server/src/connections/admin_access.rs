@@ -2,10 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use super::{Connection, Registration, Stale};
+use super::{ProxyConnection, Stale, StreamRegistration};
 use crate::connections::admin_listener::AdminListener;
 
-impl Connection {
+impl ProxyConnection {
     /// Returns the admin listener at this address. If there is none, creates it and wakes the stream to send it to Envoy.
     pub(crate) fn admin_listener(
         &self,
@@ -23,7 +23,7 @@ impl Connection {
     }
 }
 
-impl Registration {
+impl StreamRegistration {
     pub(crate) fn admin_listener(&self) -> Option<Arc<AdminListener>> {
         self.state.admin_listener.lock().clone()
     }

@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use ursa_model::envoy;
 use ursa_pki::node::{CA_LIFE, ClusterCa, ClusterName, node_uri};
-use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
+use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, PROXY_TIMEOUT, QueryError};
 use ursa_runtime::{Backoff, CancellationToken, lease::within};
 use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
@@ -51,13 +51,13 @@ const ASKER: u64 = 1;
 const PROXY: u64 = 2;
 
 /// The in-memory CA for mutual TLS between this process and the admin listeners.
-pub struct Authority {
+pub struct AdminListenerCa {
     ca: ClusterCa,
     ca_pem: String,
     tls: Arc<ClientConfig>,
 }
 
-impl Authority {
+impl AdminListenerCa {
     /// Generates the CA and this process' certificate.
     ///
     /// # Errors
@@ -109,7 +109,7 @@ impl AdminListener {
     ///
     /// # Errors
     /// The listener's certificate cannot be issued.
-    pub fn new(authority: &Authority, at: SocketAddr, now: OffsetDateTime) -> Result<Self, String> {
+    pub fn new(authority: &AdminListenerCa, at: SocketAddr, now: OffsetDateTime) -> Result<Self, String> {
         let certificate = authority
             .ca
             .issue(PROXY, &[at.ip().to_string()], CA_LIFE, now)
@@ -191,7 +191,7 @@ impl AdminListener {
     ///
     /// # Errors
     /// Envoy is not reachable in time, or refuses the request.
-    pub async fn ask(&self, request: &EnvoyRequest) -> Result<Bytes, NoAnswer> {
+    pub async fn ask(&self, request: &EnvoyRequest) -> Result<Bytes, QueryError> {
         let (mut pause, never) = (Backoff::new(PAUSE.0, PAUSE.1), CancellationToken::new());
         let mut last = "nobody listens there".to_owned();
         let asked = async {
@@ -206,11 +206,11 @@ impl AdminListener {
         let answer = within(PROXY_TIMEOUT, asked).await;
         match answer {
             Ok((StatusCode::OK, body)) => Ok(body),
-            Ok((status, why)) => Err(NoAnswer::unanswered(format_args!(
+            Ok((status, why)) => Err(QueryError::unanswered(format_args!(
                 "the proxy's Envoy did not answer ({status}): {}",
                 String::from_utf8_lossy(&why).trim()
             ))),
-            Err(_) => Err(NoAnswer::unanswered(format_args!(
+            Err(_) => Err(QueryError::unanswered(format_args!(
                 "the proxy's Envoy cannot be reached at {} within {PROXY_TIMEOUT:?}: {last}",
                 self.at
             ))),

@@ -24,7 +24,7 @@ const MAX_CONTESTED: usize = 4_096;
 #[error(
     "another proxy calls itself {proxy} and stays: it is connected from {incumbent}, this one comes from {newcomer}, and the name changed hands {MAX_SWAPS} times within a minute; give each proxy a name of its own"
 )]
-pub struct Contested {
+pub struct ProxyNameConflict {
     proxy: ProxyId,
     pub(super) incumbent: ProxyProcess,
     newcomer: ProxyProcess,
@@ -53,12 +53,22 @@ impl Swaps {
 
 impl Contests {
     /// Checks whether a new proxy may take the name of the connected proxy.
-    pub(super) fn check(&mut self, proxy: &ProxyId, incumbent: &ProxyProcess, newcomer: &ProxyProcess) -> Result<(), Box<Contested>> {
+    pub(super) fn check(
+        &mut self,
+        proxy: &ProxyId,
+        incumbent: &ProxyProcess,
+        newcomer: &ProxyProcess,
+    ) -> Result<(), Box<ProxyNameConflict>> {
         self.contest(proxy, incumbent, newcomer).map(drop)
     }
 
     /// Like [`Self::check`]. If the new process may replace the connected one, the replacement is also recorded.
-    pub(super) fn swap(&mut self, proxy: &ProxyId, incumbent: &ProxyProcess, newcomer: &ProxyProcess) -> Result<(), Box<Contested>> {
+    pub(super) fn swap(
+        &mut self,
+        proxy: &ProxyId,
+        incumbent: &ProxyProcess,
+        newcomer: &ProxyProcess,
+    ) -> Result<(), Box<ProxyNameConflict>> {
         if let Some(swaps) = self.contest(proxy, incumbent, newcomer)? {
             swaps.times.push_back(Instant::now());
         }
@@ -72,7 +82,7 @@ impl Contests {
         proxy: &ProxyId,
         incumbent: &ProxyProcess,
         newcomer: &ProxyProcess,
-    ) -> Result<Option<&mut Swaps>, Box<Contested>> {
+    ) -> Result<Option<&mut Swaps>, Box<ProxyNameConflict>> {
         if incumbent.is_same(newcomer) || newcomer.succeeds(incumbent) {
             return Ok(None);
         }
@@ -91,7 +101,7 @@ impl Contests {
         if swaps.times.len() < MAX_SWAPS {
             return Ok(Some(swaps));
         }
-        let contested = Contested {
+        let contested = ProxyNameConflict {
             proxy: proxy.clone(),
             incumbent: incumbent.clone(),
             newcomer: newcomer.clone(),

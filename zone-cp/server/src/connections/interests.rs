@@ -6,11 +6,11 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
-use ursa_zone_world::changes::{Changes, Topic};
+use ursa_zone_world::changes::{DependencyTopic, MeshChanges};
 
 use super::{Stale, StreamState};
 
-/// Number of recent `World` snapshots whose changes are kept for configuration builds in progress. A build that used an older snapshot is
+/// Number of recent `ZoneSnapshot`s whose changes are kept for configuration builds in progress. A build that used an older snapshot is
 /// always repeated.
 const REMEMBERED: usize = 256;
 
@@ -24,25 +24,25 @@ pub(super) type Concerned = BTreeMap<u64, (Arc<StreamState>, Stale)>;
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     meshes: HashMap<Arc<str>, OfMesh>,
-    /// Number of the last published `World` snapshot. All streams that it affects have been notified. The store revision cannot be used
+    /// Number of the last published `ZoneSnapshot`. All streams that it affects have been notified. The store revision cannot be used
     /// instead, because some inputs change without a new revision.
     published: u64,
 }
 
 #[derive(Debug, Default)]
 struct OfMesh {
-    by_topic: HashMap<Topic, BTreeSet<u64>>,
-    read: HashMap<u64, (Arc<StreamState>, BTreeSet<Topic>)>,
-    /// The recent changes. Each entry has the number of a `World` snapshot and the topics (parts of the mesh) that changed in it.
-    recent: VecDeque<(u64, Arc<BTreeSet<Topic>>)>,
-    /// `recent` has all changes that came after the `World` snapshot with this number.
+    by_topic: HashMap<DependencyTopic, BTreeSet<u64>>,
+    read: HashMap<u64, (Arc<StreamState>, BTreeSet<DependencyTopic>)>,
+    /// The recent changes. Each entry has the number of a `ZoneSnapshot` and the topics (parts of the mesh) that changed in it.
+    recent: VecDeque<(u64, Arc<BTreeSet<DependencyTopic>>)>,
+    /// `recent` has all changes that came after the `ZoneSnapshot` with this number.
     complete_since: u64,
 }
 
 impl Interests {
-    /// Records the topics that a stream's configuration was built from. `built` is the number of the `World` snapshot that the build used.
+    /// Records the topics that a stream's configuration was built from. `built` is the number of the `ZoneSnapshot` that the build used.
     /// Returns the part of the configuration that newer snapshots have already made stale.
-    pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<Topic>, built: u64) -> Stale {
+    pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<DependencyTopic>, built: u64) -> Stale {
         let (stream, state) = stream;
         let published = self.published;
         let of_mesh = self.meshes.entry(mesh.clone()).or_default();
@@ -72,8 +72,8 @@ impl Interests {
         }
     }
 
-    /// Records the changes in a new `World` snapshot, and returns the xDS streams that they affect.
-    pub(super) fn publish(&mut self, world: u64, changes: &BTreeMap<Arc<str>, Changes>) -> Concerned {
+    /// Records the changes in a new `ZoneSnapshot`, and returns the xDS streams that they affect.
+    pub(super) fn publish(&mut self, world: u64, changes: &BTreeMap<Arc<str>, MeshChanges>) -> Concerned {
         let mut concerned = Concerned::new();
         for (mesh, changes) in changes.iter().filter(|(_, changes)| !changes.topics.is_empty()) {
             let of_mesh = self.meshes.entry(mesh.clone()).or_default();
@@ -97,14 +97,14 @@ impl Interests {
     }
 
     /// Whether the configuration of any xDS stream depends on this topic (a part of the mesh).
-    pub(super) fn is_read(&self, mesh: &str, topic: &Topic) -> bool {
+    pub(super) fn is_read(&self, mesh: &str, topic: &DependencyTopic) -> bool {
         self.meshes.get(mesh).is_some_and(|of_mesh| of_mesh.by_topic.contains_key(topic))
     }
 }
 
 impl OfMesh {
     /// Removes a stream from the index entries of all topics that its configuration depends on, except for the topics in `but`.
-    fn forget(&mut self, stream: u64, but: &BTreeSet<Topic>) {
+    fn forget(&mut self, stream: u64, but: &BTreeSet<DependencyTopic>) {
         let read = self.read.get(&stream).map(|(_, read)| read);
         for topic in read.into_iter().flatten().filter(|topic| !but.contains(*topic)) {
             if let Some(streams) = self.by_topic.get_mut(topic) {
@@ -121,19 +121,19 @@ impl OfMesh {
 mod tests {
     use super::*;
 
-    fn changes(topics: &[Topic]) -> BTreeMap<Arc<str>, Changes> {
+    fn changes(topics: &[DependencyTopic]) -> BTreeMap<Arc<str>, MeshChanges> {
         let topics = topics.iter().cloned().collect();
         BTreeMap::from([(
             "default".into(),
-            Changes {
+            MeshChanges {
                 topics,
-                ..Changes::default()
+                ..MeshChanges::default()
             },
         )])
     }
 
-    fn workload(name: &str) -> Topic {
-        Topic::Behind(name.into())
+    fn workload(name: &str) -> DependencyTopic {
+        DependencyTopic::Behind(name.into())
     }
 
     fn numbers(streams: Concerned) -> Vec<u64> {
@@ -144,13 +144,13 @@ mod tests {
     fn stream_is_stale_if_its_topic_changed_during_the_build() {
         let (mesh, mut interests) = (Arc::from("default"), Interests::default());
         let state = Arc::default();
-        let note = |interests: &mut Interests, stream, read: &[Topic], built| {
+        let note = |interests: &mut Interests, stream, read: &[DependencyTopic], built| {
             interests.note(&mesh, (stream, &state), read.iter().cloned().collect(), built) != Stale::Nothing
         };
-        assert!(!note(&mut interests, 1, &[workload("a"), Topic::Everything], 4));
-        assert!(!note(&mut interests, 2, &[workload("b"), Topic::Everything], 4));
+        assert!(!note(&mut interests, 1, &[workload("a"), DependencyTopic::Everything], 4));
+        assert!(!note(&mut interests, 2, &[workload("b"), DependencyTopic::Everything], 4));
         assert_eq!(numbers(interests.publish(5, &changes(&[workload("a")]))), [1]);
-        assert_eq!(numbers(interests.publish(6, &changes(&[Topic::Everything]))), [1, 2]);
+        assert_eq!(numbers(interests.publish(6, &changes(&[DependencyTopic::Everything]))), [1, 2]);
         assert!(interests.publish(7, &changes(&[workload("c")])).is_empty());
         // The stream's configuration is built from snapshot 6, and now depends on a different topic.
         assert!(!note(&mut interests, 1, &[workload("b")], 6));
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn endpoint_change_alone_marks_only_endpoints_as_stale() {
         let (mesh, mut interests, state) = (Arc::from("default"), Interests::default(), Arc::default());
-        let (called, other) = (Topic::Destination("a".into()), Topic::Destination("b".into()));
+        let (called, other) = (DependencyTopic::Destination("a".into()), DependencyTopic::Destination("b".into()));
         let read = BTreeSet::from([called.clone(), workload("a")]);
         interests.note(&mesh, (1, &state), read.clone(), 1);
         let endpoints = Stale::Endpoints { world: 2 };

@@ -8,7 +8,7 @@ use ursa_runtime::lease::within;
 use ursa_zone_world::proxy::ProxyId;
 use ursa_zone_xds::ingress::{IngressPorts, TIMEOUT};
 
-use super::{Connections, Registration, Stale, StreamState};
+use super::{ProxyRegistry, Stale, StreamRegistration, StreamState};
 
 /// Maximum wait for a cluster. The answer must come before Envoy's timeout, after which Envoy asks nothing for some seconds.
 const WAIT: Duration = TIMEOUT.saturating_sub(Duration::from_millis(50));
@@ -27,7 +27,7 @@ impl StreamState {
     }
 }
 
-impl Connections {
+impl ProxyRegistry {
     /// Gives the process `instance` of an ingress the clusters of the port with this SNI. Returns the cluster for the connection, if Envoy
     /// has it in time.
     pub(crate) async fn cluster_for(&self, ingress: &ProxyId, instance: &str, sni: &str) -> Option<String> {
@@ -47,7 +47,7 @@ impl Connections {
     }
 }
 
-impl Registration {
+impl StreamRegistration {
     /// Returns and clears the ports of an ingress that have been called, and need clusters.
     pub(crate) fn take_called_ports(&self) -> BTreeSet<String> {
         mem::take(&mut self.state.ports().called.lock())

@@ -5,10 +5,10 @@ use std::sync::{Arc, atomic::Ordering};
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use ursa_zone_world::directory::Records;
-use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
+use ursa_zone_world::directory::DnsRecords;
+use ursa_zone_xds::snapshot::{ProxySnapshot, SidecarSettings};
 
-use super::{Connection, Registration};
+use super::{ProxyConnection, StreamRegistration};
 
 /// Maximum number of characters of a refusal that a proxy gets.
 const MAX_REFUSAL: usize = 600;
@@ -31,7 +31,7 @@ impl Acceptance {
     }
 }
 
-impl Connection {
+impl ProxyConnection {
     /// Whether Envoy refuses a part of its configuration, or runs a fallback for it.
     pub(crate) fn is_refusing(&self) -> bool {
         self.state.acceptance.borrow().as_ref().is_some_and(|now| now.refusal.is_some())
@@ -49,9 +49,9 @@ impl Connection {
 
     /// Waits until the version of the proxy's hostnames differs from `known`, and returns the hostnames. Only names that Envoy has
     /// listeners for count. Returns `None` if the stream ends first.
-    pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<Records>> {
+    pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<DnsRecords>> {
         let mut names = self.state.names.subscribe();
-        let differ = |names: &Option<Arc<Records>>| names.as_ref().is_some_and(|names| Some(names.version.as_ref()) != known);
+        let differ = |names: &Option<Arc<DnsRecords>>| names.as_ref().is_some_and(|names| Some(names.version.as_ref()) != known);
         tokio::select! {
             names = names.wait_for(differ) => names.ok()?.clone(),
             () = self.state.ended.cancelled() => None,
@@ -59,17 +59,22 @@ impl Connection {
     }
 
     /// Waits for metrics settings with a version other than `known`. Returns `None` if the stream ends first.
-    pub async fn metrics_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
+    pub async fn metrics_other_than(&self, known: Option<&str>) -> Option<Arc<SidecarSettings>> {
         self.other_than(self.state.metrics.subscribe(), known).await
     }
 
     /// Waits until the version of the settings for tunnels differs from `known`. `None`: the stream ended first.
-    pub async fn tunnels_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
+    pub async fn tunnels_other_than(&self, known: Option<&str>) -> Option<Arc<SidecarSettings>> {
         self.other_than(self.state.tunnels.subscribe(), known).await
     }
 
-    async fn other_than(&self, mut settings: watch::Receiver<Option<Arc<Settings>>>, known: Option<&str>) -> Option<Arc<Settings>> {
-        let differ = |settings: &Option<Arc<Settings>>| settings.as_ref().is_some_and(|settings| Some(settings.version.as_ref()) != known);
+    async fn other_than(
+        &self,
+        mut settings: watch::Receiver<Option<Arc<SidecarSettings>>>,
+        known: Option<&str>,
+    ) -> Option<Arc<SidecarSettings>> {
+        let differ =
+            |settings: &Option<Arc<SidecarSettings>>| settings.as_ref().is_some_and(|settings| Some(settings.version.as_ref()) != known);
         tokio::select! {
             settings = settings.wait_for(differ) => settings.ok()?.clone(),
             () = self.state.ended.cancelled() => None,
@@ -77,7 +82,7 @@ impl Connection {
     }
 }
 
-impl Registration {
+impl StreamRegistration {
     pub(crate) fn is_serving(&self) -> bool {
         self.state.serving.load(Ordering::Acquire)
     }
@@ -94,9 +99,9 @@ impl Registration {
     }
 
     /// Records that Envoy has listeners for these hostnames.
-    pub(crate) fn has_names(&self, next: Option<&Arc<Records>>) {
+    pub(crate) fn has_names(&self, next: Option<&Arc<DnsRecords>>) {
         self.state.names.send_if_modified(|names| {
-            let version = |names: Option<&Arc<Records>>| names.map(|names| names.version.clone());
+            let version = |names: Option<&Arc<DnsRecords>>| names.map(|names| names.version.clone());
             let differs = names.is_none() || version(names.as_ref()) != version(next);
             if differs {
                 *names = Some(next.cloned().unwrap_or_default());

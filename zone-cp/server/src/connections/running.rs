@@ -9,9 +9,9 @@ use ursa_model::kind::dataplane_insight::LagCause;
 use ursa_runtime::lease::within;
 use ursa_state::GlobalRevision;
 use ursa_zone_world::proxy::ProxyId;
-use ursa_zone_xds::{machine::Pending, snapshot::XdsType};
+use ursa_zone_xds::{machine::PendingReason, snapshot::XdsType};
 
-use super::{Connections, Registration, Stale};
+use super::{ProxyRegistry, Stale, StreamRegistration};
 
 /// A zone revision, with the newest global revision that it includes.
 pub(crate) type Position = (u64, Option<GlobalRevision>);
@@ -22,7 +22,7 @@ pub(crate) struct Lag {
     /// The last revision that the proxy ran completely. `None` if it has run none since it connected.
     pub(crate) runs: Option<Position>,
     pub(crate) since: Instant,
-    pub(crate) pending: Pending,
+    pub(crate) pending: PendingReason,
     /// Envoy's reasons, if it refuses a part of its configuration.
     pub(crate) refusal: Option<Arc<str>>,
 }
@@ -33,35 +33,37 @@ impl Lag {
         Self {
             runs: None,
             since: Instant::now(),
-            pending: Pending::Snapshot,
+            pending: PendingReason::Snapshot,
             refusal: None,
         }
     }
 
     pub(crate) fn cause(&self) -> LagCause {
         match self.pending {
-            Pending::Refusal => LagCause::Refused,
-            Pending::Answer(_) => LagCause::NoAnswer,
-            Pending::Snapshot | Pending::Subscription(_) | Pending::Endpoints(_) | Pending::Routes(_) => LagCause::HeldBack,
+            PendingReason::Refusal => LagCause::Refused,
+            PendingReason::Answer(_) => LagCause::NoAnswer,
+            PendingReason::Snapshot | PendingReason::Subscription(_) | PendingReason::Endpoints(_) | PendingReason::Routes(_) => {
+                LagCause::HeldBack
+            }
         }
     }
 
     /// Returns the cause as a sentence about the proxy.
     pub(crate) fn message(&self) -> String {
         match &self.pending {
-            Pending::Refusal => self
+            PendingReason::Refusal => self
                 .refusal
                 .as_deref()
                 .unwrap_or("its Envoy refused a part of its configuration")
                 .to_owned(),
-            Pending::Answer(kind) => format!("its Envoy has not answered the update of its {}", kind.plural()),
-            Pending::Snapshot => "its configuration has not been built yet".to_owned(),
-            Pending::Subscription(XdsType::Listener) => {
+            PendingReason::Answer(kind) => format!("its Envoy has not answered the update of its {}", kind.plural()),
+            PendingReason::Snapshot => "its configuration has not been built yet".to_owned(),
+            PendingReason::Subscription(XdsType::Listener) => {
                 "its listeners are held back: its Envoy has not asked for them, because its clusters have not started".to_owned()
             }
-            Pending::Subscription(kind) => format!("its listeners are held back: its Envoy has not asked for its {}", kind.plural()),
-            Pending::Endpoints(name) => format!("its listeners are held back: its Envoy has not asked for the endpoints of {name}"),
-            Pending::Routes(name) => format!("a listener is held back: it needs the routes {name}, which do not exist"),
+            PendingReason::Subscription(kind) => format!("its listeners are held back: its Envoy has not asked for its {}", kind.plural()),
+            PendingReason::Endpoints(name) => format!("its listeners are held back: its Envoy has not asked for the endpoints of {name}"),
+            PendingReason::Routes(name) => format!("a listener is held back: it needs the routes {name}, which do not exist"),
         }
     }
 
@@ -133,7 +135,7 @@ pub(crate) struct Tally {
     pub(crate) lagging: Vec<(ProxyId, Lag)>,
 }
 
-impl Connections {
+impl ProxyRegistry {
     /// Records that the reconciler has nothing left to derive from this zone revision.
     pub(crate) fn derived(&self, zone_revision: u64) {
         self.0
@@ -160,7 +162,7 @@ impl Connections {
                 ..span
             };
             let is_decided = |running: &Running| {
-                running.is_built(span.through) && running.lag(span, asked).is_none_or(|lag| lag.pending == Pending::Refusal)
+                running.is_built(span.through) && running.lag(span, asked).is_none_or(|lag| lag.pending == PendingReason::Refusal)
             };
             for connection in self.now().values() {
                 let mut reached = connection.state.reached.subscribe();
@@ -204,7 +206,7 @@ impl Connections {
     }
 }
 
-impl Registration {
+impl StreamRegistration {
     /// Records what the proxy runs. Its configuration is built from the zone revision `built`, and has last changed at `changed`.
     pub(crate) fn runs(&self, built: u64, changed: u64, lag: Option<Lag>) {
         self.state.reached.send_modify(|reached| {
@@ -226,7 +228,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(2);
 
-    fn lag(runs: u64, pending: Pending) -> Option<Lag> {
+    fn lag(runs: u64, pending: PendingReason) -> Option<Lag> {
         Some(Lag {
             runs: Some((runs, None)),
             pending,
@@ -235,20 +237,20 @@ mod tests {
     }
 
     /// Connects proxies that run revision 5.
-    fn zone<const N: usize>(names: [&str; N]) -> (Connections, [Registration; N]) {
-        let connections = Connections::default();
+    fn zone<const N: usize>(names: [&str; N]) -> (ProxyRegistry, [StreamRegistration; N]) {
+        let connections = ProxyRegistry::default();
         let streams = names.map(|name| connections.register(ProxyId::new("default", name), NewStream::default()).unwrap());
         streams.iter().for_each(|stream| build(stream, 5, 5, None));
         publish(&connections, 5, &[]);
         (connections, streams)
     }
 
-    fn build(stream: &Registration, built: u64, changed: u64, lag: Option<Lag>) {
+    fn build(stream: &StreamRegistration, built: u64, changed: u64, lag: Option<Lag>) {
         stream.take_stale();
         stream.runs(built, changed, lag);
     }
 
-    fn publish(connections: &Connections, revision: u64, concerned: &[&Registration]) {
+    fn publish(connections: &ProxyRegistry, revision: u64, concerned: &[&StreamRegistration]) {
         concerned.iter().for_each(|stream| stream.state.concern(revision, Stale::All));
         connections.0.published.send_replace((revision, None));
         connections.derived(revision);
@@ -261,7 +263,7 @@ mod tests {
         }
     }
 
-    fn tally(connections: &Connections, span: Span) -> (usize, Vec<String>) {
+    fn tally(connections: &ProxyRegistry, span: Span) -> (usize, Vec<String>) {
         let tally = connections.tally(span, Instant::now());
         (
             tally.affected,
@@ -273,7 +275,7 @@ mod tests {
     async fn wait_counts_only_proxies_whose_configuration_changes() {
         let (connections, [changed, frozen, same, _other]) = zone(["changed", "frozen", "same", "other"]);
         publish(&connections, 6, &[&frozen]);
-        build(&frozen, 6, 6, lag(5, Pending::Answer(XdsType::Listener)));
+        build(&frozen, 6, 6, lag(5, PendingReason::Answer(XdsType::Listener)));
         assert_eq!(tally(&connections, only(7)).1.len(), 4, "it is not published yet");
         publish(&connections, 7, &[&changed, &frozen, &same]);
         assert_eq!(
@@ -281,8 +283,8 @@ mod tests {
             ["changed", "frozen", "same"],
             "they are not built yet"
         );
-        build(&changed, 7, 7, lag(6, Pending::Answer(XdsType::Route)));
-        build(&frozen, 7, 6, lag(5, Pending::Answer(XdsType::Listener)));
+        build(&changed, 7, 7, lag(6, PendingReason::Answer(XdsType::Route)));
+        build(&frozen, 7, 6, lag(5, PendingReason::Answer(XdsType::Listener)));
         build(&same, 7, 5, None);
         assert_eq!(tally(&connections, only(7)), (1, vec!["changed".to_owned()]));
         let began = Instant::now();
@@ -301,7 +303,7 @@ mod tests {
         publish(&connections, 6, &[&web]);
         build(&web, 6, 6, None);
         publish(&connections, 7, &[&web]);
-        build(&web, 7, 7, lag(6, Pending::Refusal));
+        build(&web, 7, 7, lag(6, PendingReason::Refusal));
         let began = Instant::now();
         connections.wait_until_run(only(7), began, LIMIT).await;
         assert_eq!((began.elapsed(), tally(&connections, only(7)).1.len()), (Duration::ZERO, 1));

@@ -1,13 +1,13 @@
 //! How much of a proxy's configuration must be rebuilt.
 
-use ursa_zone_world::changes::Topic;
+use ursa_zone_world::changes::DependencyTopic;
 
 /// The part of a proxy's configuration that must be rebuilt. A greater value includes the smaller ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stale {
     #[default]
     Nothing,
-    /// Only the endpoints must be rebuilt. `world` is the number of the newest `World` snapshot that changed them.
+    /// Only the endpoints must be rebuilt. `world` is the number of the newest `ZoneSnapshot` that changed them.
     Endpoints {
         world: u64,
     },
@@ -18,12 +18,14 @@ pub(crate) enum Stale {
 }
 
 impl Stale {
-    /// Returns the part of a configuration that must be rebuilt when `topic` changes. `world` is the number of the `World` snapshot with
+    /// Returns the part of a configuration that must be rebuilt when `topic` changes. `world` is the number of the `ZoneSnapshot` with
     /// the change.
-    pub(super) fn by(topic: &Topic, world: u64) -> Self {
+    pub(super) fn by(topic: &DependencyTopic, world: u64) -> Self {
         match topic {
             _ if topic.is_of_endpoints() => Self::Endpoints { world },
-            Topic::Called(_) | Topic::Pod(_) | Topic::AnyPod | Topic::PodRanges => Self::Destinations,
+            DependencyTopic::Called(_) | DependencyTopic::Pod(_) | DependencyTopic::AnyPod | DependencyTopic::PodRanges => {
+                Self::Destinations
+            }
             _ => Self::All,
         }
     }

@@ -14,7 +14,7 @@ fn from(port: u16, instance: Option<&str>) -> NewStream {
 
 #[tokio::test]
 async fn newer_stream_stays_registered_when_the_older_closes() {
-    let connections = Connections::default();
+    let connections = ProxyRegistry::default();
     let proxy = ProxyId::new("default", "dp-1");
     let first = connections.register(proxy.clone(), from(1, None)).unwrap();
     let second = connections.register(proxy.clone(), from(2, None)).unwrap();
@@ -27,7 +27,7 @@ async fn newer_stream_stays_registered_when_the_older_closes() {
 
 #[tokio::test]
 async fn only_a_connected_proxys_own_address_may_act_for_it() {
-    let connections = Connections::default();
+    let connections = ProxyRegistry::default();
     let proxy = ProxyId::new("default", "dp-1");
     let (own, other) = (Some([127, 0, 0, 1].into()), Some([127, 0, 0, 2].into()));
     assert!(connections.is_of_host(&proxy, other), "nobody is connected");
@@ -38,7 +38,7 @@ async fn only_a_connected_proxys_own_address_may_act_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_proxy_name_is_throttled_but_a_reconnect_is_not() {
-    let connections = Connections::default();
+    let connections = ProxyRegistry::default();
     let proxy = ProxyId::new("default", "dp-1");
     let mut held = Vec::new();
     for _ in 0..10 {
@@ -76,7 +76,7 @@ async fn duplicate_proxy_name_is_throttled_but_a_reconnect_is_not() {
 }
 
 /// Publishes a revision that affects these proxies.
-fn publish(connections: &Connections, revision: u64, concerned: &[&Registration]) {
+fn publish(connections: &ProxyRegistry, revision: u64, concerned: &[&StreamRegistration]) {
     for registration in concerned {
         registration.state.concern(revision, Stale::All);
     }
@@ -85,12 +85,12 @@ fn publish(connections: &Connections, revision: u64, concerned: &[&Registration]
 
 #[tokio::test(start_paused = true)]
 async fn wait_ends_when_all_connected_proxies_run_the_revision() {
-    let connections = Connections::default();
+    let connections = ProxyRegistry::default();
     let streams: Vec<_> = ["a", "b", "c"]
         .iter()
         .map(|name| connections.register(ProxyId::new("default", name), from(1, None)).unwrap())
         .collect();
-    let [a, b, c] = <[Registration; 3]>::try_from(streams).unwrap();
+    let [a, b, c] = <[StreamRegistration; 3]>::try_from(streams).unwrap();
     let limit = Duration::from_secs(5);
     publish(&connections, 7, &[&a, &b, &c]);
     a.answered(7, None);
@@ -113,7 +113,7 @@ async fn wait_ends_when_all_connected_proxies_run_the_revision() {
 
 #[tokio::test(start_paused = true)]
 async fn proxy_that_rejects_the_revision_is_named_and_not_awaited() {
-    let connections = Connections::default();
+    let connections = ProxyRegistry::default();
     let [a, b] = ["a", "b"].map(|name| connections.register(ProxyId::new("default", name), from(1, None)).unwrap());
     let limit = Duration::from_secs(5);
     b.answered(6, Some("an older one".into()));

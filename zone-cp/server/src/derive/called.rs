@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use ursa_model::labels::Site;
-use ursa_state::{Op, records};
+use ursa_model::labels::WritingControlPlane;
+use ursa_state::{WriteOp, records};
 use ursa_zone_world::{
-    called::{Called, Day, is_expired},
-    world::World,
+    called::{CalledDestinations, UnixDay, is_expired},
+    world::ZoneSnapshot,
 };
 
 /// Returns the store operations that record `calls`, the services that workloads have called. If `sweeps` is set, the operations also
 /// remove all expired records and the records of deleted meshes. An unreadable record stays until all its calls must have expired.
-pub fn ops(world: &World, calls: &[Called], today: Day, sweeps: bool) -> Vec<Op> {
-    let is_due = |called: &&Called| called.has_expired_calls(today) || world.mesh(&called.workload.mesh).is_none();
+pub fn ops(world: &ZoneSnapshot, calls: &[CalledDestinations], today: UnixDay, sweeps: bool) -> Vec<WriteOp> {
+    let is_due = |called: &&CalledDestinations| called.has_expired_calls(today) || world.mesh(&called.workload.mesh).is_none();
     let due = sweeps.then(|| world.memory.iter().filter(is_due)).into_iter().flatten();
-    let mut changed: BTreeMap<String, Called> = due.map(|called| (called.workload.config_name(), called.clone())).collect();
+    let mut changed: BTreeMap<String, CalledDestinations> = due.map(|called| (called.workload.config_name(), called.clone())).collect();
     for new in calls {
         let name = new.workload.config_name();
         let stored = world.memory.get(&name);
@@ -27,16 +27,16 @@ pub fn ops(world: &World, calls: &[Called], today: Day, sweeps: bool) -> Vec<Op>
     changed.retain(|name, _| !unreadable.contains_key(name.as_str()));
     let expired = unreadable.iter().filter(|(_, day)| sweeps && is_expired(**day, today));
     let ops = changed.into_iter().filter_map(|(name, called)| op(world, &name, called, today));
-    ops.chain(expired.filter_map(|(name, _)| records::key(name)).map(Op::delete))
+    ops.chain(expired.filter_map(|(name, _)| records::key(name)).map(WriteOp::delete))
         .collect()
 }
 
-fn op(world: &World, name: &str, mut called: Called, today: Day) -> Option<Op> {
+fn op(world: &ZoneSnapshot, name: &str, mut called: CalledDestinations, today: UnixDay) -> Option<WriteOp> {
     let stored = world.memory.get(name);
     called.forget(today);
     if called.is_empty() || world.mesh(&called.workload.mesh).is_none() {
-        return stored.and(records::key(name)).map(Op::delete);
+        return stored.and(records::key(name)).map(WriteOp::delete);
     }
     let text = (stored != Some(&called)).then(|| called.text())?;
-    records::put(Site::Zone(world.zone.as_str()), name, &text).map(Op::Put)
+    records::put(WritingControlPlane::Zone(world.zone.as_str()), name, &text).map(WriteOp::Put)
 }

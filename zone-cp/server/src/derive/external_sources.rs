@@ -11,13 +11,13 @@ use std::{io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
 use futures::future::{self, BoxFuture};
 use serde::Deserialize;
-use ursa_model::{Kind, kind::mesh_identity::Ca};
+use ursa_model::{Kind, kind::mesh_identity::ProvidedCa};
 use ursa_runtime::{
     fs,
     lease::{Deadline, within},
 };
-use ursa_state::View;
-use ursa_zone_world::external_sources::{ExternalData, Source};
+use ursa_state::StoreView;
+use ursa_zone_world::external_sources::{ExternalData, ExternalSource};
 
 /// How often files are read again. Secrets need no polling, because they are in the store.
 const REFRESH: Duration = Duration::from_secs(10);
@@ -29,16 +29,16 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_BYTES: u64 = 1024 * 1024;
 
 /// Reads and polls the files and environment variables that MeshIdentities name.
-pub struct Reader {
+pub struct ExternalSourceReader {
     known: Arc<ExternalData>,
     due: Deadline,
-    /// The read in progress. It survives a cancelled [`Reader::changed`], so that a hanging file is opened only once.
+    /// The read in progress. It survives a cancelled [`ExternalSourceReader::changed`], so that a hanging file is opened only once.
     running: Option<BoxFuture<'static, ExternalData>>,
     /// Changed content that a second read has not confirmed yet.
     seen: Option<ExternalData>,
 }
 
-impl Default for Reader {
+impl Default for ExternalSourceReader {
     fn default() -> Self {
         Self {
             known: Arc::default(),
@@ -49,10 +49,10 @@ impl Default for Reader {
     }
 }
 
-impl Reader {
+impl ExternalSourceReader {
     /// Returns the contents of the files and environment variables that the MeshIdentities in `view` refer to. A new source is read
     /// immediately, so that a starting control plane does not treat its CA as missing.
-    pub async fn of(&mut self, view: &View) -> Arc<ExternalData> {
+    pub async fn of(&mut self, view: &StoreView) -> Arc<ExternalData> {
         let wanted = places(view);
         if wanted.iter().eq(self.known.keys()) {
             return self.known.clone();
@@ -68,7 +68,7 @@ impl Reader {
             Err(_) => {
                 self.running = Some(reading);
                 let before = self.known.clone();
-                let kept = |place: &Source| before.get(place).cloned().unwrap_or_else(|| Err("reading it timed out".to_owned()));
+                let kept = |place: &ExternalSource| before.get(place).cloned().unwrap_or_else(|| Err("reading it timed out".to_owned()));
                 self.known = Arc::new(wanted.into_iter().map(|place| (place.clone(), kept(&place))).collect());
             }
         }
@@ -107,22 +107,22 @@ impl Reader {
 }
 
 /// Returns the files and variables that identities name, sorted and without duplicates.
-fn places(view: &View) -> Vec<Source> {
+fn places(view: &StoreView) -> Vec<ExternalSource> {
     let cas = view
         .list(Kind::MeshIdentity)
-        .filter_map(|identity| Ca::deserialize(&identity.spec["provider"]["bundled"]["ca"]).ok());
-    let mut places: Vec<Source> = cas
+        .filter_map(|identity| ProvidedCa::deserialize(&identity.spec["provider"]["bundled"]["ca"]).ok());
+    let mut places: Vec<ExternalSource> = cas
         .flat_map(|ca| [ca.certificate, ca.private_key])
         .flatten()
-        .filter_map(|source| Source::of(&source))
+        .filter_map(|source| ExternalSource::of(&source))
         .collect();
     places.sort();
     places.dedup();
     places
 }
 
-fn read(places: Vec<Source>) -> BoxFuture<'static, ExternalData> {
-    let one = |place: Source| async move {
+fn read(places: Vec<ExternalSource>) -> BoxFuture<'static, ExternalData> {
+    let one = |place: ExternalSource| async move {
         let asked = place.clone();
         let content = tokio::task::spawn_blocking(move || read_now(&asked)).await;
         (place, content.unwrap_or_else(|_| Err("reading it failed".to_owned())))
@@ -130,14 +130,14 @@ fn read(places: Vec<Source>) -> BoxFuture<'static, ExternalData> {
     Box::pin(async move { future::join_all(places.into_iter().map(one)).await.into_iter().collect() })
 }
 
-fn read_now(place: &Source) -> Result<Arc<[u8]>, String> {
+fn read_now(place: &ExternalSource) -> Result<Arc<[u8]>, String> {
     let words = |error: std::io::Error| match error.kind() {
         ErrorKind::NotFound => "it does not exist where this control plane runs".to_owned(),
         ErrorKind::PermissionDenied => "this control plane may not read it".to_owned(),
         _ => error.to_string(),
     };
     match place {
-        Source::File(path) => {
+        ExternalSource::File(path) => {
             // Reading a pipe or a device could block for ever.
             if !std::fs::metadata(path).map_err(words)?.is_file() {
                 return Err("it is not a regular file".to_owned());
@@ -145,7 +145,7 @@ fn read_now(place: &Source) -> Result<Arc<[u8]>, String> {
             fs::read_bounded(Path::new(path), MAX_BYTES).map(Into::into).map_err(words)
         }
         // Read the variable directly. Its name comes from the MeshIdentity, so the configuration loader cannot know it.
-        Source::Variable(name) => std::env::var_os(name)
+        ExternalSource::Variable(name) => std::env::var_os(name)
             .map(|value| value.into_encoded_bytes().into())
             .ok_or_else(|| "it is not set where this control plane runs".to_owned()),
     }
@@ -155,25 +155,25 @@ fn read_now(place: &Source) -> Result<Arc<[u8]>, String> {
 mod tests {
     use serde_json::json;
     use ursa_model::{Labels, ResourceKey, Timestamp};
-    use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
     /// A view with one identity whose CA is in these files.
-    fn view(certificate: &Path, key: &Path) -> View {
+    fn view(certificate: &Path, key: &Path) -> StoreView {
         let file = |path: &Path| json!({"type": "File", "file": {"path": path}});
         let ca = json!({"certificate": file(certificate), "privateKey": file(key)});
-        let put = Put {
+        let put = PutOp {
             key: ResourceKey::new(Kind::MeshIdentity, "default", "own").unwrap(),
             labels: Labels::new(),
             spec: json!({"provider": {"type": "Bundled", "bundled": {"ca": ca}}}),
             status: None,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         };
-        let mut state = State::default();
-        let set = Changeset::atomic(RequestId(1), Timestamp(1), vec![Op::Put(put)]);
-        assert_eq!(state.apply(1, &Command::Change(set)).rejected, None);
+        let mut state = StoreState::default();
+        let set = Changeset::atomic(RequestId(1), Timestamp(1), vec![WriteOp::Put(put)]);
+        assert_eq!(state.apply(1, &StoreCommand::Change(set)).rejected, None);
         state.view().clone()
     }
 
@@ -183,11 +183,11 @@ mod tests {
         let (certificate, key) = (dir.path().join("ca.crt"), dir.path().join("ca.key"));
         std::fs::write(&certificate, "one").unwrap();
         let view = view(&certificate, &key);
-        let text = |given: &Arc<ExternalData>, path: &Path| match &given[&Source::File(path.display().to_string())] {
+        let text = |given: &Arc<ExternalData>, path: &Path| match &given[&ExternalSource::File(path.display().to_string())] {
             Ok(content) => String::from_utf8_lossy(content).into_owned(),
             Err(why) => why.clone(),
         };
-        let mut reader = Reader::default();
+        let mut reader = ExternalSourceReader::default();
         let given = reader.of(&view).await;
         assert_eq!(text(&given, &certificate), "one");
         assert!(text(&given, &key).contains("does not exist"), "{given:?}");
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(text(&reader.of(&view).await, &key), "two");
 
         // The file is read while it is being written, and again afterwards.
-        let at = |text: &str| ExternalData::from([(Source::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
+        let at = |text: &str| ExternalData::from([(ExternalSource::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
         let (half, whole) = (at("thr"), at("three"));
         reader.known = Arc::new(at("two"));
         reader.running = Some(Box::pin(future::ready(half.clone())));
@@ -221,8 +221,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reader_stays_idle_without_referenced_sources() {
-        let mut reader = Reader::default();
-        assert!(reader.of(State::default().view()).await.is_empty());
+        let mut reader = ExternalSourceReader::default();
+        assert!(reader.of(StoreState::default().view()).await.is_empty());
         assert!(within(Duration::from_secs(3600), reader.changed()).await.is_err());
     }
 }

@@ -16,14 +16,20 @@ pub mod workloads;
 
 use time::OffsetDateTime;
 use ursa_model::Timestamp;
-use ursa_state::{Op, View};
-use ursa_zone_world::world::World;
+use ursa_state::{StoreView, WriteOp};
+use ursa_zone_world::world::ZoneSnapshot;
 
-use crate::connections::Connected;
+use crate::connections::ConnectedProxies;
 
-/// Returns the store operations that bring all derived resources up to date with the `World` snapshot. The list is empty if nothing must
+/// Returns the store operations that bring all derived resources up to date with the `ZoneSnapshot`. The list is empty if nothing must
 /// change.
-pub fn derive(world: &World, view: &View, connected: &Connected, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
+pub fn derive(
+    world: &ZoneSnapshot,
+    view: &StoreView,
+    connected: &ConnectedProxies,
+    now: Timestamp,
+    problems: &mut Vec<String>,
+) -> Vec<WriteOp> {
     let advertised = serving::advertised(world, connected.iter());
     let mut ops = Vec::new();
     for mesh in world.meshes.values() {

@@ -1,6 +1,6 @@
 //! Tells the zone's own resources from those of the global control plane, and from those that the zone can derive again.
 
-use ursa_model::{Kind, Origin, Resource, labels::MANAGED_BY};
+use ursa_model::{Kind, Resource, ResourceOrigin, labels::MANAGED_BY};
 use ursa_zone_world::phase;
 
 use super::{addresses, services};
@@ -17,6 +17,6 @@ pub(crate) fn is_own(resource: &Resource) -> bool {
     resource
         .origin()
         .map_or(!resource.kind().descriptor().flags.requested_by_zone(), |origin| {
-            origin == Origin::Zone
+            origin == ResourceOrigin::Zone
         })
 }

@@ -8,16 +8,16 @@ use std::{
 
 use time::OffsetDateTime;
 use ursa_model::Timestamp;
-use ursa_state::{Op, View, observed::Observation};
+use ursa_state::{StoreView, WriteOp, observed::ObservedChange};
 use ursa_zone_world::{
-    phase::Phase,
+    phase::ProxyPhase,
     proxy::ProxyId,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use super::{addresses, rotation, services, trust, workloads};
 use crate::{
-    connections::Connected,
+    connections::ConnectedProxies,
     derive::serving::{advertised, served},
 };
 
@@ -51,8 +51,8 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Records the changes in a new `World` snapshot. `touched` lists the proxies whose Dataplane, stream or identity changed.
-    pub(crate) fn note(&mut self, world: &World, touched: &BTreeSet<ProxyId>) {
+    /// Records the changes in a new `ZoneSnapshot`. `touched` lists the proxies whose Dataplane, stream or identity changed.
+    pub(crate) fn note(&mut self, world: &ZoneSnapshot, touched: &BTreeSet<ProxyId>) {
         for (name, changes) in &world.changes {
             match world.mesh(name) {
                 Some(mesh) if changes.identities => self.note_all(mesh),
@@ -74,7 +74,7 @@ impl Pending {
             set(
                 &mut self.unsettled,
                 proxy,
-                dataplane.is_some_and(|d| Phase::of(&d.resource) != Phase::Serving),
+                dataplane.is_some_and(|d| ProxyPhase::of(&d.resource) != ProxyPhase::Serving),
             );
             set(
                 &mut self.ingresses,
@@ -86,7 +86,7 @@ impl Pending {
     }
 
     /// Begins a full check of all services and connected proxies, unless one is running.
-    pub(crate) fn begin_check(&mut self, world: &World, connected: &Connected) {
+    pub(crate) fn begin_check(&mut self, world: &ZoneSnapshot, connected: &ConnectedProxies) {
         if !self.is_checking() {
             let all = world
                 .meshes
@@ -109,7 +109,7 @@ impl Pending {
     }
 
     /// Marks all services and workloads of a mesh for an update of their derived resources.
-    fn note_all(&mut self, mesh: &MeshWorld) {
+    fn note_all(&mut self, mesh: &MeshSnapshot) {
         self.whole.insert(mesh.mesh.clone());
         self.look_at(services::names(mesh).into_iter().map(|name| (mesh.mesh.clone(), name)));
     }
@@ -122,7 +122,7 @@ impl Pending {
     }
 
     /// Returns the updates and deletions of Workload resources, for the workloads that may have changed since the last call.
-    pub(crate) fn observations(&mut self, world: &World, connected: &Connected) -> Vec<Observation> {
+    pub(crate) fn observations(&mut self, world: &ZoneSnapshot, connected: &ConnectedProxies) -> Vec<ObservedChange> {
         let mut observations = Vec::new();
         for workload in std::mem::take(&mut self.workloads) {
             let (mesh, name) = &workload;
@@ -138,8 +138,14 @@ impl Pending {
         observations
     }
 
-    /// Returns the store operations that update the derived resources that may be out of date with the `World` snapshot.
-    pub(crate) fn ops(&mut self, world: &World, view: &View, connected: &Connected, problems: &mut Vec<String>) -> Vec<Op> {
+    /// Returns the store operations that update the derived resources that may be out of date with the `ZoneSnapshot`.
+    pub(crate) fn ops(
+        &mut self,
+        world: &ZoneSnapshot,
+        view: &StoreView,
+        connected: &ConnectedProxies,
+        problems: &mut Vec<String>,
+    ) -> Vec<WriteOp> {
         let (now, mut ops) = (Timestamp::now(), Vec::new());
         let advertised = advertised(world, self.ingresses.iter().filter_map(|p| Some((p, connected.get(p)?))));
         let routed_lanes = std::mem::take(&mut self.routes_lanes);

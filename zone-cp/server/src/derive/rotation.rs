@@ -14,26 +14,26 @@ use tracing::info;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{
-        ca_rotation::{CaRotation, LABEL, Step},
+        ca_rotation::{CaRotation, CaRotationStep, LABEL},
         mesh_identity::MeshIdentity,
         secret::Secret,
     },
 };
-use ursa_pki::{Bundle, CertificateAuthority};
-use ursa_policy::Parsed;
-use ursa_state::{Expect, Op, View};
+use ursa_pki::{CertificateAuthority, TrustBundle};
+use ursa_policy::ParsedResource;
+use ursa_state::{StoreView, WriteOp, WritePrecondition};
 use ursa_zone_world::{
-    authority::Authority,
+    authority::CaState,
     identity,
     services::is_local,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use super::trust;
 
 /// Returns the SHA-256 of the CA's own certificate, which identifies it in a MeshTrust. [`CertificateAuthority::fingerprint`] covers its whole chain.
 pub(crate) fn fingerprint(ca: &CertificateAuthority) -> String {
-    let own = Bundle::parse(ca.cert_pem())
+    let own = TrustBundle::parse(ca.cert_pem())
         .ok()
         .and_then(|bundle| Some(bundle.certificates().first()?.fingerprint()));
     own.unwrap_or_else(|| ca.fingerprint()).to_string()
@@ -54,14 +54,14 @@ impl Slot {
         self.stored.as_ref()?.label(LABEL)
     }
 
-    fn put(&self, world: &World, pem: &[u8], rotation: &str) -> Option<Op> {
-        let mut put = trust::secret(world, self.key.clone()?, pem, Expect::Any)?;
+    fn put(&self, world: &ZoneSnapshot, pem: &[u8], rotation: &str) -> Option<WriteOp> {
+        let mut put = trust::secret(world, self.key.clone()?, pem, WritePrecondition::Any)?;
         put.labels.insert(LABEL.to_owned(), rotation.to_owned());
-        Some(Op::Put(put))
+        Some(WriteOp::Put(put))
     }
 
-    fn delete(&self) -> Option<Op> {
-        self.key.clone().map(Op::delete)
+    fn delete(&self) -> Option<WriteOp> {
+        self.key.clone().map(WriteOp::delete)
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Next<'a> {
 }
 
 impl Secrets {
-    pub(crate) fn of(identity: &Parsed<MeshIdentity>, view: &View) -> Self {
+    pub(crate) fn of(identity: &ParsedResource<MeshIdentity>, view: &StoreView) -> Self {
         let (cert, key) = identity::ca_secret_names(identity);
         let slot = |name: &str, suffix: &str| {
             let key = ResourceKey::new(Kind::Secret, identity.resource.mesh(), &format!("{name}{suffix}")).ok();
@@ -116,7 +116,7 @@ impl Secrets {
 
     /// Returns the store operations that add the current root certificate to the list of old roots, and replace the current CA with the
     /// next CA.
-    fn replace(&self, world: &World, rotation: &str) -> Vec<Op> {
+    fn replace(&self, world: &ZoneSnapshot, rotation: &str) -> Vec<WriteOp> {
         let mut ops = Vec::new();
         if self.cert.made_by() != Some(rotation) {
             let old = [self.old_roots.bytes(), self.cert.bytes()]
@@ -130,13 +130,19 @@ impl Secrets {
         ops
     }
 
-    fn delete_next(&self) -> Vec<Op> {
+    fn delete_next(&self) -> Vec<WriteOp> {
         [&self.next_cert, &self.next_key].into_iter().filter_map(Slot::delete).collect()
     }
 }
 
 /// Returns the ops of this zone's next rotation step. There are none if the zone must wait or no rotation is running.
-pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, view: &View, now: OffsetDateTime) -> Vec<Op> {
+pub fn wanted(
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
+    identity: &ParsedResource<MeshIdentity>,
+    view: &StoreView,
+    now: OffsetDateTime,
+) -> Vec<WriteOp> {
     let key = ResourceKey::new(Kind::CaRotation, &mesh.mesh, identity.resource.display_name()).ok();
     let rotation = key.and_then(|key| view.get(&key)?.spec::<CaRotation>().ok());
     let Some(rotation) = rotation.filter(|_| !is_local(&identity.resource) && identity.spec.generates_ca()) else {
@@ -144,10 +150,10 @@ pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, 
     };
     let (secrets, zone) = (Secrets::of(identity, view), world.zone.as_str());
     let takes_part = !rotation.without.contains(zone);
-    let prepares = takes_part && matches!(rotation.step, Step::Trust | Step::Issue);
+    let prepares = takes_part && matches!(rotation.step, CaRotationStep::Trust | CaRotationStep::Issue);
     let has_changed_over = secrets.made_by() == Some(&rotation.id);
     let untrust = |roots: &Slot| {
-        let roots = Bundle::parse(&String::from_utf8(roots.bytes()?).ok()?).ok()?;
+        let roots = TrustBundle::parse(&String::from_utf8(roots.bytes()?).ok()?).ok()?;
         trust::unpublish(world, mesh, identity, &roots)
     };
     match secrets.next() {
@@ -162,7 +168,7 @@ pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, 
             _ => trust::publish(world, mesh, identity, &next.ca).into_iter().collect(),
         },
         Some(_) => untrust(&secrets.next_cert).map_or_else(|| secrets.delete_next(), |op| vec![op]),
-        None if prepares && !has_changed_over && matches!(mesh.authority(identity), Authority::Ready(_)) => {
+        None if prepares && !has_changed_over && matches!(mesh.authority(identity), CaState::Ready(_)) => {
             let domain = identity::trust_domain(identity, zone).ok();
             let Some(made) = domain.and_then(|domain| CertificateAuthority::generate(&domain, now).ok()) else {
                 return Vec::new();
@@ -173,10 +179,12 @@ pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, 
                 .filter_map(|(slot, pem)| slot.put(world, pem.as_bytes(), &rotation.id))
                 .collect()
         }
-        None if takes_part && rotation.step == Step::Retire && has_changed_over && secrets.has_old_roots() => untrust(&secrets.old_roots)
-            .or_else(|| secrets.old_roots.delete())
-            .into_iter()
-            .collect(),
+        None if takes_part && rotation.step == CaRotationStep::Retire && has_changed_over && secrets.has_old_roots() => {
+            untrust(&secrets.old_roots)
+                .or_else(|| secrets.old_roots.delete())
+                .into_iter()
+                .collect()
+        }
         None => Vec::new(),
     }
 }

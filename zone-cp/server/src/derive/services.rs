@@ -9,10 +9,10 @@ use serde_json::Value;
 use ursa_model::{
     Kind, Labels, ResourceKey, Timestamp, instances,
     kind::{
-        dataplane::{Dataplane, Inbound},
+        dataplane::{Dataplane, DataplaneInbound},
         mesh_service::{
-            Identity, IdentityType, LabelSelector, MeshService, MeshServiceStatus, Port, ProxyCounts, Selector, ServiceState, TargetPort,
-            TlsReadiness,
+            IdentityType, LabelSelector, MeshService, MeshServicePort, MeshServiceStatus, ProxyCounts, ServiceIdentity, ServiceSelector,
+            ServiceState, TargetPort, TlsReadiness,
         },
     },
     labels,
@@ -20,14 +20,14 @@ use ursa_model::{
     proxy_faults::PortFault,
     service_labels,
 };
-use ursa_policy::Parsed;
-use ursa_state::{Expect, Op, Put};
+use ursa_policy::ParsedResource;
+use ursa_state::{PutOp, WriteOp, WritePrecondition};
 use ursa_zone_world::{
-    authority::Authority,
+    authority::CaState,
     identity,
     instances::takes_calls,
     services::is_local,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 /// Value of the label `kuma.io/managed-by` on a derived MeshService.
@@ -39,7 +39,7 @@ const GRACE_MS: u64 = 3_600_000;
 
 /// Returns the ops that make a mesh's derived MeshServices match its Dataplanes. `routes_lanes`
 /// says whether the ingresses can route to individual instances.
-pub fn wanted(world: &World, mesh: &MeshWorld, routes_lanes: bool, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
+pub fn wanted(world: &ZoneSnapshot, mesh: &MeshSnapshot, routes_lanes: bool, now: Timestamp, problems: &mut Vec<String>) -> Vec<WriteOp> {
     let ops = names(mesh)
         .into_iter()
         .map(|name| wanted_of(world, mesh, &name, routes_lanes, now, problems));
@@ -47,19 +47,19 @@ pub fn wanted(world: &World, mesh: &MeshWorld, routes_lanes: bool, now: Timestam
 }
 
 /// Returns the names of a mesh's workloads and of its stored derived services.
-pub fn names(mesh: &MeshWorld) -> BTreeSet<Arc<str>> {
+pub fn names(mesh: &MeshSnapshot) -> BTreeSet<Arc<str>> {
     mesh.by_workload.keys().chain(mesh.services.keys()).cloned().collect()
 }
 
 /// Returns the op that makes one service match the Dataplanes of its workload, or `None` if it already does.
 pub fn wanted_of(
-    world: &World,
-    mesh: &MeshWorld,
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
     name: &str,
     routes_lanes: bool,
     now: Timestamp,
     problems: &mut Vec<String>,
-) -> Option<Op> {
+) -> Option<WriteOp> {
     let stored = mesh.services.get(name).filter(|service| is_local(&service.resource));
     // If the stored service already has labels that list its instances, keep updating them, even while a zone ingress reconnects.
     let is_listed = stored.is_some_and(|service| service.resource.labels.keys().any(|key| instances::is_label(key)));
@@ -71,7 +71,7 @@ pub fn wanted_of(
         return completed(world, mesh, stored, instances);
     }
     let all = mesh.by_workload.get(name).into_iter().flat_map(|list| list.iter());
-    let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = all
+    let dataplanes: Vec<&Arc<ParsedResource<Dataplane>>> = all
         .filter(|d| !d.spec.is_zone_proxy() && d.spec.networking.gateway.is_none())
         .filter(|d| d.resource.label(labels::MANAGED_BY) != Some(labels::K8S_CONTROLLER))
         .collect();
@@ -98,7 +98,7 @@ pub fn not_called(dataplane: &Dataplane, workload: &str, service: Option<&MeshSe
         return vec![bad_name(workload)];
     }
     let Some(service) = service else { return Vec::new() };
-    let is_called = |inbound: &Inbound| {
+    let is_called = |inbound: &DataplaneInbound| {
         service
             .ports
             .iter()
@@ -115,7 +115,7 @@ fn bad_name(workload: &str) -> String {
     )
 }
 
-fn other_port(inbound: &Inbound, workload: &str, ports: &[Port]) -> String {
+fn other_port(inbound: &DataplaneInbound, workload: &str, ports: &[MeshServicePort]) -> String {
     let there: Vec<String> = ports
         .iter()
         .map(|port| format!("{} at port {} ({})", port.name, port.port, port.app_protocol))
@@ -130,14 +130,14 @@ fn other_port(inbound: &Inbound, workload: &str, ports: &[Port]) -> String {
 }
 
 /// Whether the inbound has the same name and protocol as this service port. The port numbers are not compared.
-fn has_name(inbound: &Inbound, port: &Port) -> bool {
+fn has_name(inbound: &DataplaneInbound, port: &MeshServicePort) -> bool {
     !inbound.name.is_empty() && inbound.name == port.name && inbound.protocol() == port.app_protocol
 }
 
 /// Chooses the `targetPort` of a service port. Returns the port's name if the proxies use different port numbers, as they must when they
 /// share a machine. Otherwise returns the port number. The number is also used if an inbound has this number under another name, because
 /// the name would not select that inbound.
-fn target(port: &Port, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> TargetPort {
+fn target(port: &MeshServicePort, dataplanes: &[&Arc<ParsedResource<Dataplane>>]) -> TargetPort {
     let inbounds = || dataplanes.iter().flat_map(|d| &d.spec.networking.inbound);
     let is_elsewhere = inbounds().any(|i| i.port != port.port && has_name(i, port));
     let is_safe = inbounds().all(|i| has_name(i, port) || (i.port != port.port && i.name != port.name));
@@ -148,7 +148,7 @@ fn target(port: &Port, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> TargetPort {
     }
 }
 
-fn is_behind(inbound: &Inbound, port: &Port) -> bool {
+fn is_behind(inbound: &DataplaneInbound, port: &MeshServicePort) -> bool {
     match port.target() {
         TargetPort::Number(number) => inbound.port == number,
         TargetPort::Name(_) => has_name(inbound, port),
@@ -156,21 +156,21 @@ fn is_behind(inbound: &Inbound, port: &Port) -> bool {
 }
 
 fn service(
-    world: &World,
-    mesh: &MeshWorld,
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
     workload: &str,
-    dataplanes: &[&Arc<Parsed<Dataplane>>],
-    stored: Option<&Arc<Parsed<MeshService>>>,
+    dataplanes: &[&Arc<ParsedResource<Dataplane>>],
+    stored: Option<&Arc<ParsedResource<MeshService>>>,
     instances: Labels,
     problems: &mut Vec<String>,
-) -> Option<Op> {
+) -> Option<WriteOp> {
     // Keep the stored ports while any proxy still has them. Otherwise use the ports of the first proxy.
-    let ports_of = |d: &Parsed<Dataplane>| -> Vec<Port> { d.spec.networking.inbound.iter().map(port).collect() };
-    let by_number = |port: &Port| Port {
+    let ports_of = |d: &ParsedResource<Dataplane>| -> Vec<MeshServicePort> { d.spec.networking.inbound.iter().map(port).collect() };
+    let by_number = |port: &MeshServicePort| MeshServicePort {
         target_port: Some(TargetPort::Number(port.port)),
         ..port.clone()
     };
-    let mut ports: Vec<Port> = stored
+    let mut ports: Vec<MeshServicePort> = stored
         .map(|s| s.spec.ports.iter().map(by_number).collect())
         .filter(|have| dataplanes.iter().any(|d| ports_of(d) == *have))
         .or_else(|| dataplanes.first().map(|d| ports_of(d)))?;
@@ -182,17 +182,17 @@ fn service(
         let lost = inbounds.filter(|inbound| !ports.iter().any(|port| is_behind(inbound, port)));
         problems.extend(lost.map(|inbound| format!("{}: {}", dataplane.resource.key, other_port(inbound, workload, &ports))));
     }
-    let has_all = |d: &Parsed<Dataplane>| {
+    let has_all = |d: &ParsedResource<Dataplane>| {
         ports
             .iter()
             .all(|port| d.spec.networking.inbound.iter().any(|inbound| is_behind(inbound, port)))
     };
-    let matched: Vec<&Arc<Parsed<Dataplane>>> = dataplanes.iter().copied().filter(|d| has_all(d)).collect();
+    let matched: Vec<&Arc<ParsedResource<Dataplane>>> = dataplanes.iter().copied().filter(|d| has_all(d)).collect();
 
     let (identities, all_have_identity) = identities(world, mesh, dataplanes);
     let spec = MeshService {
         state: state(matched.iter().copied()),
-        selector: Selector {
+        selector: ServiceSelector {
             dataplane_ref: None,
             dataplane_labels: Some(LabelSelector {
                 match_labels: Labels::from([(labels::WORKLOAD.into(), workload.into())]),
@@ -224,19 +224,19 @@ fn service(
     }
     let key = ResourceKey::new(Kind::MeshService, &mesh.mesh, workload).ok()?;
     let owner = ResourceKey::mesh_itself(&mesh.mesh).ok();
-    Some(Op::Put(Put {
+    Some(WriteOp::Put(PutOp {
         key,
         labels: wanted_labels,
         spec,
         status: serde_json::to_value(status).ok(),
         owner,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     }))
 }
 
 /// Returns the labels that a MeshService copies from its Dataplanes. If several Dataplanes have the same label, the value of the first one
 /// is used.
-fn copied_labels(dataplanes: &[&Arc<Parsed<Dataplane>>], problems: &mut Vec<String>) -> Labels {
+fn copied_labels(dataplanes: &[&Arc<ParsedResource<Dataplane>>], problems: &mut Vec<String>) -> Labels {
     let mut copied = Labels::new();
     for resource in dataplanes.iter().map(|dataplane| &dataplane.resource) {
         for key in service_labels::OF_DATAPLANE {
@@ -261,7 +261,7 @@ fn copied_labels(dataplanes: &[&Arc<Parsed<Dataplane>>], problems: &mut Vec<Stri
 }
 
 /// Returns the SPIFFE IDs of proxies, and whether all of them have a certificate that others trust.
-fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> (Vec<Identity>, bool) {
+fn identities(world: &ZoneSnapshot, mesh: &MeshSnapshot, dataplanes: &[&Arc<ParsedResource<Dataplane>>]) -> (Vec<ServiceIdentity>, bool) {
     let mut ids = BTreeSet::new();
     let mut all_have_identity = true;
     let domains = mesh.trust_domains();
@@ -277,25 +277,34 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
                     && world.lacking_tags(&i.spec, &dataplane.resource).is_empty();
                 // A SPIRE identity always counts as trusted, because SPIRE verifies the workload itself and distributes its own trust
                 // bundles.
-                trusted |= matches!(mesh.authority(i), Authority::Spire) || (issued && domains.contains_key(id.trust_domain().as_str()));
+                trusted |= matches!(mesh.authority(i), CaState::Spire) || (issued && domains.contains_key(id.trust_domain().as_str()));
                 ids.insert(id.to_string());
             }
         }
         all_have_identity &= trusted;
     }
     let kind = IdentityType::SpiffeId;
-    (ids.into_iter().map(|value| Identity { kind, value }).collect(), all_have_identity)
+    (
+        ids.into_iter().map(|value| ServiceIdentity { kind, value }).collect(),
+        all_have_identity,
+    )
 }
 
-fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<Parsed<Dataplane>>>) -> ServiceState {
-    let is_ready = |d: &Arc<Parsed<Dataplane>>| takes_calls(d) && d.spec.networking.inbound.iter().all(|i| i.is_ready() || i.is_ignored());
+fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<ParsedResource<Dataplane>>>) -> ServiceState {
+    let is_ready =
+        |d: &Arc<ParsedResource<Dataplane>>| takes_calls(d) && d.spec.networking.inbound.iter().all(|i| i.is_ready() || i.is_ignored());
     match dataplanes.any(is_ready) {
         true => ServiceState::Available,
         false => ServiceState::Unavailable,
     }
 }
 
-fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<Dataplane>>], all_have_identity: bool) -> MeshServiceStatus {
+fn status(
+    mesh: &MeshSnapshot,
+    old: &MeshServiceStatus,
+    dataplanes: &[&Arc<ParsedResource<Dataplane>>],
+    all_have_identity: bool,
+) -> MeshServiceStatus {
     // Once a service's TLS status is Ready, it stays Ready while the mesh has a MeshIdentity. A new proxy without a certificate must not
     // turn off TLS for the service's other proxies.
     let latched = old.tls.status == Some(TlsReadiness::Ready) && !mesh.identities.is_empty();
@@ -326,12 +335,12 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
 }
 
 /// Adds the fields that depend on the proxies to a MeshService that a user wrote, or that was generated from a Kubernetes Service.
-fn completed(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, instances: Labels) -> Option<Op> {
-    let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = mesh.selection.behind(stored.resource.name())?.iter().collect();
+fn completed(world: &ZoneSnapshot, mesh: &MeshSnapshot, stored: &ParsedResource<MeshService>, instances: Labels) -> Option<WriteOp> {
+    let dataplanes: Vec<&Arc<ParsedResource<Dataplane>>> = mesh.selection.behind(stored.resource.name())?.iter().collect();
     let old: MeshServiceStatus = stored.resource.status().unwrap_or_default();
     let mut spec = stored.spec.clone();
     let mut next = old.clone();
-    let is_called = |dataplane: &&Arc<Parsed<Dataplane>>| !service_labels::withholds(&stored.resource, &dataplane.resource);
+    let is_called = |dataplane: &&Arc<ParsedResource<Dataplane>>| !service_labels::withholds(&stored.resource, &dataplane.resource);
     spec.state = state(dataplanes.iter().copied().filter(is_called));
     // If the service has no proxies, keep its identities and TLS status. Its next proxies will most likely have the same ones.
     if dataplanes.is_empty() {
@@ -350,18 +359,18 @@ fn completed(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, inst
         return None;
     }
     let resource = &stored.resource;
-    Some(Op::Put(Put {
+    Some(WriteOp::Put(PutOp {
         key: resource.key.clone(),
         labels,
         spec: serde_json::to_value(spec).ok()?,
         status: serde_json::to_value(next).ok(),
         owner: resource.owner.clone(),
-        expect: Expect::Version(resource.version),
+        expect: WritePrecondition::Version(resource.version),
     }))
 }
 
-fn port(inbound: &Inbound) -> Port {
-    Port {
+fn port(inbound: &DataplaneInbound) -> MeshServicePort {
+    MeshServicePort {
         name: inbound.section(),
         port: inbound.port,
         target_port: Some(TargetPort::Number(inbound.port)),
@@ -370,10 +379,10 @@ fn port(inbound: &Inbound) -> Port {
 }
 
 /// Handles a service that lost its last proxy: it becomes Unavailable, and is removed after the grace period.
-fn without_proxies(stored: &Parsed<MeshService>, now: Timestamp) -> Option<Op> {
+fn without_proxies(stored: &ParsedResource<MeshService>, now: Timestamp) -> Option<WriteOp> {
     let r = &stored.resource;
     match r.label(labels::DELETION_GRACE).and_then(|s| s.parse::<u64>().ok()) {
-        Some(since) if now.0.saturating_sub(since) >= GRACE_MS => Some(Op::delete(r.key.clone())),
+        Some(since) if now.0.saturating_sub(since) >= GRACE_MS => Some(WriteOp::delete(r.key.clone())),
         Some(_) => None,
         None => {
             let spec = MeshService {
@@ -385,13 +394,13 @@ fn without_proxies(stored: &Parsed<MeshService>, now: Timestamp) -> Option<Op> {
             labels.insert(labels::DELETION_GRACE.into(), now.0.to_string());
             let mut status: MeshServiceStatus = r.status().unwrap_or_default();
             (status.dataplane_proxies.healthy, status.dataplane_proxies.total) = (Some(0), Some(0));
-            Some(Op::Put(Put {
+            Some(WriteOp::Put(PutOp {
                 key: r.key.clone(),
                 labels,
                 spec: serde_json::to_value(spec).ok()?,
                 status: serde_json::to_value(status).ok(),
                 owner: None,
-                expect: Expect::Present,
+                expect: WritePrecondition::Present,
             }))
         }
     }

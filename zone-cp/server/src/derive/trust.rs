@@ -14,54 +14,54 @@ use tracing::info;
 use ursa_model::{
     Kind, Labels, ResourceKey,
     kind::{
-        mesh_identity::{Condition, MeshIdentity, MeshIdentityStatus},
-        mesh_trust::{BundleType, CaBundle, MeshTrust, MeshTrustStatus, Pem, TrustOrigin},
+        mesh_identity::{MeshIdentity, MeshIdentityStatus, StatusCondition},
+        mesh_trust::{BundleType, CaBundle, MeshTrust, MeshTrustStatus, PemBundle, TrustOrigin},
         secret::Secret,
     },
-    labels::{Site, computed},
+    labels::{WritingControlPlane, computed},
 };
-use ursa_pki::{Bundle, CaMaterial, CertificateAuthority, TrustDomain};
-use ursa_policy::Parsed;
-use ursa_state::{Expect, Op, Put};
+use ursa_pki::{CaMaterial, CertificateAuthority, TrustBundle, TrustDomain};
+use ursa_policy::ParsedResource;
+use ursa_state::{PutOp, WriteOp, WritePrecondition};
 use ursa_zone_world::{
-    authority::{Authority, Failure, Step, local_trust, name_taken, unpublished},
+    authority::{CaState, IdentityFailure, IdentitySetupStep, local_trust, name_taken, unpublished},
     identity,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 /// The CA that issues an identity's certificates; `None` if the identity has no CA in the zone.
-type Outcome = Result<Option<Arc<CertificateAuthority>>, Failure>;
+type Outcome = Result<Option<Arc<CertificateAuthority>>, IdentityFailure>;
 
 /// Returns the store operations that bring a MeshIdentity's CA, MeshTrust and status up to date. The list is empty if nothing must change.
 pub fn wanted(
-    world: &World,
-    mesh: &MeshWorld,
-    identity: &Parsed<MeshIdentity>,
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
+    identity: &ParsedResource<MeshIdentity>,
     now: OffsetDateTime,
     problems: &mut Vec<String>,
-) -> Vec<Op> {
+) -> Vec<WriteOp> {
     let mut ops = Vec::new();
     let unsigned = world.inputs.unsigned.get(&identity.resource.key);
     let outcome: Outcome = match mesh.authority(identity) {
-        Authority::NotNeeded | Authority::Spire => Ok(None),
-        Authority::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
-        Authority::Untrusted(ca) | Authority::Ready(ca) => {
+        CaState::NotNeeded | CaState::Spire => Ok(None),
+        CaState::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
+        CaState::Untrusted(ca) | CaState::Ready(ca) => {
             // Publish the CA even if it is expired or not yet valid. That keeps the MeshIdentity in effect, so that its proxies do not fall
             // back to plaintext.
             ops.extend(publish(world, mesh, identity, ca));
             ca.check_time(now)
                 .map(|()| Some(ca.clone()))
-                .map_err(|why| Failure::provider(why.to_string()))
+                .map_err(|why| IdentityFailure::provider(why.to_string()))
         }
-        Authority::Failed(failure) if failure.reason == Failure::NOT_SIGNED => match unsigned {
+        CaState::Failed(failure) if failure.reason == IdentityFailure::NOT_SIGNED => match unsigned {
             // The zone is still waiting for the first signature of this CA by the external certificate provider.
             None => return ops,
-            Some(why) => Err(Failure {
+            Some(why) => Err(IdentityFailure {
                 message: format!("{failure}: {why}"),
                 ..failure.clone()
             }),
         },
-        Authority::Failed(failure) => Err(failure.clone()),
+        CaState::Failed(failure) => Err(failure.clone()),
     };
     if let Err(why) = &outcome {
         let effect = match mesh.why_not_in_force(identity) {
@@ -86,14 +86,14 @@ pub fn wanted(
 /// Generates a CA for a MeshIdentity, and appends the operations that store it to `ops`. The CA is stored even if its MeshTrust cannot be
 /// created because a global MeshTrust has the same name. The operator needs the CA's certificate to resolve that name conflict.
 fn generate(
-    world: &World,
-    mesh: &MeshWorld,
-    identity: &Parsed<MeshIdentity>,
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
+    identity: &ParsedResource<MeshIdentity>,
     domain: &TrustDomain,
     now: OffsetDateTime,
-    ops: &mut Vec<Op>,
-) -> Result<Arc<CertificateAuthority>, Failure> {
-    let failed = |why: ursa_pki::ca::Error| Failure::provider(why.to_string());
+    ops: &mut Vec<WriteOp>,
+) -> Result<Arc<CertificateAuthority>, IdentityFailure> {
+    let failed = |why: ursa_pki::ca::Error| IdentityFailure::provider(why.to_string());
     let made = CertificateAuthority::generate(domain, now).map_err(failed)?;
     let ca = CertificateAuthority::load(&made.cert_pem, &made.key_pem).map_err(failed)?;
     info!(mesh = %mesh.mesh, identity = identity.resource.name(), trust_domain = %domain, "generated a certificate authority");
@@ -104,7 +104,7 @@ fn generate(
 }
 
 /// Ops that store a new CA of an identity.
-fn store(world: &World, identity: &Parsed<MeshIdentity>, ca: &CaMaterial) -> Vec<Op> {
+fn store(world: &ZoneSnapshot, identity: &ParsedResource<MeshIdentity>, ca: &CaMaterial) -> Vec<WriteOp> {
     let mesh = identity.resource.mesh();
     let (cert_name, key_name) = identity::ca_secret_names(identity);
     [(cert_name, &ca.cert_pem), (key_name, &ca.key_pem)]
@@ -114,18 +114,18 @@ fn store(world: &World, identity: &Parsed<MeshIdentity>, ca: &CaMaterial) -> Vec
                 world,
                 ResourceKey::new(Kind::Secret, mesh, &name).ok()?,
                 pem.as_bytes(),
-                Expect::Absent,
+                WritePrecondition::Absent,
             )
         })
-        .map(Op::Put)
+        .map(WriteOp::Put)
         .collect()
 }
 
 /// Builds the write of a Secret that this zone generates.
-pub(crate) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect) -> Option<Put> {
-    Some(Put {
+pub(crate) fn secret(world: &ZoneSnapshot, key: ResourceKey, pem: &[u8], expect: WritePrecondition) -> Option<PutOp> {
+    Some(PutOp {
         labels: computed(
-            Site::Zone(world.zone.as_str()),
+            WritingControlPlane::Zone(world.zone.as_str()),
             Kind::Secret,
             key.mesh(),
             key.name(),
@@ -142,7 +142,12 @@ pub(crate) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect
 
 /// Returns the op that adds a CA's roots to this zone's MeshTrust for the identity. Other roots are
 /// kept, because their certificates may still be in use.
-pub(crate) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca: &CertificateAuthority) -> Option<Op> {
+pub(crate) fn publish(
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
+    identity: &ParsedResource<MeshIdentity>,
+    ca: &CertificateAuthority,
+) -> Option<WriteOp> {
     if !identity.spec.creates_trust() || name_taken(&mesh.trusts, identity).is_some() {
         return None;
     }
@@ -155,17 +160,22 @@ pub(crate) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIde
     spec.trust_domain = domain.to_string();
     spec.ca_bundles.extend(roots.into_iter().map(|root| CaBundle {
         kind: BundleType::Pem,
-        pem: Some(Pem { value: root.to_pem() }),
+        pem: Some(PemBundle { value: root.to_pem() }),
     }));
     put_trust(world, mesh, identity, &spec)
 }
 
 /// Returns the op that removes these roots from this zone's MeshTrust for the identity, or `None`
 /// if it contains none of them.
-pub(crate) fn unpublish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, roots: &Bundle) -> Option<Op> {
+pub(crate) fn unpublish(
+    world: &ZoneSnapshot,
+    mesh: &MeshSnapshot,
+    identity: &ParsedResource<MeshIdentity>,
+    roots: &TrustBundle,
+) -> Option<WriteOp> {
     let stored = &local_trust(&mesh.trusts, identity)?.spec;
     let is_among = |bundle: &CaBundle| {
-        let parsed = bundle.pem.as_ref().and_then(|pem| Bundle::parse(&pem.value).ok());
+        let parsed = bundle.pem.as_ref().and_then(|pem| TrustBundle::parse(&pem.value).ok());
         parsed.is_some_and(|parsed| parsed.certificates().iter().all(|root| roots.contains(root.fingerprint())))
     };
     let mut spec = stored.clone();
@@ -173,25 +183,25 @@ pub(crate) fn unpublish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshI
     (spec.ca_bundles.len() < stored.ca_bundles.len()).then(|| put_trust(world, mesh, identity, &spec))?
 }
 
-fn put_trust(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, spec: &MeshTrust) -> Option<Op> {
+fn put_trust(world: &ZoneSnapshot, mesh: &MeshSnapshot, identity: &ParsedResource<MeshIdentity>, spec: &MeshTrust) -> Option<WriteOp> {
     let status = MeshTrustStatus {
         origin: Some(TrustOrigin {
             kri: Some(identity.kri().to_string()),
         }),
     };
-    let (name, site) = (identity.resource.name(), Site::Zone(world.zone.as_str()));
-    Some(Op::Put(Put {
+    let (name, site) = (identity.resource.name(), WritingControlPlane::Zone(world.zone.as_str()));
+    Some(WriteOp::Put(PutOp {
         key: ResourceKey::new(Kind::MeshTrust, &mesh.mesh, name).ok()?,
         labels: computed(site, Kind::MeshTrust, &mesh.mesh, name, Labels::new(), None),
         spec: serde_json::to_value(spec).ok()?,
         status: serde_json::to_value(status).ok(),
         owner: ResourceKey::mesh_itself(&mesh.mesh).ok(),
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     }))
 }
 
 /// Returns the op that writes an identity's status, unless the status is current.
-fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome, unsigned: Option<&String>) -> Option<Op> {
+fn status(identity: &ParsedResource<MeshIdentity>, outcome: &Outcome, unsigned: Option<&String>) -> Option<WriteOp> {
     let wanted = MeshIdentityStatus {
         conditions: conditions(outcome, &identity.spec, unsigned),
     };
@@ -200,18 +210,18 @@ fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome, unsigned: Option<&
     if stored.as_ref() == Some(&wanted) {
         return None;
     }
-    Some(Op::Put(Put {
+    Some(WriteOp::Put(PutOp {
         key: resource.key.clone(),
         labels: resource.labels.clone(),
         spec: resource.spec.to_value(),
         status: Some(serde_json::to_value(wanted).ok()?),
         owner: None,
-        expect: Expect::Version(resource.version),
+        expect: WritePrecondition::Version(resource.version),
     }))
 }
 
-fn conditions(outcome: &Outcome, identity: &MeshIdentity, unsigned: Option<&String>) -> Vec<Condition> {
-    let condition = |kind: &str, holds: bool, reason: &str, message: &str| Condition {
+fn conditions(outcome: &Outcome, identity: &MeshIdentity, unsigned: Option<&String>) -> Vec<StatusCondition> {
+    let condition = |kind: &str, holds: bool, reason: &str, message: &str| StatusCondition {
         kind: kind.into(),
         status: if holds { "True" } else { "False" }.into(),
         reason: reason.into(),
@@ -246,9 +256,9 @@ fn conditions(outcome: &Outcome, identity: &MeshIdentity, unsigned: Option<&Stri
         }
         Err(why) => {
             let (before, kind) = match why.step {
-                Step::Provider => (None, "Provider"),
-                Step::MeshTrustCreated => (Some(provider("")), "MeshTrustCreated"),
-                Step::DependenciesReady => (Some(provider("")), "DependenciesReady"),
+                IdentitySetupStep::Provider => (None, "Provider"),
+                IdentitySetupStep::MeshTrustCreated => (Some(provider("")), "MeshTrustCreated"),
+                IdentitySetupStep::DependenciesReady => (Some(provider("")), "DependenciesReady"),
             };
             before
                 .into_iter()

@@ -8,19 +8,19 @@ use serde_json::json;
 use ursa_model::{
     Kind, Labels, ResourceKey,
     kind::workload::{DataplaneProxies, WorkloadStatus},
-    labels::{MANAGED_BY, Site, computed},
+    labels::{MANAGED_BY, WritingControlPlane, computed},
     name::is_dns1035_label,
 };
-use ursa_state::observed::Observation;
-use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_state::observed::ObservedChange;
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 
-use crate::connections::Connected;
+use crate::connections::ConnectedProxies;
 
 /// Value of the label `kuma.io/managed-by` on Workloads.
 const GENERATOR: &str = "workload-generator";
 
 /// Counts a workload's proxies. Returns `None` if the workload has no Dataplane or an invalid name.
-pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) -> Option<DataplaneProxies> {
+pub fn count(world: &ZoneSnapshot, mesh: &Arc<str>, name: &str, connected: &ConnectedProxies) -> Option<DataplaneProxies> {
     let dataplanes = world.mesh(mesh).and_then(|mesh| mesh.by_workload.get(name));
     // A workload whose name is invalid for a MeshService gets no Workload either. The reason is reported with the service.
     let dataplanes = dataplanes.filter(|all| !all.is_empty() && is_dns1035_label(name))?;
@@ -34,19 +34,26 @@ pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) 
     Some(proxies)
 }
 
-/// Returns the in-memory update (`Observation`) that writes a Workload, or deletes it if `proxies` is `None`. Returns `None` if the
+/// Returns the in-memory update (`ObservedChange`) that writes a Workload, or deletes it if `proxies` is `None`. Returns `None` if the
 /// workload's name is invalid.
-pub fn seen(world: &World, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<Observation> {
+pub fn seen(world: &ZoneSnapshot, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<ObservedChange> {
     let key = ResourceKey::new(Kind::Workload, mesh, name).ok()?;
     let Some(proxies) = proxies else {
-        return Some(Observation::Delete(key));
+        return Some(ObservedChange::Delete(key));
     };
     let managed = Labels::from([(MANAGED_BY.to_owned(), GENERATOR.to_owned())]);
     let status = WorkloadStatus {
         dataplane_proxies: proxies,
     };
-    Some(Observation::Put {
-        labels: computed(Site::Zone(world.zone.as_str()), Kind::Workload, mesh, name, managed, None),
+    Some(ObservedChange::Put {
+        labels: computed(
+            WritingControlPlane::Zone(world.zone.as_str()),
+            Kind::Workload,
+            mesh,
+            name,
+            managed,
+            None,
+        ),
         key,
         spec: json!({}).into(),
         status: serde_json::to_value(status).ok(),

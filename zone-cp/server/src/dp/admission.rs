@@ -6,15 +6,15 @@ use std::sync::Arc;
 use time::OffsetDateTime;
 use ursa_model::{Kind, Resource, labels};
 use ursa_pki::token::{DataplaneClaims, Error as TokenError};
-use ursa_policy::Parsed;
-use ursa_runtime::error::Chain;
-use ursa_state::View;
-use ursa_zone_world::{identity, phase, world::MeshWorld};
+use ursa_policy::ParsedResource;
+use ursa_runtime::error::ErrorChain;
+use ursa_state::StoreView;
+use ursa_zone_world::{identity, phase, world::MeshSnapshot};
 
 use super::{
-    auth::Denied,
+    auth::ProxyAuthError,
     binding,
-    registrar::{Registered, Registrar},
+    registrar::{DataplaneRegistrar, RegisteredDataplane},
 };
 
 /// Checks a proxy's token against two Dataplanes: the one that the proxy sends, and the one that is stored under the proxy's name.
@@ -22,28 +22,31 @@ use super::{
 /// # Errors
 /// Returns the reason why the proxy is refused.
 pub(super) fn authenticate(
-    view: &View,
-    registrar: &Registrar,
-    registered: &Registered,
+    view: &StoreView,
+    registrar: &DataplaneRegistrar,
+    registered: &RegisteredDataplane,
     token: Option<&str>,
     now: OffsetDateTime,
-) -> Result<DataplaneClaims, Denied> {
+) -> Result<DataplaneClaims, ProxyAuthError> {
     let (tokens, proxy) = (&registrar.tokens, &registered.proxy);
     let resource = Resource::unstored(
         registered.key.clone(),
         registered.labels.clone(),
         registered.canonical.as_ref().clone(),
     );
-    let dataplane = Parsed {
+    let dataplane = ParsedResource {
         resource: Arc::new(resource),
         spec: registered.spec.clone(),
     };
-    // Build a minimal `MeshWorld` with only the MeshIdentities. That is enough to find the identity that selects the proxy.
+    // Build a minimal `MeshSnapshot` with only the MeshIdentities. That is enough to find the identity that selects the proxy.
     let identities = view.list_in(Kind::MeshIdentity, &proxy.mesh);
-    let mesh = MeshWorld {
+    let mesh = MeshSnapshot {
         mesh: proxy.mesh.clone(),
-        identities: identities.filter_map(|i| Parsed::parse(i.clone()).ok()).map(Arc::new).collect(),
-        ..MeshWorld::default()
+        identities: identities
+            .filter_map(|i| ParsedResource::parse(i.clone()).ok())
+            .map(Arc::new)
+            .collect(),
+        ..MeshSnapshot::default()
     };
     let claims = tokens.authenticate(Some(&mesh), proxy, &dataplane, token, now)?;
     if let Some(chosen) = mesh
@@ -55,7 +58,7 @@ pub(super) fn authenticate(
         let tags = identity::unbound_labels(&chosen.spec, &registered.labels, bound.as_deref());
         if !tags.is_empty() {
             let identity = chosen.resource.display_name().to_owned();
-            return Err(Denied::UnboundLabels { identity, tags });
+            return Err(ProxyAuthError::UnboundLabels { identity, tags });
         }
     }
     let stored = view.get(&registered.key);
@@ -67,18 +70,18 @@ pub(super) fn authenticate(
 
 /// Whether a rejected proxy may be accepted on a retry. A missing signing key may still arrive from the global control plane, and a
 /// conflicting old Dataplane is deleted some time after its proxy disconnects.
-pub(super) fn is_temporary(denied: &Denied) -> bool {
+pub(super) fn is_temporary(denied: &ProxyAuthError) -> bool {
     matches!(
         denied,
-        Denied::NoKey(_) | Denied::Taken(_) | Denied::Token(TokenError::UnknownKey(_) | TokenError::NotYetValid(_))
+        ProxyAuthError::NoKey(_) | ProxyAuthError::Taken(_) | ProxyAuthError::Token(TokenError::UnknownKey(_) | TokenError::NotYetValid(_))
     )
 }
 
 /// Formats a refusal for the operator, with the way to fix it.
-pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
-    let reason = Chain(denied).to_string();
+pub(super) fn explain(denied: &ProxyAuthError, registered: &RegisteredDataplane) -> String {
+    let reason = ErrorChain(denied).to_string();
     match denied {
-        Denied::Mismatch {
+        ProxyAuthError::Mismatch {
             claim: "workload",
             token,
             proxy,
@@ -88,17 +91,21 @@ pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
                 labels::WORKLOAD
             )
         }
-        Denied::UnboundLabels { tags, .. } => {
+        ProxyAuthError::UnboundLabels { tags, .. } => {
             format!(
                 "{reason}; a token for this proxy: {} --tag {}",
                 token_command(registered),
                 tags.join(" --tag ")
             )
         }
-        Denied::Tag { key, have: Some(zone), .. } if key == labels::ZONE => {
+        ProxyAuthError::Tag { key, have: Some(zone), .. } if key == labels::ZONE => {
             format!("{reason}; a token for this proxy: {} --zone {zone}", token_command(registered))
         }
-        Denied::Token(_) | Denied::Mismatch { .. } | Denied::Tag { .. } | Denied::NoZoneProxy(_) | Denied::NoToken => {
+        ProxyAuthError::Token(_)
+        | ProxyAuthError::Mismatch { .. }
+        | ProxyAuthError::Tag { .. }
+        | ProxyAuthError::NoZoneProxy(_)
+        | ProxyAuthError::NoToken => {
             format!("{reason}; a token for this proxy: {}", token_command(registered))
         }
         _ => reason,
@@ -106,7 +113,7 @@ pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
 }
 
 /// The command that makes a token for a proxy.
-pub(super) fn token_command(registered: &Registered) -> String {
+pub(super) fn token_command(registered: &RegisteredDataplane) -> String {
     let proxy = &registered.proxy;
     let mut command = format!("ursactl token dataplane --mesh {} --name {}", proxy.mesh, proxy.name);
     if let Some(workload) = registered.labels.get(labels::WORKLOAD) {

@@ -1,5 +1,5 @@
 //! Delta ADS server: authenticates a proxy, registers its Dataplane, and runs a [`stream`] for it. Its inputs are Envoy's requests and new
-//! `World` snapshots. It sends xDS responses, and updates the DataplaneInsights, the metrics and the record of how far each change has
+//! `ZoneSnapshot`s. It sends xDS responses, and updates the DataplaneInsights, the metrics and the record of how far each change has
 //! propagated. It has no timers.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -14,30 +14,30 @@ use ursa_model::{Kind, ResourceKey, labels, relay};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::{
     lease, serve,
-    stages::Stages,
-    tasks::{OnExit, Tasks},
+    stages::PropagationLog,
+    tasks::{OnExit, TaskGroup},
 };
-use ursa_state::events::{self, Reason, Recorder, Subject};
+use ursa_state::events::{self, EventReason, EventRecorder, EventSubject};
 use ursa_zone_world::{
-    phase::Phase,
-    proxy::{GivenSpec, NewStream, ProxyId, ProxyProcess},
-    world::World,
+    phase::ProxyPhase,
+    proxy::{NewStream, ProxyId, ProxyProcess, SubmittedDataplaneSpec},
+    world::ZoneSnapshot,
 };
 use ursa_zone_xds::{
-    Generator,
-    response::Response,
-    server::{DeltaAds, Requests},
+    ProxyConfigGenerator,
+    response::AdsResponse,
+    server::{AdsRequestStream, DeltaAds},
 };
 
-pub use super::registrar::{Registered, Registrar, Unregistered};
+pub use super::registrar::{DataplaneRegistrar, RegisteredDataplane, RegistrationError};
 use super::{
     admission,
-    auth::{self, Denied},
+    auth::{self, ProxyAuthError},
     binding,
-    insight::Insights,
+    insight::InsightRecorder,
     metadata,
 };
-use crate::{connections::Connections, hold::Hold, metrics::XdsMetrics, traffic::Traffic};
+use crate::{connections::ProxyRegistry, hold::RecoveryHold, metrics::XdsMetrics, traffic::TrafficCollector};
 
 mod held;
 mod on_demand;
@@ -59,25 +59,25 @@ const FIRST_REQUEST: Duration = Duration::from_secs(30);
 /// The delta ADS service. It authenticates each proxy, registers its Dataplane, and serves its configuration.
 #[derive(Clone)]
 pub struct AdsServer {
-    pub registrar: Registrar,
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub connections: Connections,
-    pub insights: Insights,
-    pub generator: Arc<dyn Generator>,
+    pub registrar: DataplaneRegistrar,
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub connections: ProxyRegistry,
+    pub insights: InsightRecorder,
+    pub generator: Arc<dyn ProxyConfigGenerator>,
     pub metrics: XdsMetrics,
-    pub stages: Stages,
-    pub events: Recorder,
-    pub traffic: Traffic,
-    pub tasks: Tasks,
+    pub stages: PropagationLog,
+    pub events: EventRecorder,
+    pub traffic: TrafficCollector,
+    pub tasks: TaskGroup,
     pub require_token: bool,
-    pub hold: Hold,
+    pub hold: RecoveryHold,
 }
 
 impl DeltaAds for AdsServer {
-    type Response = Box<Response>;
-    type Responses = ReceiverStream<Result<Box<Response>, Status>>;
+    type Response = Box<AdsResponse>;
+    type Responses = ReceiverStream<Result<Box<AdsResponse>, Status>>;
 
-    fn serve(&self, request: Request<Requests>) -> Result<Self::Responses, Status> {
+    fn serve(&self, request: Request<AdsRequestStream>) -> Result<Self::Responses, Status> {
         let token = match request.metadata().get("authorization").map(|v| v.to_str()) {
             None => None,
             Some(Ok(text)) => Some(text.to_owned()),
@@ -100,8 +100,8 @@ impl DeltaAds for AdsServer {
 impl AdsServer {
     async fn answer(
         &self,
-        mut requests: Requests,
-        responses: &mpsc::Sender<Result<Box<Response>, Status>>,
+        mut requests: AdsRequestStream,
+        responses: &mpsc::Sender<Result<Box<AdsResponse>, Status>>,
         token: Option<String>,
         address: Option<SocketAddr>,
         cancel: CancellationToken,
@@ -145,7 +145,7 @@ impl AdsServer {
         self.metrics.connected(1);
         self.record_event(
             &proxy,
-            Reason::ProxyConnected,
+            EventReason::ProxyConnected,
             format!("its configuration stream began{}", from(address)),
         );
         let token = token.as_deref().filter(|_| self.require_token);
@@ -187,7 +187,11 @@ impl AdsServer {
             Ok(Left::Lost) => "its connection broke, or it was stopped without a drain",
             Err(status) => status.message(),
         };
-        let ended = report(&proxy, Reason::ProxyDisconnected, format!("its configuration stream ended: {why}"));
+        let ended = report(
+            &proxy,
+            EventReason::ProxyDisconnected,
+            format!("its configuration stream ended: {why}"),
+        );
         // Warn about an unexpected end of the stream only for Ursa's sidecar. Other sidecars never announce their shutdown, so every end
         // would look unexpected.
         let is_lost = matches!(result, Ok(Left::Lost)) && is_ours;
@@ -196,7 +200,7 @@ impl AdsServer {
     }
 
     /// Records an event about a proxy.
-    fn record_event(&self, proxy: &ProxyId, reason: Reason, message: String) {
+    fn record_event(&self, proxy: &ProxyId, reason: EventReason, message: String) {
         self.events.record(report(proxy, reason, message));
     }
 
@@ -208,12 +212,12 @@ impl AdsServer {
             return;
         };
         let subject = match ProxyId::parse(node) {
-            Some(proxy) => Subject::named(Kind::Dataplane, &proxy.mesh, &proxy.name),
-            None => Subject::named(Kind::Dataplane, "", node),
+            Some(proxy) => EventSubject::named(Kind::Dataplane, &proxy.mesh, &proxy.name),
+            None => EventSubject::named(Kind::Dataplane, "", node),
         };
         let message = format!("its configuration stream{} was refused: {reason}", from(address));
         self.events
-            .record(events::Report::new(Reason::ProxyRefused, subject, message).times(before + 1));
+            .record(events::NewEvent::new(EventReason::ProxyRefused, subject, message).times(before + 1));
         // Do not log a name conflict between two proxies here. The code that detects the conflict logs it.
         if status.code() != Code::AlreadyExists {
             warn!(node, address = address.map(tracing::field::display), code = ?status.code(), reason, repeated = before, "proxy refused");
@@ -266,7 +270,7 @@ impl AdsServer {
             workload: registered.labels.get(labels::WORKLOAD).map(|w| w.as_str().into()),
             bound_labels: None,
             warm: !first.initial_resource_versions.is_empty(),
-            given: meta.dataplane.take().map(|_| GivenSpec::new(&registered.canonical)),
+            given: meta.dataplane.take().map(|_| SubmittedDataplaneSpec::new(&registered.canonical)),
             system_ca: meta.system_ca.clone(),
             spire_socket: meta.spire_socket.clone(),
             files: meta.files.clone(),
@@ -283,7 +287,7 @@ impl AdsServer {
             counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),
         };
         if self.require_token {
-            let refuse = |denied: Denied| Status::unauthenticated(admission::explain(&denied, &registered));
+            let refuse = |denied: ProxyAuthError| Status::unauthenticated(admission::explain(&denied, &registered));
             let claims = admission::authenticate(&view, &self.registrar, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
             if new.given.is_none() {
                 binding::check_stored_role(&view, &claims, &registered, self.registrar.in_pods).map_err(refuse)?;
@@ -314,19 +318,19 @@ impl AdsServer {
         self.connections
             .check(&proxy, &new.peer)
             .map_err(|e| Status::already_exists(e.to_string()))?;
-        let before = stored.map(Phase::of);
+        let before = stored.map(ProxyPhase::of);
         // An Envoy that reconnects during its start has clusters, but may have no listener yet.
-        new.warm &= before != Some(Phase::Starting);
+        new.warm &= before != Some(ProxyPhase::Starting);
         if new.given.is_some() {
             let has_served = new.warm || new.peer.is_successor();
             let phase = match before {
                 // If Envoy reconnects without having restarted, keep its Dataplane's phase (Starting, Serving or Draining).
                 Some(before) if has_served => before,
-                None if has_served => Phase::Serving,
-                _ => Phase::Starting,
+                None if has_served => ProxyPhase::Serving,
+                _ => ProxyPhase::Starting,
             };
             self.registrar.register(&registered, stored, phase).await?;
-        } else if let (false, Some(Phase::Draining), Some(stored)) = (new.warm, before, stored) {
+        } else if let (false, Some(ProxyPhase::Draining), Some(stored)) = (new.warm, before, stored) {
             self.registrar.serve(stored, None).await?;
         }
         new.advertised.clone_from(&meta.advertised);
@@ -334,8 +338,8 @@ impl AdsServer {
     }
 }
 
-fn report(proxy: &ProxyId, reason: Reason, message: String) -> events::Report {
-    events::Report::new(reason, Subject::named(Kind::Dataplane, &proxy.mesh, &proxy.name), message)
+fn report(proxy: &ProxyId, reason: EventReason, message: String) -> events::NewEvent {
+    events::NewEvent::new(reason, EventSubject::named(Kind::Dataplane, &proxy.mesh, &proxy.name), message)
 }
 
 /// How a proxy ended its stream.

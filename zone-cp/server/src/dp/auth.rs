@@ -7,16 +7,16 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_backend::{fleet, keys};
 use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
-use ursa_pki::token::{self, DataplaneClaims, Family, Verifier, Verifiers, Version};
-use ursa_policy::Parsed;
-use ursa_state::{Catalog, Role, View};
-use ursa_zone_world::{identity, proxy::ProxyId, world::MeshWorld};
+use ursa_pki::token::{self, DataplaneClaims, SecretsVersion, TokenSecretFamily, TokenVerifier, VerifierCache};
+use ursa_policy::ParsedResource;
+use ursa_state::{ControlPlaneRole, ResourceCatalog, StoreView};
+use ursa_zone_world::{identity, proxy::ProxyId, world::MeshSnapshot};
 
 use super::token_uses::TokenUses;
 
 /// Why a proxy is refused.
 #[derive(Debug, thiserror::Error)]
-pub enum Denied {
+pub enum ProxyAuthError {
     #[error("a dataplane token is required (metadata `authorization`)")]
     NoToken,
     #[error("dataplane token refused: {0}")]
@@ -44,7 +44,7 @@ pub enum Denied {
     #[error("the stored Dataplane is that of an ingress or egress, and the token lacks the tag {0}=enabled")]
     NoZoneProxy(&'static str),
     #[error("a Dataplane of this name exists, and the token is not valid for it: {0}")]
-    Taken(#[source] Box<Denied>),
+    Taken(#[source] Box<ProxyAuthError>),
     #[error(
         "the Dataplane has no label kuma.io/workload, which the SPIFFE ID of MeshIdentity {identity} is made of; `ursactl migrate` adds it to a Dataplane of Kuma 2"
     )]
@@ -53,14 +53,14 @@ pub enum Denied {
 
 /// Checks proxies' tokens against the signing keys that are currently stored. Clones share their caches.
 #[derive(Clone, Debug)]
-pub struct Tokens {
-    views: watch::Receiver<View>,
-    verifiers: Arc<Verifiers<DataplaneClaims>>,
+pub struct ProxyAuthenticator {
+    views: watch::Receiver<StoreView>,
+    verifiers: Arc<VerifierCache<DataplaneClaims>>,
     pub uses: TokenUses,
 }
 
-impl Tokens {
-    pub fn new(views: watch::Receiver<View>) -> Self {
+impl ProxyAuthenticator {
+    pub fn new(views: watch::Receiver<StoreView>) -> Self {
         Self {
             views,
             verifiers: Arc::default(),
@@ -72,12 +72,12 @@ impl Tokens {
     /// later, it is checked against the token's workload when the next certificate is issued.
     pub fn authenticate(
         &self,
-        mesh: Option<&MeshWorld>,
+        mesh: Option<&MeshSnapshot>,
         proxy: &ProxyId,
-        dataplane: &Parsed<Dataplane>,
+        dataplane: &ParsedResource<Dataplane>,
         token: Option<&str>,
         now: OffsetDateTime,
-    ) -> Result<DataplaneClaims, Denied> {
+    ) -> Result<DataplaneClaims, ProxyAuthError> {
         let claims = self.claims(proxy, token, now)?;
         check_bounds(&claims, proxy, &dataplane.resource)?;
         check_workload(&claims, mesh, dataplane)?;
@@ -85,12 +85,18 @@ impl Tokens {
     }
 
     /// Checks only that a token belongs to the proxy's mesh. Use it when the proxy's Dataplane is not stored yet.
-    pub fn is_of_mesh(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
+    pub fn is_of_mesh(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<(), ProxyAuthError> {
         self.claims(proxy, token, now).map(drop)
     }
 
     /// Checks that a token may act for the proxy of a stored Dataplane, such as to drain it or to read its hostnames.
-    pub fn may_speak_for(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
+    pub fn may_speak_for(
+        &self,
+        proxy: &ProxyId,
+        stored: &Resource,
+        token: Option<&str>,
+        now: OffsetDateTime,
+    ) -> Result<(), ProxyAuthError> {
         check_bounds(&self.claims(proxy, token, now)?, proxy, stored)?;
         self.uses.shown(proxy, token.unwrap_or_default());
         Ok(())
@@ -103,10 +109,11 @@ impl Tokens {
         token: Option<&str>,
         accepted: OffsetDateTime,
         mut changes: watch::Receiver<()>,
-    ) -> Denied {
+    ) -> ProxyAuthError {
         use token::Error::{BadSignature, Revoked, UnknownKey};
         while changes.changed().await.is_ok() {
-            if let Err(denied @ Denied::Token(Revoked { .. } | UnknownKey(_) | BadSignature)) = self.claims(proxy, token, accepted) {
+            if let Err(denied @ ProxyAuthError::Token(Revoked { .. } | UnknownKey(_) | BadSignature)) = self.claims(proxy, token, accepted)
+            {
                 return denied;
             }
         }
@@ -116,40 +123,40 @@ impl Tokens {
     /// Checks that a token is also valid for the stored Dataplane that a proxy is about to replace. Otherwise a token that is not bound to
     /// a proxy name could replace another proxy's Dataplane. The requirements of MeshIdentities are checked only for the new Dataplane.
     /// Source: Kuma, `validateUpsert` in `pkg/xds/server/callbacks/dataplane_lifecycle.go`.
-    pub fn may_replace(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
-        check_bounds(&self.claims(proxy, token, now)?, proxy, stored).map_err(|denied| Denied::Taken(Box::new(denied)))
+    pub fn may_replace(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), ProxyAuthError> {
+        check_bounds(&self.claims(proxy, token, now)?, proxy, stored).map_err(|denied| ProxyAuthError::Taken(Box::new(denied)))
     }
 
-    fn claims(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<DataplaneClaims, Denied> {
+    fn claims(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<DataplaneClaims, ProxyAuthError> {
         let token = token
             .map(|t| t.strip_prefix("Bearer ").unwrap_or(t).trim())
             .filter(|t| !t.is_empty())
-            .ok_or(Denied::NoToken)?;
+            .ok_or(ProxyAuthError::NoToken)?;
         let verifier = self.verifier(&proxy.mesh);
         if verifier.known().keys.is_empty() {
-            return Err(Denied::NoKey(proxy.mesh.to_string()));
+            return Err(ProxyAuthError::NoKey(proxy.mesh.to_string()));
         }
         let valid = verifier.validate(token, now)?;
         match valid.claims.machine {
-            Some(machine) if !fleet::holds_place(&self.views.borrow(), &machine) => Err(Denied::NoPlace(machine)),
+            Some(machine) if !fleet::holds_place(&self.views.borrow(), &machine) => Err(ProxyAuthError::NoPlace(machine)),
             _ => Ok(valid.claims),
         }
     }
 
     /// Returns the verifier for a mesh, with the keys of the global control plane and those of this zone.
-    fn verifier(&self, mesh: &str) -> Arc<Verifier<DataplaneClaims>> {
+    fn verifier(&self, mesh: &str) -> Arc<TokenVerifier<DataplaneClaims>> {
         let view = self.views.borrow().clone();
         let secrets = view.list_in(Kind::Secret, mesh).chain(view.list(Kind::GlobalSecret));
         let of_tokens = secrets.filter(|secret| secret.name().contains("dataplane-token-"));
-        let family = Family::dataplane(mesh);
+        let family = TokenSecretFamily::dataplane(mesh);
         let of_mesh = of_tokens.filter(|secret| secret.kind() == Kind::Secret || secret.name().ends_with(family.revocations()));
-        let version = Version {
+        let version = SecretsVersion {
             history: view.history_id().0,
             revisions: of_mesh.map(|secret| secret.mod_revision).collect(),
         };
         self.verifiers.of(mesh, version, || {
-            let catalog = Catalog {
-                role: Role::Zone,
+            let catalog = ResourceCatalog {
+                role: ControlPlaneRole::Zone,
                 durable: view.clone(),
                 observed: Default::default(),
             };
@@ -187,10 +194,10 @@ fn has_tag(claims: &DataplaneClaims, listener: &str) -> bool {
 }
 
 /// Checks that the proxy and its Dataplane match the name, mesh, labels and workload that the token is restricted to.
-fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) -> Result<(), Denied> {
+fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) -> Result<(), ProxyAuthError> {
     for (claim, token, proxy) in [("name", &claims.name, &proxy.name), ("mesh", &claims.mesh, &proxy.mesh)] {
         if !token.is_empty() && token.as_str() != proxy.as_ref() {
-            return Err(Denied::Mismatch {
+            return Err(ProxyAuthError::Mismatch {
                 claim,
                 token: token.clone(),
                 proxy: proxy.to_string(),
@@ -200,7 +207,7 @@ fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) 
     for (key, allowed) in &claims.tags {
         let have = resource.label(key);
         if !have.is_some_and(|have| allowed.iter().any(|a| a == have)) {
-            return Err(Denied::Tag {
+            return Err(ProxyAuthError::Tag {
                 key: key.clone(),
                 allowed: allowed.clone(),
                 have: have.map(str::to_owned),
@@ -209,7 +216,7 @@ fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) 
     }
     let workload = resource.label(labels::WORKLOAD);
     if !claims.workload.is_empty() && workload != Some(claims.workload.as_str()) {
-        return Err(Denied::Mismatch {
+        return Err(ProxyAuthError::Mismatch {
             claim: "workload",
             token: claims.workload.clone(),
             proxy: workload.unwrap_or_default().to_owned(),
@@ -220,15 +227,19 @@ fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) 
 
 /// If the proxy's SPIFFE ID contains the workload, checks that the Dataplane has a workload label
 /// and the token is bound to a workload.
-fn check_workload(claims: &DataplaneClaims, mesh: Option<&MeshWorld>, dataplane: &Parsed<Dataplane>) -> Result<(), Denied> {
+fn check_workload(
+    claims: &DataplaneClaims,
+    mesh: Option<&MeshSnapshot>,
+    dataplane: &ParsedResource<Dataplane>,
+) -> Result<(), ProxyAuthError> {
     let workload = dataplane.resource.label(labels::WORKLOAD);
     let chosen = mesh.and_then(|m| m.identities_of(dataplane).first().copied().cloned());
     if let Some(identity) = chosen.filter(|i| identity::uses_workload(&i.spec)) {
         let identity_name = identity.resource.display_name().to_owned();
         match workload {
-            None => return Err(Denied::NoWorkload { identity: identity_name }),
+            None => return Err(ProxyAuthError::NoWorkload { identity: identity_name }),
             Some(workload) if claims.workload.is_empty() => {
-                return Err(Denied::Unbound {
+                return Err(ProxyAuthError::Unbound {
                     identity: identity_name,
                     workload: workload.to_owned(),
                 });
@@ -246,30 +257,30 @@ mod tests {
     use ursa_backend::keys::KEPT_PREFIX;
     use ursa_model::{Labels, ResourceKey, Timestamp, kind::secret::Secret};
     use ursa_pki::token::SigningKey;
-    use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
     /// A mesh with these Secrets.
-    fn view(secrets: &[(String, &[u8])]) -> View {
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(1) });
+    fn view(secrets: &[(String, &[u8])]) -> StoreView {
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         write(&mut state, 2, secrets)
     }
 
-    fn write(state: &mut State, index: u8, secrets: &[(String, &[u8])]) -> View {
+    fn write(state: &mut StoreState, index: u8, secrets: &[(String, &[u8])]) -> StoreView {
         let put = |(name, data): &(String, &[u8])| {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key: ResourceKey::new(Kind::Secret, "default", name).unwrap(),
                 labels: Labels::new(),
                 spec: serde_json::to_value(Secret::of(data)).unwrap(),
                 status: None,
                 owner: None,
-                expect: Expect::Any,
+                expect: WritePrecondition::Any,
             })
         };
         let set = Changeset::atomic(RequestId(index.into()), Timestamp(1), secrets.iter().map(put).collect());
-        assert!(state.apply(index.into(), &Command::Change(set)).rejected.is_none());
+        assert!(state.apply(index.into(), &StoreCommand::Change(set)).rejected.is_none());
         state.view().clone()
     }
 
@@ -283,8 +294,8 @@ mod tests {
             ..DataplaneClaims::default()
         };
         let issued = token::issue(&key, "1", &claims, Duration::from_secs(60), now).unwrap();
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(1) });
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         let name = "dataplane-token-signing-key-default-1".to_owned();
         let before = write(&mut state, 2, &[(name, key.private_pem().as_bytes())]);
         let name = "dataplane-token-revocations-default".to_owned();
@@ -292,20 +303,23 @@ mod tests {
         // Any resource can stand in for the Dataplane, because only its labels are read.
         let stored = before.iter().next().unwrap();
         let views = watch::Sender::new(before.clone());
-        let tokens = Tokens::new(views.subscribe());
-        let check = |view: &View, mesh, name, now| {
+        let tokens = ProxyAuthenticator::new(views.subscribe());
+        let check = |view: &StoreView, mesh, name, now| {
             views.send_replace(view.clone());
             tokens.may_speak_for(&ProxyId::new(mesh, name), stored, Some(&issued.token), now)
         };
         for _ in 0..2 {
             check(&before, "default", "web-1", now).unwrap();
         }
-        assert!(matches!(check(&before, "default", "web-2", now), Err(Denied::Mismatch { .. })));
-        assert!(matches!(check(&before, "other", "web-1", now), Err(Denied::NoKey(_))));
+        assert!(matches!(
+            check(&before, "default", "web-2", now),
+            Err(ProxyAuthError::Mismatch { .. })
+        ));
+        assert!(matches!(check(&before, "other", "web-1", now), Err(ProxyAuthError::NoKey(_))));
         let later = now + Duration::from_secs(3600);
-        assert!(matches!(check(&before, "default", "web-1", later), Err(Denied::Token(_))));
+        assert!(matches!(check(&before, "default", "web-1", later), Err(ProxyAuthError::Token(_))));
         let revoked = check(&after, "default", "web-1", now);
-        assert!(matches!(revoked, Err(Denied::Token(token::Error::Revoked { .. }))));
+        assert!(matches!(revoked, Err(ProxyAuthError::Token(token::Error::Revoked { .. }))));
     }
 
     #[test]
@@ -328,14 +342,17 @@ mod tests {
             mesh: "default".into(),
             name: "web-1".into(),
         };
-        let tokens = Tokens::new(watch::channel(view).1);
+        let tokens = ProxyAuthenticator::new(watch::channel(view).1);
         let check = |token: &str| tokens.claims(&proxy, Some(token), now);
         assert_eq!(check(&issued(&of_global).token).unwrap().mesh, "default");
         assert_eq!(check(&issued(&of_zone).token).unwrap().mesh, "default");
         assert!(matches!(
             check(&issued(&other).token),
-            Err(Denied::Token(token::Error::BadSignature))
+            Err(ProxyAuthError::Token(token::Error::BadSignature))
         ));
-        assert!(matches!(check(&revoked.token), Err(Denied::Token(token::Error::Revoked { .. }))));
+        assert!(matches!(
+            check(&revoked.token),
+            Err(ProxyAuthError::Token(token::Error::Revoked { .. }))
+        ));
     }
 }

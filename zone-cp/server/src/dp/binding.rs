@@ -2,7 +2,7 @@
 //!
 //! A proxy on a machine writes its own labels, so they prove nothing. The zone writes those of a Pod's Dataplane.
 
-use ursa_diagnosis::{Finding, Verdict, listed};
+use ursa_diagnosis::{CheckFinding, CheckStatus, listed};
 use ursa_model::{
     Labels, ResourceKey,
     kind::mesh::{TOKEN_BINDING, binds_labels},
@@ -11,21 +11,21 @@ use ursa_model::{
 };
 use ursa_pki::token::DataplaneClaims;
 use ursa_policy::identity::deciding_labels;
-use ursa_state::View;
+use ursa_state::StoreView;
 use ursa_zone_world::{
     identity::{unbound_labels, uses_workload},
     phase::{BY_PROXY, LIFECYCLE},
     proxy::ProxyId,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use super::{
-    auth::{self, Denied},
-    registrar::Registered,
+    auth::{self, ProxyAuthError},
+    registrar::RegisteredDataplane,
 };
 
 /// Whether the tokens of a mesh must name each label that a SPIFFE ID depends on.
-pub(super) fn is_strict(view: &View, mesh: &str) -> bool {
+pub(super) fn is_strict(view: &StoreView, mesh: &str) -> bool {
     ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some_and(|mesh| binds_labels(&mesh.labels)))
 }
 
@@ -53,20 +53,25 @@ pub(super) fn bound_labels(claims: &DataplaneClaims, labels: &Labels, in_pods: b
 
 /// Checks the token of a proxy that sends no Dataplane, and would inherit the role of the stored one. A lenient mesh trusts a Dataplane
 /// that a user wrote.
-pub(super) fn check_stored_role(view: &View, claims: &DataplaneClaims, stored: &Registered, in_pods: bool) -> Result<(), Denied> {
+pub(super) fn check_stored_role(
+    view: &StoreView,
+    claims: &DataplaneClaims,
+    stored: &RegisteredDataplane,
+    in_pods: bool,
+) -> Result<(), ProxyAuthError> {
     if !is_written_by_proxy(&stored.labels) && !is_strict(view, &stored.proxy.mesh) {
         Ok(())
     } else if stored.labels.contains_key(LISTENER_ZONE_EGRESS) && !auth::may_be_egress(claims) {
-        Err(Denied::NoZoneProxy(LISTENER_ZONE_EGRESS))
+        Err(ProxyAuthError::NoZoneProxy(LISTENER_ZONE_EGRESS))
     } else if stored.labels.contains_key(TUNNELS) && !auth::may_carry_tunnels(claims, in_pods) {
-        Err(Denied::NoZoneProxy(LISTENER_ZONE_INGRESS))
+        Err(ProxyAuthError::NoZoneProxy(LISTENER_ZONE_INGRESS))
     } else {
         Ok(())
     }
 }
 
 /// Returns the connected proxies of a mesh whose tokens lack tags, each with the flags that add them.
-fn lacking(world: &World, mesh: &MeshWorld) -> Vec<String> {
+fn lacking(world: &ZoneSnapshot, mesh: &MeshSnapshot) -> Vec<String> {
     let mut found = Vec::new();
     for dataplane in mesh.dataplanes.values() {
         let (name, labels) = (dataplane.resource.name(), &dataplane.resource.labels);
@@ -90,7 +95,7 @@ fn lacking(world: &World, mesh: &MeshWorld) -> Vec<String> {
 }
 
 /// Whether an identity of the mesh reads a label that a proxy can set, and that a lenient mesh does not check.
-fn reads_free_labels(mesh: &MeshWorld) -> bool {
+fn reads_free_labels(mesh: &MeshSnapshot) -> bool {
     mesh.identities.iter().any(|identity| {
         let is_checked = |key: &String| key.starts_with(K8S_PREFIX) || (key == WORKLOAD && uses_workload(&identity.spec));
         !identity.spec.has_kuma_form() && !deciding_labels(&identity.spec, &Labels::new()).iter().all(is_checked)
@@ -98,14 +103,14 @@ fn reads_free_labels(mesh: &MeshWorld) -> bool {
 }
 
 /// Returns a finding for each mesh in which a proxy can become more than its token names, or in which a token names too little.
-pub fn findings(world: &World) -> Vec<Finding> {
+pub fn findings(world: &ZoneSnapshot) -> Vec<CheckFinding> {
     let mut found = Vec::new();
     for mesh in world.meshes.values() {
         let (name, proxies) = (&mesh.mesh, listed(lacking(world, mesh)));
         let replace = format!("Give these proxies new tokens from `ursactl token dataplane`, and restart them: {proxies}");
         if mesh.binds_labels && !proxies.is_empty() {
             let message = format!("Proxies of mesh {name} get no new certificate and cannot reconnect: their tokens name too few labels");
-            found.push(Finding::new(Verdict::Failed, message, replace).about(ursa_diagnosis::Subject::mesh(name)));
+            found.push(CheckFinding::new(CheckStatus::Failed, message, replace).about(ursa_diagnosis::FindingSubject::mesh(name)));
         } else if !mesh.binds_labels && (!proxies.is_empty() || reads_free_labels(mesh)) {
             let message = format!("A proxy of mesh {name} can get a SPIFFE ID or a role that its token does not name");
             let first = if proxies.is_empty() {
@@ -114,7 +119,7 @@ pub fn findings(world: &World) -> Vec<Finding> {
                 format!("{replace}. ")
             };
             let advice = format!("{first}When no zone lists such proxies, add the label `{TOKEN_BINDING}: strict` to the Mesh");
-            found.push(Finding::new(Verdict::Warning, message, advice));
+            found.push(CheckFinding::new(CheckStatus::Warning, message, advice));
         }
     }
     found

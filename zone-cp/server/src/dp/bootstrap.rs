@@ -25,13 +25,13 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_model::{Kind, ResourceKey, kind::dataplane::TransparentProxying};
-use ursa_pki::{Bundle, TrustedCa};
-use ursa_runtime::{serve, throttle::Throttle};
-use ursa_state::events::{Reason, Recorder, Report, Subject};
-use ursa_zone_world::world::World;
-use ursa_zone_xds::Generator;
+use ursa_pki::{TrustBundle, TrustedCa};
+use ursa_runtime::{serve, throttle::LogThrottle};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
+use ursa_zone_world::world::ZoneSnapshot;
+use ursa_zone_xds::ProxyConfigGenerator;
 
-use super::{admission, ads::Registrar, auth, metadata};
+use super::{admission, ads::DataplaneRegistrar, auth, metadata};
 
 mod envoy;
 mod overload;
@@ -42,16 +42,16 @@ const MAX_BODY: usize = 1024 * 1024;
 
 /// State of the handler for `POST /bootstrap`.
 #[derive(Clone)]
-pub struct Bootstrap {
-    pub registrar: Registrar,
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub generator: Arc<dyn Generator>,
+pub struct BootstrapHandler {
+    pub registrar: DataplaneRegistrar,
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub generator: Arc<dyn ProxyConfigGenerator>,
     /// Whether traffic counting is on, so that proxies must send traffic reports.
     pub counts_calls: bool,
     /// Limits the log lines about rejected bootstrap requests to one per minute for each rejection.
-    pub refusals: Throttle,
+    pub refusals: LogThrottle,
     /// Records refusals as events.
-    pub events: Recorder,
+    pub events: EventRecorder,
     /// The CA that signed the data-plane server's certificate, PEM.
     pub ca_pem: Arc<str>,
     /// The DNS names and IP addresses (SANs) in the data-plane server's certificate.
@@ -61,7 +61,7 @@ pub struct Bootstrap {
     pub nodes: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
-impl Bootstrap {
+impl BootstrapHandler {
     /// Returns the control plane hosts that a proxy's Envoy may connect to: first `host`, which the bootstrap request was sent to, and then
     /// the zone's other nodes. Every node forwards connections to the active node (`standby.rs`), whose certificate contains one of these
     /// hosts.
@@ -165,7 +165,7 @@ struct MetricsResources {
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
 
 /// Builds the router for `POST /bootstrap`.
-pub fn router(bootstrap: Bootstrap) -> Router {
+pub fn router(bootstrap: BootstrapHandler) -> Router {
     Router::new()
         .route("/bootstrap", post(handle))
         .layer(DefaultBodyLimit::max(MAX_BODY))
@@ -210,7 +210,7 @@ impl IntoResponse for Refused {
 }
 
 async fn handle(
-    State(bootstrap): State<Bootstrap>,
+    State(bootstrap): State<BootstrapHandler>,
     peer: Option<Extension<serve::ConnectionInfo>>,
     uri: Uri,
     headers: HeaderMap,
@@ -227,7 +227,7 @@ async fn handle(
                     "its bootstrap{} was refused: {reason}",
                     if from.is_empty() { String::new() } else { format!(" from {from}") }
                 );
-                let report = Report::new(Reason::ProxyRefused, subject(&body), message);
+                let report = NewEvent::new(EventReason::ProxyRefused, subject(&body), message);
                 bootstrap.events.record(report.times(repeated + 1));
                 let (status, address) = (refused.status.as_u16(), address.map(tracing::field::display));
                 warn!(status, address, reason, repeated, "bootstrap refused");
@@ -238,9 +238,9 @@ async fn handle(
 }
 
 /// Returns the Dataplane that a bootstrap request names, for use as the subject of an event.
-fn subject(body: &[u8]) -> Subject {
+fn subject(body: &[u8]) -> EventSubject {
     let request: Request = serde_json::from_slice(body).unwrap_or_default();
-    Subject::named(Kind::Dataplane, &request.mesh, &request.name)
+    EventSubject::named(Kind::Dataplane, &request.mesh, &request.name)
 }
 
 /// Parses the request, and runs the checks that need no stored state.
@@ -261,7 +261,7 @@ fn parse(body: &[u8]) -> Result<Request, Refused> {
         }
     }
     if !request.ca_cert.is_empty() {
-        let bundle = Bundle::parse(&request.ca_cert).map_err(|e| Refused::new(StatusCode::BAD_REQUEST, format!("caCert: {e}")))?;
+        let bundle = TrustBundle::parse(&request.ca_cert).map_err(|e| Refused::new(StatusCode::BAD_REQUEST, format!("caCert: {e}")))?;
         if !bundle.certificates().iter().any(TrustedCa::is_ca) {
             return Err(Refused::new(StatusCode::BAD_REQUEST, "caCert: it is not a certificate authority"));
         }
@@ -274,7 +274,7 @@ fn parse(body: &[u8]) -> Result<Request, Refused> {
     Ok(request)
 }
 
-fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<Response, Refused> {
+fn build(bootstrap: &BootstrapHandler, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<Response, Refused> {
     let request = parse(body)?;
     let (mut registered, mut warnings) = match &request.dataplane_resource {
         Some(text) => bootstrap

@@ -10,21 +10,21 @@ use axum::{
 use ursa_runtime::{
     clock::{self, ClockError},
     serve::ConnectionInfo,
-    throttle::Throttle,
+    throttle::LogThrottle,
 };
-use ursa_state::events::{EventDetails, Reason, Recorder, Report, Subject};
+use ursa_state::events::{EventDetails, EventReason, EventRecorder, EventSubject, NewEvent};
 
 /// The state of [`compare`]. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Clocks {
     zone: Arc<str>,
-    events: Recorder,
+    events: EventRecorder,
     /// Allows one event a minute for each machine.
-    reported: Arc<Throttle>,
+    reported: Arc<LogThrottle>,
 }
 
 impl Clocks {
-    pub(crate) fn new(zone: &str, events: Recorder) -> Self {
+    pub(crate) fn new(zone: &str, events: EventRecorder) -> Self {
         let (zone, reported) = (zone.into(), Arc::default());
         Self { zone, events, reported }
     }
@@ -45,7 +45,7 @@ pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next
         && clocks.reported.pass(&machine.to_string()).is_some()
     {
         let message = format!("the clock of the machine {machine} is {error} that of its control plane");
-        let report = Report::new(Reason::ClockDiffers, Subject::zone(&clocks.zone), message);
+        let report = NewEvent::new(EventReason::ClockDiffers, EventSubject::zone(&clocks.zone), message);
         clocks.events.record(report.with_details(EventDetails {
             machine: machine.to_string(),
             ..EventDetails::default()

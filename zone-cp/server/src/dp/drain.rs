@@ -40,22 +40,22 @@ use time::OffsetDateTime;
 use tracing::{info, warn};
 use ursa_model::{Kind, Resource, ResourceKey, kind::dataplane::Dataplane, labels};
 use ursa_runtime::{
-    error::Chain,
+    error::ErrorChain,
     lease::{Deadline, within},
     serve,
 };
-use ursa_state::{GlobalRevision, View};
+use ursa_state::{GlobalRevision, StoreView};
 use ursa_zone_world::{
-    phase::Phase,
+    phase::ProxyPhase,
     proxy::{ProxyId, ProxyProcess},
 };
 
 use super::{
-    registrar::Registrar,
+    registrar::DataplaneRegistrar,
     succession::has_other,
-    zone_acks::{OtherZones, Others},
+    zone_acks::{OtherZoneAcks, ZoneAckSource},
 };
-use crate::connections::{Connection, Connections};
+use crate::connections::{ProxyConnection, ProxyRegistry};
 
 /// Maximum size of the request body, in bytes. The body holds only a mesh name, a proxy name and a token.
 const MAX_BODY: usize = 64 * 1024;
@@ -72,11 +72,11 @@ const MAX_NAMED: usize = 10;
 
 /// State of the handler for `POST /drain`.
 #[derive(Clone)]
-pub struct Drain {
-    pub registrar: Registrar,
-    pub connections: Connections,
+pub struct DrainHandler {
+    pub registrar: DataplaneRegistrar,
+    pub connections: ProxyRegistry,
     /// Waits for confirmations from other zones. It is `None` if the zone has no global control plane.
-    pub zone_acks: Option<Arc<dyn OtherZones>>,
+    pub zone_acks: Option<Arc<dyn ZoneAckSource>>,
 }
 
 #[derive(Deserialize)]
@@ -107,7 +107,7 @@ struct Answer {
     refused: Vec<String>,
     /// Whether the other zones have stored the withdrawal of the proxy's address. It is set only for a zone ingress.
     #[serde(rename = "elsewhere", skip_serializing_if = "Option::is_none")]
-    zone_acks: Option<Others>,
+    zone_acks: Option<OtherZoneAcks>,
     /// Whether the proxy stays in service because no other proxy can take its calls.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     last: bool,
@@ -122,7 +122,7 @@ impl IntoResponse for Refused {
 }
 
 /// Builds the router for `POST /drain`.
-pub fn router(drain: Drain) -> Router {
+pub fn router(drain: DrainHandler) -> Router {
     Router::new()
         .route("/drain", post(handle))
         .layer(DefaultBodyLimit::max(MAX_BODY))
@@ -130,7 +130,7 @@ pub fn router(drain: Drain) -> Router {
 }
 
 async fn handle(
-    State(drain): State<Drain>,
+    State(drain): State<DrainHandler>,
     peer: Option<Extension<serve::ConnectionInfo>>,
     RawQuery(query): RawQuery,
     body: Bytes,
@@ -152,7 +152,7 @@ async fn handle(
     }
 }
 
-impl Drain {
+impl DrainHandler {
     async fn run(&self, body: &[u8], address: Option<std::net::SocketAddr>, keeps_last: bool) -> Result<Answer, Refused> {
         let request: Request =
             serde_json::from_slice(body).map_err(|e| Refused(StatusCode::BAD_REQUEST, format!("the request is not valid JSON: {e}")))?;
@@ -166,7 +166,7 @@ impl Drain {
         self.registrar
             .tokens
             .may_speak_for(&proxy, stored, request.dataplane_token.as_deref(), OffsetDateTime::now_utc())
-            .map_err(|e| Refused(StatusCode::UNAUTHORIZED, Chain(&e).to_string()))?;
+            .map_err(|e| Refused(StatusCode::UNAUTHORIZED, ErrorChain(&e).to_string()))?;
         let asking = ProxyProcess {
             address,
             instance: request.instance.as_deref().map(Into::into),
@@ -179,7 +179,11 @@ impl Drain {
         let view = self.registrar.view();
         if keeps_last && !has_other(&view, &self.connections, &proxy, stored) {
             info!(%proxy, "proxy stops, and no other proxy can take its calls: it serves them until it exits");
-            self.connections.now().get(&proxy).into_iter().for_each(Connection::announce_stop);
+            self.connections
+                .now()
+                .get(&proxy)
+                .into_iter()
+                .for_each(ProxyConnection::announce_stop);
             return Ok(Answer {
                 revision: view.revision(),
                 applied: true,
@@ -217,7 +221,7 @@ impl Drain {
         }
         match &answer.zone_acks {
             Some(others) if others.confirmed => info!(%proxy, revision, "the other zones do not send to this ingress any more"),
-            Some(Others { behind, reason, .. }) => {
+            Some(OtherZoneAcks { behind, reason, .. }) => {
                 warn!(%proxy, revision, ?behind, reason, "ingress drains, but not all other zones confirmed the change within {MAX_WAIT:?}");
             }
             None => {}
@@ -227,7 +231,7 @@ impl Drain {
 
     /// Waits until the other zones have stored the removal of a draining ingress' address. Without a confirmation, this function waits for
     /// the full timeout, because the removal may still be on its way to those zones.
-    async fn applied_in_other_zones(&self, others: &dyn OtherZones, revision: u64) -> Others {
+    async fn applied_in_other_zones(&self, others: &dyn ZoneAckSource, revision: u64) -> OtherZoneAcks {
         let time = Deadline::after(MAX_WAIT);
         let own = GlobalRevision {
             revision,
@@ -258,22 +262,22 @@ impl Drain {
         let connected = self.connections.now();
         let others = || connected.iter().filter(|(p, _)| p.mesh == proxy.mesh && p.name != proxy.name);
         let workload = stored.label(labels::WORKLOAD);
-        let phase = |view: &View, other: &ProxyId| {
+        let phase = |view: &StoreView, other: &ProxyId| {
             let key = ResourceKey::new(Kind::Dataplane, &other.mesh, &other.name).ok()?;
             let dataplane = view.get(&key).filter(|d| d.label(labels::WORKLOAD) == workload)?;
-            Some(Phase::of(dataplane))
+            Some(ProxyPhase::of(dataplane))
         };
-        let has_address = |view: &View, other: &ProxyId| {
+        let has_address = |view: &StoreView, other: &ProxyId| {
             ResourceKey::new(Kind::MeshZoneAddress, &other.mesh, &other.name).is_ok_and(|key| view.get(&key).is_some())
         };
         let is_ingress = connected.get(proxy).is_some_and(|c| c.new.advertised.is_some());
-        let settled = |view: &View| {
+        let settled = |view: &StoreView| {
             if is_ingress {
                 let mut ingresses = others().filter(|(_, c)| c.new.advertised.is_some()).peekable();
                 return ingresses.peek().is_none() || ingresses.any(|(p, _)| has_address(view, p));
             }
             let phases = || others().filter_map(|(p, _)| phase(view, p));
-            phases().any(|p| p == Phase::Serving) || phases().all(|p| p != Phase::Starting)
+            phases().any(|p| p == ProxyPhase::Serving) || phases().all(|p| p != ProxyPhase::Starting)
         };
         let mut views = self.registrar.views.clone();
         // On a timeout, continue without a replacement. The proxy stops in any case.

@@ -29,8 +29,8 @@ use ursa_model::{
 };
 use ursa_zone_world::{phase, proxy::ProxyId};
 
-use super::{long_poll, registrar::Registrar};
-use crate::connections::Connections;
+use super::{long_poll, registrar::DataplaneRegistrar};
+use crate::connections::ProxyRegistry;
 
 /// Maximum size of the request body, in bytes.
 const MAX_BODY: usize = 64 * 1024;
@@ -57,14 +57,14 @@ struct Report {
 }
 
 /// Builds the router for `POST /faults`.
-pub fn router(registrar: Registrar, connections: Connections) -> Router {
+pub fn router(registrar: DataplaneRegistrar, connections: ProxyRegistry) -> Router {
     Router::new()
         .route("/faults", post(take))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state((registrar, connections))
 }
 
-async fn take(State((registrar, connections)): State<(Registrar, Connections)>, body: Bytes) -> Response {
+async fn take(State((registrar, connections)): State<(DataplaneRegistrar, ProxyRegistry)>, body: Bytes) -> Response {
     if registrar.in_pods {
         return (StatusCode::NOT_FOUND, "in Kubernetes, the readiness of the Pod applies").into_response();
     }

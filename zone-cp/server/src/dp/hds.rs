@@ -9,35 +9,38 @@ use std::net::IpAddr;
 
 use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
-use ursa_runtime::{serve, tasks::Tasks};
-use ursa_zone_xds::hds::{self, HealthDiscoveryService, Message, Specifier};
+use ursa_runtime::{serve, tasks::TaskGroup};
+use ursa_zone_xds::hds::{self, HdsRequest, HealthCheckSpecifier, HealthDiscoveryService};
 
 use super::{
-    registrar::Registrar,
+    registrar::DataplaneRegistrar,
     side_stream::{self, Answers, Sender},
 };
-use crate::connections::Connections;
+use crate::connections::ProxyRegistry;
 
 /// Serves the streams of health discovery.
 #[derive(Clone)]
 pub struct HdsServer {
-    pub registrar: Registrar,
-    pub connections: Connections,
-    pub tasks: Tasks,
+    pub registrar: DataplaneRegistrar,
+    pub connections: ProxyRegistry,
+    pub tasks: TaskGroup,
 }
 
 #[tonic::async_trait]
 impl HealthDiscoveryService for HdsServer {
-    type StreamHealthCheckStream = Answers<Specifier>;
+    type StreamHealthCheckStream = Answers<HealthCheckSpecifier>;
 
-    async fn stream_health_check(&self, request: Request<Streaming<Message>>) -> Result<Response<Self::StreamHealthCheckStream>, Status> {
+    async fn stream_health_check(
+        &self,
+        request: Request<Streaming<HdsRequest>>,
+    ) -> Result<Response<Self::StreamHealthCheckStream>, Status> {
         let peer = request.extensions().get::<serve::ConnectionInfo>().map(|peer| peer.addr.ip());
         let (server, token) = (self.clone(), side_stream::token(&request));
         let serve = |specifiers| server.serve(request.into_inner(), specifiers, token, peer);
         Ok(side_stream::spawn(&self.tasks, "hds-stream", serve))
     }
 
-    async fn fetch_health_check(&self, _: Request<Message>) -> Result<Response<Specifier>, Status> {
+    async fn fetch_health_check(&self, _: Request<HdsRequest>) -> Result<Response<HealthCheckSpecifier>, Status> {
         Err(Status::unimplemented("health is reported over a stream"))
     }
 }
@@ -45,8 +48,8 @@ impl HealthDiscoveryService for HdsServer {
 impl HdsServer {
     async fn serve(
         self,
-        mut reports: Streaming<Message>,
-        specifiers: Sender<Specifier>,
+        mut reports: Streaming<HdsRequest>,
+        specifiers: Sender<HealthCheckSpecifier>,
         token: Option<String>,
         peer: Option<IpAddr>,
     ) -> Result<(), Status> {

@@ -13,12 +13,12 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use ursa_model::{
-    Json, Kind, Labels, ResourceKey, Timestamp, ZoneName,
-    kind::dataplane_insight::{Behind, DataplaneInsight, DpVersion, Mtls, Subscription, XdsStats},
-    labels::{ENV, K8S_NAMESPACE, Site, computed},
+    CompactJson, Kind, Labels, ResourceKey, Timestamp, ZoneName,
+    kind::dataplane_insight::{ConfigLag, DataplaneInsight, DpVersion, MtlsInsight, XdsStats, XdsSubscription},
+    labels::{ENV, K8S_NAMESPACE, WritingControlPlane, computed},
 };
 use ursa_runtime::heartbeat;
-use ursa_state::{Observed, View, observed::Observation};
+use ursa_state::{ObservedTier, StoreView, observed::ObservedChange};
 use ursa_zone_world::proxy::{IssuedSvid, ProxyId};
 use ursa_zone_xds::snapshot::XdsType;
 
@@ -76,25 +76,25 @@ struct Inner {
 
 /// Records the insights of this zone's proxies. Clones share the state.
 #[derive(Clone)]
-pub struct Insights {
+pub struct InsightRecorder {
     inner: Arc<Mutex<Inner>>,
-    observed: Observed,
+    observed: ObservedTier,
     zone: ZoneName,
     instance: Arc<str>,
     /// The store's views, from which an insight copies the display name and labels of its Dataplane.
-    views: watch::Receiver<View>,
+    views: watch::Receiver<StoreView>,
 }
 
 /// An event on an xDS stream that the proxy's DataplaneInsight counts.
 #[derive(Clone, Copy, Debug)]
-pub enum Count {
+pub enum XdsStreamEvent {
     Sent,
     Acked,
     Nacked,
 }
 
-impl Insights {
-    pub fn new(zone: ZoneName, instance: &str, observed: Observed, views: watch::Receiver<View>) -> Self {
+impl InsightRecorder {
+    pub fn new(zone: ZoneName, instance: &str, observed: ObservedTier, views: watch::Receiver<StoreView>) -> Self {
         Self {
             inner: Arc::default(),
             observed,
@@ -118,12 +118,12 @@ impl Insights {
             entry.counts.clear();
             entry.insight.behind = None;
             entry.metadata = to_raw_value(metadata).ok();
-            entry.insight.subscriptions.push(Subscription {
+            entry.insight.subscriptions.push(XdsSubscription {
                 id: subscription.to_owned(),
                 control_plane_instance_id: self.instance.as_ref().to_owned(),
                 connect_time: Some(now.rfc3339()),
                 version,
-                ..Subscription::default()
+                ..XdsSubscription::default()
             });
             let excess = entry.insight.subscriptions.len().saturating_sub(MAX_SUBSCRIPTIONS);
             entry.insight.subscriptions.drain(..excess);
@@ -154,7 +154,7 @@ impl Insights {
                 .as_ref()
                 .map_or(0, |m| m.certificate_regenerations)
                 .saturating_add(1);
-            entry.insight.mtls = Some(Mtls {
+            entry.insight.mtls = Some(MtlsInsight {
                 certificate_expiration_time: Some(seconds(svid.not_after)),
                 last_certificate_regeneration: Some(now.rfc3339()),
                 certificate_regenerations: regenerations,
@@ -165,7 +165,7 @@ impl Insights {
     }
 
     /// Records that a proxy is behind, or with `None` that it has caught up.
-    pub fn behind(&self, proxy: &ProxyId, behind: Option<Behind>) {
+    pub fn behind(&self, proxy: &ProxyId, behind: Option<ConfigLag>) {
         self.write(proxy, |entry, _| entry.insight.behind = behind);
     }
 
@@ -178,15 +178,15 @@ impl Insights {
         });
     }
 
-    pub fn count(&self, proxy: &ProxyId, kind: XdsType, event: Count) {
-        if matches!(event, Count::Nacked) {
+    pub fn count(&self, proxy: &ProxyId, kind: XdsType, event: XdsStreamEvent) {
+        if matches!(event, XdsStreamEvent::Nacked) {
             return self.write(proxy, |entry, _| entry.counts.entry(kind).or_default().nacked += 1);
         }
         let mut inner = self.inner.lock();
         let Some(entry) = inner.entries.get_mut(proxy) else { return };
         let counts = entry.counts.entry(kind).or_default();
         match event {
-            Count::Sent => counts.sent += 1,
+            XdsStreamEvent::Sent => counts.sent += 1,
             _ => counts.acked += 1,
         }
         if !std::mem::replace(&mut entry.dirty, true) {
@@ -218,7 +218,7 @@ impl Insights {
         !inner.waiting.is_empty()
     }
 
-    fn observation(&self, entry: &mut Entry, proxy: &ProxyId) -> Option<Observation> {
+    fn observation(&self, entry: &mut Entry, proxy: &ProxyId) -> Option<ObservedChange> {
         entry.dirty = false;
         if let Some(open) = entry.insight.subscriptions.last_mut() {
             let stats = |c: Counts| XdsStats {
@@ -251,7 +251,7 @@ impl Insights {
         }
         let (name, given) = entry.named.clone().unwrap_or_else(|| (proxy.name.to_string(), Labels::new()));
         let labels = computed(
-            Site::Zone(self.zone.as_str()),
+            WritingControlPlane::Zone(self.zone.as_str()),
             Kind::DataplaneInsight,
             &proxy.mesh,
             &name,
@@ -262,17 +262,17 @@ impl Insights {
             insight: &entry.insight,
             metadata: entry.metadata.as_deref(),
         };
-        Some(Observation::Put {
+        Some(ObservedChange::Put {
             key,
             labels,
-            spec: Json::of(&spec).ok()?,
+            spec: CompactJson::of(&spec).ok()?,
             status: None,
             owner,
         })
     }
 
     /// Forgets proxies that have neither a Dataplane nor a stream.
-    fn forget_gone(&self, view: &View) {
+    fn forget_gone(&self, view: &StoreView) {
         let mut gone = Vec::new();
         let mut inner = self.inner.lock();
         let Inner { entries, left, .. } = &mut *inner;
@@ -283,7 +283,7 @@ impl Insights {
             let stays = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).is_ok_and(|key| view.get(&key).is_some());
             if !stays {
                 entries.remove(proxy);
-                gone.extend(ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).map(Observation::Delete));
+                gone.extend(ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).map(ObservedChange::Delete));
             }
             stays
         });
@@ -291,7 +291,7 @@ impl Insights {
     }
 
     /// Writes counters until cancelled.
-    pub async fn run(self, views: watch::Receiver<View>, cancel: CancellationToken) {
+    pub async fn run(self, views: watch::Receiver<StoreView>, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(FLUSH, &cancel);
         while ticker.tick().await {
             let batches = self.inner.lock().entries.len().div_ceil(FLUSHES_FOR_ALL * TOGETHER);
@@ -307,18 +307,18 @@ impl Insights {
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::{State, observed::subscriptions};
+    use ursa_state::{StoreState, observed::subscriptions};
 
     use super::*;
 
     #[test]
     fn counters_are_flushed_in_batches_and_rejections_at_once() {
-        let (observed, view) = (Observed::default(), State::default().view().clone());
-        let insights = Insights::new("east".parse().unwrap(), "test", observed.clone(), watch::channel(view.clone()).1);
+        let (observed, view) = (ObservedTier::default(), StoreState::default().view().clone());
+        let insights = InsightRecorder::new("east".parse().unwrap(), "test", observed.clone(), watch::channel(view.clone()).1);
         let proxies: Vec<ProxyId> = (0..=TOGETHER).map(|n| ProxyId::new("default", &format!("web-{n}"))).collect();
         for proxy in &proxies {
             insights.connected(proxy, "1", None, &serde_json::json!({"workdir": "/tmp"}));
-            insights.count(proxy, XdsType::Cluster, Count::Sent);
+            insights.count(proxy, XdsType::Cluster, XdsStreamEvent::Sent);
         }
         let stored = |proxy: &ProxyId| {
             let key = ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).unwrap();
@@ -330,7 +330,7 @@ mod tests {
         assert!(!insights.flush_some());
         assert_eq!(proxies.iter().take_while(has_counted).count(), proxies.len());
 
-        insights.count(&proxies[0], XdsType::Cluster, Count::Nacked);
+        insights.count(&proxies[0], XdsType::Cluster, XdsStreamEvent::Nacked);
         let refusing = stored(&proxies[0]).unwrap();
         assert_eq!(subscriptions(&refusing)[0].rejected(), Some("1"));
         assert_eq!(refusing.spec["metadata"]["workdir"], "/tmp");

@@ -3,18 +3,18 @@
 //! failures: no latency, bytes or 4xx statuses.
 
 use tonic::{Request, Response, Status, Streaming};
-use ursa_runtime::tasks::Tasks;
+use ursa_runtime::tasks::TaskGroup;
 use ursa_traffic::{
-    Counts, Report,
-    counts::Tries,
-    report::{Cluster, limit},
+    CallCounts, TrafficReport,
+    counts::AttemptCounts,
+    report::{ClusterTraffic, limit},
 };
 use ursa_zone_world::proxy::ProxyId;
-use ursa_zone_xds::load::{self, Interval, Load, LoadReportingService, LoadReportingServiceServer, Message};
+use ursa_zone_xds::load::{self, LoadReportingService, LoadReportingServiceServer, LoadStatsRequest, LoadStatsResponse, LocalityLoadStats};
 
 use super::{
     side_stream::{self, Answers, Sender},
-    traffic::Reports,
+    traffic::TrafficReportHandler,
 };
 
 /// Maximum size of a load report, in bytes. Each report contains Envoy's node metadata and the names of all clusters.
@@ -28,39 +28,47 @@ const PAUSE: (u64, u64) = (10, 25);
 
 /// Serves the streams of load reports.
 #[derive(Clone)]
-pub struct LoadServer {
-    reports: Reports,
-    tasks: Tasks,
+pub struct LoadReportServer {
+    reports: TrafficReportHandler,
+    tasks: TaskGroup,
 }
 
 #[tonic::async_trait]
-impl LoadReportingService for LoadServer {
-    type StreamLoadStatsStream = Answers<Interval>;
+impl LoadReportingService for LoadReportServer {
+    type StreamLoadStatsStream = Answers<LoadStatsResponse>;
 
-    async fn stream_load_stats(&self, request: Request<Streaming<Message>>) -> Result<Response<Answers<Interval>>, Status> {
+    async fn stream_load_stats(
+        &self,
+        request: Request<Streaming<LoadStatsRequest>>,
+    ) -> Result<Response<Answers<LoadStatsResponse>>, Status> {
         let (server, token) = (self.clone(), side_stream::token(&request));
         let serve = |intervals| server.serve(request.into_inner(), intervals, token);
         Ok(side_stream::spawn(&self.tasks, "load-stream", serve))
     }
 }
 
-impl LoadServer {
+impl LoadReportServer {
     /// Builds the load reporting service, which shares the port of ADS.
-    pub fn service(reports: Reports, tasks: Tasks) -> LoadReportingServiceServer<Self> {
+    pub fn service(reports: TrafficReportHandler, tasks: TaskGroup) -> LoadReportingServiceServer<Self> {
         LoadReportingServiceServer::new(Self { reports, tasks }).max_decoding_message_size(MAX_MESSAGE)
     }
 
-    async fn serve(self, mut messages: Streaming<Message>, intervals: Sender<Interval>, token: Option<String>) -> Result<(), Status> {
+    async fn serve(
+        self,
+        mut messages: Streaming<LoadStatsRequest>,
+        intervals: Sender<LoadStatsResponse>,
+        token: Option<String>,
+    ) -> Result<(), Status> {
         let Some(first) = side_stream::first(&mut messages).await? else {
             return Ok(());
         };
         let node = load::node_id(&first).ok_or_else(|| Status::invalid_argument("the first request names no node"))?;
         let (proxy, key) = side_stream::authenticate(&self.reports.registrar, node, token.as_deref()).await?;
-        let mut report = Report {
+        let mut report = TrafficReport {
             mesh: proxy.mesh.to_string(),
             name: proxy.name.to_string(),
             instance: format!("{:016x}", rand::random::<u64>()),
-            ..Report::default()
+            ..TrafficReport::default()
         };
         let (mut next, mut asked) = (Some(first), None);
         while let Some(message) = next {
@@ -84,16 +92,16 @@ impl LoadServer {
         Ok(())
     }
 
-    fn clusters(&self, proxy: &ProxyId, message: &Message) -> Vec<Cluster> {
+    fn clusters(&self, proxy: &ProxyId, message: &LoadStatsRequest) -> Vec<ClusterTraffic> {
         let world = self.reports.worlds.borrow().clone();
-        let cluster = |(name, loads): (&str, Vec<Load<'_>>)| {
+        let cluster = |(name, loads): (&str, Vec<LocalityLoadStats<'_>>)| {
             let called = world.mesh(&proxy.mesh)?.destinations.port(&name.parse().ok()?)?;
-            let mut cluster = Cluster {
+            let mut cluster = ClusterTraffic {
                 name: name.to_owned(),
-                ..Cluster::default()
+                ..ClusterTraffic::default()
             };
             for load in loads {
-                let mut counts = Counts::default();
+                let mut counts = CallCounts::default();
                 if called.port.is_http_like() {
                     (counts.requests, counts.status_5xx) = (load.succeeded.saturating_add(load.failed), load.failed);
                 } else {
@@ -101,7 +109,7 @@ impl LoadServer {
                 }
                 if called.destination.spans_zones() {
                     let (calls, failed) = (counts.calls(), counts.failed());
-                    counts.add_tries(load.zone, Tries { calls, failed });
+                    counts.add_tries(load.zone, AttemptCounts { calls, failed });
                 }
                 cluster.counts.add(&counts);
             }

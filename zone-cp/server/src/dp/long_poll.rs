@@ -9,11 +9,11 @@ use axum::{
 };
 use serde::de::DeserializeOwned;
 use tracing::warn;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_zone_world::proxy::ProxyId;
 
-use super::auth::Denied;
-use crate::connections::Connections;
+use super::auth::ProxyAuthError;
+use crate::connections::ProxyRegistry;
 
 /// Maximum duration of a long poll. It is below one minute, after which some firewalls drop an idle connection.
 pub(super) const HOLD: Duration = Duration::from_secs(55);
@@ -25,8 +25,8 @@ pub(super) fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Response> {
 }
 
 /// Builds the response for a refused proxy, and logs it once a minute. `what` names the request.
-pub(super) fn refuse(connections: &Connections, what: &str, proxy: &ProxyId, denied: &Denied) -> Response {
-    let reason = Chain(denied).to_string();
+pub(super) fn refuse(connections: &ProxyRegistry, what: &str, proxy: &ProxyId, denied: &ProxyAuthError) -> Response {
+    let reason = ErrorChain(denied).to_string();
     if connections.refusals().pass(&format!("{what}\n{proxy}\n{reason}")).is_some() {
         warn!(%proxy, reason, "{what} refused");
     }

@@ -25,22 +25,22 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_diagnosis::listed;
 use ursa_model::{Kind, on_demand::FIRST_CALL};
-use ursa_state::events::{Reason, Recorder, Report, Subject};
-use ursa_zone_world::{directory::Records, proxy::ProxyId, world::World};
+use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
+use ursa_zone_world::{directory::DnsRecords, proxy::ProxyId, world::ZoneSnapshot};
 
-use super::{long_poll, registrar::Registrar};
-use crate::connections::Connections;
+use super::{long_poll, registrar::DataplaneRegistrar};
+use crate::connections::ProxyRegistry;
 
 /// Largest request, in bytes: a token and some hostnames.
 const MAX_BODY: usize = 64 * 1024;
 
 /// State of the handler for `POST /names/lookup`.
 #[derive(Clone)]
-pub struct Lookup {
-    pub registrar: Registrar,
-    pub connections: Connections,
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub events: Recorder,
+pub struct NameLookupHandler {
+    pub registrar: DataplaneRegistrar,
+    pub connections: ProxyRegistry,
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub events: EventRecorder,
 }
 
 #[derive(Deserialize)]
@@ -55,14 +55,14 @@ struct Request {
 }
 
 /// Builds the router for `POST /names/lookup`.
-pub fn router(lookup: Lookup) -> Router {
+pub fn router(lookup: NameLookupHandler) -> Router {
     Router::new()
         .route("/names/lookup", post(answer))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state(lookup)
 }
 
-async fn answer(State(lookup): State<Lookup>, body: Bytes) -> Response {
+async fn answer(State(lookup): State<NameLookupHandler>, body: Bytes) -> Response {
     let request: Request = match long_poll::read(&body) {
         Ok(request) => request,
         Err(answer) => return answer,
@@ -91,22 +91,22 @@ async fn answer(State(lookup): State<Lookup>, body: Bytes) -> Response {
     }
     let found = mesh.directory.resolve(&request.hostname);
     if found.is_none() && mesh.directory.has_names_below(&request.hostname) {
-        let mut answer = Records::default().json();
+        let mut answer = DnsRecords::default().json();
         answer["records"] = json!([{"name": request.hostname, "ips": []}]);
         return Json(answer).into_response();
     }
     let record = found.map(|address| (request.hostname.into(), address));
-    Json(Records::new(record.into_iter(), false).json()).into_response()
+    Json(DnsRecords::new(record.into_iter(), false).json()).into_response()
 }
 
 /// Builds the event which reports that a proxy's first calls to on-demand services failed, because the zone did not configure those
 /// services in time. Returns `None` if `services` is empty.
-pub(super) fn missed_calls(proxy: &ProxyId, services: impl Iterator<Item = String>, cause: &str) -> Option<Report> {
+pub(super) fn missed_calls(proxy: &ProxyId, services: impl Iterator<Item = String>, cause: &str) -> Option<NewEvent> {
     let services = Some(listed(services)).filter(|services| !services.is_empty())?;
     let message = format!(
         "its first calls to {services} needed the zone's control plane, which {cause}; such a call fails after at most {} s",
         FIRST_CALL.as_secs()
     );
-    let subject = Subject::named(Kind::Dataplane, &proxy.mesh, &proxy.name);
-    Some(Report::new(Reason::FirstCallFailed, subject, message))
+    let subject = EventSubject::named(Kind::Dataplane, &proxy.mesh, &proxy.name);
+    Some(NewEvent::new(EventReason::FirstCallFailed, subject, message))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost_types::{Struct, Value, value::Kind as ValueKind};
 use ursa_model::kind::dataplane_insight::DpVersion;
 use ursa_proto::discovery::Node;
-use ursa_zone_world::proxy::{Advertised, Capacity, Files};
+use ursa_zone_world::proxy::{AdvertisedAddress, ProxyCapacity, SidecarFiles};
 
 /// Maximum size of the Dataplane that a proxy sends, in bytes.
 const MAX_DATAPLANE: usize = 256 * 1024;
@@ -55,7 +55,7 @@ pub struct NodeMetadata {
     /// The Dataplane as JSON, if the proxy sent one.
     pub dataplane: Option<String>,
     pub proxy_type: Option<String>,
-    pub advertised: Option<Advertised>,
+    pub advertised: Option<AdvertisedAddress>,
     /// Instance ID of the sidecar process. It changes on every restart. A stock `kuma-dp` sends none.
     pub instance: Option<Arc<str>>,
     /// Path of the system CA bundle on the proxy's machine.
@@ -63,11 +63,11 @@ pub struct NodeMetadata {
     /// The socket of the SPIRE agent, if the proxy names one.
     pub spire_socket: Option<Arc<str>>,
     /// Files that Envoy shares with the sidecar process.
-    pub files: Option<Arc<Files>>,
+    pub files: Option<Arc<SidecarFiles>>,
     /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
     /// The proxy's resources, if its bootstrap has [`MEMORY`].
-    pub capacity: Option<Capacity>,
+    pub capacity: Option<ProxyCapacity>,
     /// Whether the proxy's bootstrap has [`PEER_DEFAULTS`].
     pub has_peer_defaults: bool,
     /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
@@ -126,7 +126,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
     if let Some(ValueKind::StructValue(dynamic)) = fields.fields.get("dynamicMetadata").and_then(|v| v.kind.as_ref()) {
         if let (Some(address), Some(port)) = (text(dynamic, ADVERTISED_ADDRESS), text(dynamic, "ursa.io/advertised-port")) {
             let port = port.parse().map_err(|_| Error::Port(port))?;
-            advertised = Some(Advertised { address, port });
+            advertised = Some(AdvertisedAddress { address, port });
         }
         instance = text(dynamic, INSTANCE);
         if instance.as_ref().is_some_and(|i| i.len() > MAX_INSTANCE) {
@@ -134,7 +134,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         }
     }
     let path = |key: &str| text(fields, key).filter(|path| path.starts_with('/') && path.len() <= MAX_PATH);
-    let files = path("workdir").map(|workdir| Files {
+    let files = path("workdir").map(|workdir| SidecarFiles {
         workdir,
         metrics_certificate: path("metricsCertPath").zip(path("metricsKeyPath")),
     });
@@ -151,7 +151,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
     let mut left = MAX_KEPT;
     let limit = |key: &str| text(fields, key)?.parse().ok().filter(|limit| *limit > 0);
     Ok(NodeMetadata {
-        capacity: text(fields, MEMORY).map(|_| Capacity {
+        capacity: text(fields, MEMORY).map(|_| ProxyCapacity {
             memory: limit(MEMORY),
             open_files: limit(OPEN_FILES),
         }),

@@ -30,18 +30,18 @@ use ursa_zone_world::proxy::ProxyId;
 use super::{
     auth,
     long_poll::{self, HOLD},
-    registrar::Registrar,
+    registrar::DataplaneRegistrar,
 };
-use crate::connections::Connections;
+use crate::connections::ProxyRegistry;
 
 /// Maximum size of the request body, in bytes. The body holds only a mesh name, a proxy name, a version and a token.
 const MAX_BODY: usize = 64 * 1024;
 
 /// State of the handlers of the long polls.
 #[derive(Clone)]
-pub struct Names {
-    pub registrar: Registrar,
-    pub connections: Connections,
+pub struct LongPollHandler {
+    pub registrar: DataplaneRegistrar,
+    pub connections: ProxyRegistry,
 }
 
 #[derive(Deserialize)]
@@ -57,7 +57,7 @@ struct Request {
 }
 
 /// Builds the router of the long polls.
-pub fn router(names: Names) -> Router {
+pub fn router(names: LongPollHandler) -> Router {
     Router::new()
         .route("/names", post(tell_names))
         .route("/meshmetric", post(tell_metrics))
@@ -76,25 +76,25 @@ enum Topic {
     Acceptance,
 }
 
-async fn tell_names(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
+async fn tell_names(names: State<LongPollHandler>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Names, names, ending, body).await
 }
 
-async fn tell_metrics(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
+async fn tell_metrics(names: State<LongPollHandler>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Metrics, names, ending, body).await
 }
 
-async fn tell_tunnels(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
+async fn tell_tunnels(names: State<LongPollHandler>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Tunnels, names, ending, body).await
 }
 
-async fn tell_acceptance(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
+async fn tell_acceptance(names: State<LongPollHandler>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Acceptance, names, ending, body).await
 }
 
 async fn handle(
     topic: Topic,
-    State(names): State<Names>,
+    State(names): State<LongPollHandler>,
     Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
     body: Bytes,
 ) -> Response {
@@ -117,9 +117,9 @@ async fn handle(
     }
 }
 
-impl Names {
+impl LongPollHandler {
     /// Waits until the proxy is connected and the data differs from the client's version, and returns the data.
-    async fn changed(&self, topic: Topic, request: &Request) -> Result<Value, auth::Denied> {
+    async fn changed(&self, topic: Topic, request: &Request) -> Result<Value, auth::ProxyAuthError> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();
         self.registrar.tokens.is_of_mesh(&proxy, token, OffsetDateTime::now_utc())?;

@@ -9,7 +9,7 @@ use std::{
 
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
 use ursa_zone_xds::{
-    machine::Machine,
+    machine::AdsStateMachine,
     snapshot::{ProxySnapshot, XdsType},
 };
 
@@ -86,7 +86,7 @@ impl Progress {
     }
 
     /// Sets the retry timer while a listener cannot get its socket. The delay grows each time.
-    pub(super) fn plan_retry(&mut self, machine: &Machine) {
+    pub(super) fn plan_retry(&mut self, machine: &AdsStateMachine) {
         if !machine.wants_retry() {
             self.retry = None;
         } else if self.retry.is_none() {

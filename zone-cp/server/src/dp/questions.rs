@@ -29,16 +29,16 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use ursa_model::{Kind, ResourceKey};
-use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
+use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, PROXY_TIMEOUT, QueryError};
 use ursa_runtime::{lease::within, serve::ShutdownSignal};
 use ursa_zone_world::proxy::ProxyId;
 
 use super::{
     auth,
     long_poll::{self, HOLD},
-    registrar::Registrar,
+    registrar::DataplaneRegistrar,
 };
-use crate::connections::Connections;
+use crate::connections::ProxyRegistry;
 
 /// Maximum size of a `POST /questions` request, in bytes. It contains only a mesh name, a proxy name, an instance ID and a token.
 const MAX_BODY: usize = 64 * 1024;
@@ -129,7 +129,7 @@ impl AdminRequestBroker {
     ///
     /// # Errors
     /// Fails if the sidecar does not answer in time, or Envoy refuses the request.
-    pub async fn ask(&self, proxy: &ProxyId, request: EnvoyRequest) -> Result<Bytes, NoAnswer> {
+    pub async fn ask(&self, proxy: &ProxyId, request: EnvoyRequest) -> Result<Bytes, QueryError> {
         let (answer, said) = oneshot::channel();
         let id = rand::random();
         {
@@ -140,11 +140,11 @@ impl AdminRequestBroker {
         let _open = RequestGuard { desk: self, proxy, id };
         match within(PROXY_TIMEOUT, said).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(body),
-            Ok(Ok((status, why))) => Err(NoAnswer::unanswered(format_args!(
+            Ok(Ok((status, why))) => Err(QueryError::unanswered(format_args!(
                 "the proxy's Envoy did not answer ({status}): {}",
                 String::from_utf8_lossy(&why).trim()
             ))),
-            Ok(Err(_)) | Err(_) => Err(NoAnswer::unanswered(format_args!(
+            Ok(Err(_)) | Err(_) => Err(QueryError::unanswered(format_args!(
                 "the proxy's sidecar process did not answer within {PROXY_TIMEOUT:?}: it is overloaded, has just lost its connection, \
                  or is of an earlier version"
             ))),
@@ -177,9 +177,9 @@ impl AdminRequestBroker {
 
 /// State of the handlers for `POST /questions` and `POST /answers/ID`.
 #[derive(Clone)]
-pub struct Questions {
-    pub registrar: Registrar,
-    pub connections: Connections,
+pub struct AdminQueryHandler {
+    pub registrar: DataplaneRegistrar,
+    pub connections: ProxyRegistry,
     pub desk: AdminRequestBroker,
 }
 
@@ -208,7 +208,7 @@ struct Outcome {
 }
 
 /// Builds the router for `POST /questions` and `POST /answers/ID`.
-pub fn router(questions: Questions) -> Router {
+pub fn router(questions: AdminQueryHandler) -> Router {
     Router::new()
         .route("/questions", post(question))
         .route("/answers/{id}", post(answer))
@@ -217,7 +217,7 @@ pub fn router(questions: Questions) -> Router {
 }
 
 async fn question(
-    State(questions): State<Questions>,
+    State(questions): State<AdminQueryHandler>,
     Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
     body: Bytes,
 ) -> Response {
@@ -247,7 +247,12 @@ async fn question(
 
 /// Receives a sidecar's response to an Envoy admin request. No token is needed, because the request ID is random and only that sidecar
 /// knows it.
-async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Query(outcome): Query<Outcome>, body: Body) -> StatusCode {
+async fn answer(
+    State(questions): State<AdminQueryHandler>,
+    Path(id): Path<String>,
+    Query(outcome): Query<Outcome>,
+    body: Body,
+) -> StatusCode {
     let Some(asker) = questions.desk.asker(&id) else {
         return StatusCode::NOT_FOUND;
     };
@@ -267,9 +272,9 @@ async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Quer
     }
 }
 
-impl Questions {
+impl AdminQueryHandler {
     /// Waits until the proxy is connected, and returns the next Envoy admin request for it.
-    async fn next(&self, request: &Request) -> Result<Option<PendingRequest>, auth::Denied> {
+    async fn next(&self, request: &Request) -> Result<Option<PendingRequest>, auth::ProxyAuthError> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();
         self.registrar.tokens.is_of_mesh(&proxy, token, OffsetDateTime::now_utc())?;

@@ -13,22 +13,22 @@ use ursa_model::{
         dataplane::{Dataplane, TransparentProxying},
         mesh_service::MeshService,
     },
-    labels::{self, Site, computed},
+    labels::{self, WritingControlPlane, computed},
     proxy_faults,
 };
 use ursa_policy::resolve_outbound;
 use ursa_runtime::document;
-use ursa_state::{Changeset, Expect, Op, OpError, Put, RequestId, View};
+use ursa_state::{Changeset, OpError, PutOp, RequestId, StoreView, WriteOp, WritePrecondition};
 use ursa_zone_world::{
-    phase::{self, BY_PROXY, LIFECYCLE, Phase},
+    phase::{self, BY_PROXY, LIFECYCLE, ProxyPhase},
     proxy::ProxyId,
-    world::World,
+    world::ZoneSnapshot,
 };
 
-use super::auth::Tokens;
+use super::auth::ProxyAuthenticator;
 use crate::{
     derive::{addresses, services},
-    to_store::Propose,
+    to_store::ChangesetProposer,
 };
 
 /// Maximum number of attempts to mark a Dataplane as draining. An attempt fails if the Dataplane is changed concurrently.
@@ -36,7 +36,7 @@ const MARK_TRIES: usize = 5;
 
 /// A validated Dataplane that a proxy sent.
 #[derive(Clone, Debug)]
-pub struct Registered {
+pub struct RegisteredDataplane {
     pub key: ResourceKey,
     pub proxy: ProxyId,
     /// The labels, including computed ones but not the phase label.
@@ -47,7 +47,7 @@ pub struct Registered {
     given_labels: Labels,
 }
 
-impl Registered {
+impl RegisteredDataplane {
     /// Sets the redirect ports and the IP versions that the sidecar reported. Those that the Dataplane has already stay.
     pub fn redirect(&mut self, settings: TransparentProxying) {
         let given = self.spec.networking.transparent_proxying.get_or_insert_default();
@@ -75,7 +75,7 @@ impl Registered {
     }
 
     /// Returns warnings about outbounds to services that do not exist in this zone.
-    pub fn without_service(&self, world: &World) -> Vec<String> {
+    pub fn without_service(&self, world: &ZoneSnapshot) -> Vec<String> {
         let (is_ingress, _) = self.spec.zone_listeners();
         let outbounds = self.spec.networking.outbound.iter().enumerate().filter(|_| !is_ingress);
         let references = outbounds.filter_map(|(i, o)| Some((i, o.backend_ref.as_ref()?)));
@@ -104,7 +104,7 @@ impl Registered {
 
 /// Why a Dataplane cannot be registered.
 #[derive(Debug, thiserror::Error)]
-pub enum Unregistered {
+pub enum RegistrationError {
     #[error("the Dataplane is not valid JSON or YAML: {0}")]
     Syntax(String),
     #[error("the resource has type {0:?}, not Dataplane")]
@@ -112,34 +112,34 @@ pub enum Unregistered {
     #[error(transparent)]
     Key(#[from] ursa_model::resource::InvalidKey),
     #[error("the Dataplane is not valid: {0}")]
-    Invalid(ursa_model::Violations),
+    Invalid(ursa_model::FieldViolations),
 }
 
 /// Checks and stores the Dataplanes that proxies send.
 #[derive(Clone)]
-pub struct Registrar {
+pub struct DataplaneRegistrar {
     pub zone: ZoneName,
     /// Whether the proxies run in Kubernetes Pods. They are then named `POD.NAMESPACE`, and their
     /// workload is the Pod's ServiceAccount.
     pub in_pods: bool,
-    pub views: watch::Receiver<View>,
-    pub store: Arc<dyn Propose>,
-    pub tokens: Tokens,
+    pub views: watch::Receiver<StoreView>,
+    pub store: Arc<dyn ChangesetProposer>,
+    pub tokens: ProxyAuthenticator,
 }
 
-impl Registrar {
+impl DataplaneRegistrar {
     /// Creates a registrar for a zone of machines, outside of Kubernetes.
-    pub fn new(zone: ZoneName, views: watch::Receiver<View>, store: Arc<dyn Propose>) -> Self {
+    pub fn new(zone: ZoneName, views: watch::Receiver<StoreView>, store: Arc<dyn ChangesetProposer>) -> Self {
         Self {
             zone,
             in_pods: false,
-            tokens: Tokens::new(views.clone()),
+            tokens: ProxyAuthenticator::new(views.clone()),
             views,
             store,
         }
     }
 
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> StoreView {
         self.views.borrow().clone()
     }
 
@@ -148,10 +148,10 @@ impl Registrar {
     }
 
     /// Returns the stored Dataplane with this key.
-    pub fn stored(&self, key: &ResourceKey) -> Option<Registered> {
+    pub fn stored(&self, key: &ResourceKey) -> Option<RegisteredDataplane> {
         let resource = self.views.borrow().get(key).cloned()?;
         let spec = resource.spec().ok()?;
-        Some(Registered {
+        Some(RegisteredDataplane {
             key: key.clone(),
             proxy: ProxyId::new(resource.mesh(), resource.name()),
             labels: phase::without(&resource.labels),
@@ -163,7 +163,7 @@ impl Registrar {
 
     /// Returns warnings if callers cannot reach the proxy. Returns none in Kubernetes, where
     /// Services decide which proxies are called.
-    pub fn not_called(&self, registered: &Registered) -> Vec<String> {
+    pub fn not_called(&self, registered: &RegisteredDataplane) -> Vec<String> {
         let workload = registered.labels.get(labels::WORKLOAD).map_or("", String::as_str);
         if self.in_pods {
             return Vec::new();
@@ -176,7 +176,7 @@ impl Registrar {
     }
 
     /// Parses a user's Dataplane from JSON or YAML, and rejects unknown fields by name. Also returns warnings about fields without effect.
-    pub fn written(&self, text: &str) -> Result<(Registered, Vec<String>), Unregistered> {
+    pub fn written(&self, text: &str) -> Result<(RegisteredDataplane, Vec<String>), RegistrationError> {
         let mut warnings = Vec::new();
         let registered = self.read(text, |value| {
             let written = Kind::Dataplane.written(value)?;
@@ -186,8 +186,8 @@ impl Registrar {
         Ok((registered, warnings))
     }
 
-    /// Parses a Dataplane that this control plane, or an earlier version, gave to a proxy ([`Registered::json`]).
-    pub fn check(&self, text: &str) -> Result<Registered, Unregistered> {
+    /// Parses a Dataplane that this control plane, or an earlier version, gave to a proxy ([`RegisteredDataplane::json`]).
+    pub fn check(&self, text: &str) -> Result<RegisteredDataplane, RegistrationError> {
         self.read(text, |value| (Kind::Dataplane.descriptor().canonical)(value.clone()))
     }
 
@@ -195,37 +195,37 @@ impl Registrar {
     fn read(
         &self,
         text: &str,
-        canonical: impl FnOnce(&serde_json::Value) -> Result<serde_json::Value, ursa_model::Violations>,
-    ) -> Result<Registered, Unregistered> {
+        canonical: impl FnOnce(&serde_json::Value) -> Result<serde_json::Value, ursa_model::FieldViolations>,
+    ) -> Result<RegisteredDataplane, RegistrationError> {
         let mut value: serde_json::Value = match serde_json::from_str(text) {
             Ok(value) => value,
-            Err(_) => document::from_yaml(text).map_err(Unregistered::Syntax)?,
+            Err(_) => document::from_yaml(text).map_err(RegistrationError::Syntax)?,
         };
         let mut take = |field: &str| value.as_object_mut().and_then(|o| o.remove(field));
         let text_of = |v: Option<serde_json::Value>| v.and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default();
         let kind = text_of(take("type"));
         if kind != Kind::Dataplane.name() {
-            return Err(Unregistered::Type(kind));
+            return Err(RegistrationError::Type(kind));
         }
         let (mesh, name) = (text_of(take("mesh")), text_of(take("name")));
         let mut given: Labels = take("labels")
             .map(serde_json::from_value)
             .transpose()
-            .map_err(|e| Unregistered::Syntax(e.to_string()))?
+            .map_err(|e| RegistrationError::Syntax(e.to_string()))?
             .unwrap_or_default();
         let key = ResourceKey::new(Kind::Dataplane, &mesh, &name)?;
         // Labels of a phase, a fault or a stand-in that were copied from a stored Dataplane are out of date.
         given.retain(|key, _| key != phase::LABEL && key != labels::STAND_IN && !proxy_faults::is_label(key));
-        let mut found = ursa_model::Violations::default();
+        let mut found = ursa_model::FieldViolations::default();
         if let Err(err) = ursa_model::name::check_resource_name(&name) {
             found.add("name", err.to_string());
         }
         labels::validate_proxy_labels(&given, self.zone.as_str(), &mesh, &mut found);
-        found.into_result().map_err(Unregistered::Invalid)?;
-        let canonical = canonical(&value).map_err(Unregistered::Invalid)?;
-        let spec: Dataplane = serde_json::from_value(canonical.clone()).map_err(|e| Unregistered::Syntax(e.to_string()))?;
+        found.into_result().map_err(RegistrationError::Invalid)?;
+        let canonical = canonical(&value).map_err(RegistrationError::Invalid)?;
+        let spec: Dataplane = serde_json::from_value(canonical.clone()).map_err(|e| RegistrationError::Syntax(e.to_string()))?;
         let mut labels = computed(
-            Site::Zone(self.zone.as_str()),
+            WritingControlPlane::Zone(self.zone.as_str()),
             Kind::Dataplane,
             key.mesh(),
             key.name(),
@@ -240,7 +240,7 @@ impl Registrar {
             labels.extend(namespace.map(|namespace| (labels::K8S_NAMESPACE.into(), namespace)));
             labels.extend(account.map(|account| (labels::K8S_SERVICE_ACCOUNT.into(), account)));
         }
-        Ok(Registered {
+        Ok(RegisteredDataplane {
             key,
             proxy: ProxyId::new(&mesh, &name),
             labels,
@@ -252,14 +252,19 @@ impl Registrar {
 
     /// Stores the Dataplane with the given phase in place of `stored`, unless nothing would change. A draining Dataplane keeps the instance
     /// ID of the sidecar process that requested the drain.
-    pub(super) async fn register(&self, registered: &Registered, stored: Option<&Resource>, phase: Phase) -> Result<(), Status> {
+    pub(super) async fn register(
+        &self,
+        registered: &RegisteredDataplane,
+        stored: Option<&Resource>,
+        phase: ProxyPhase,
+    ) -> Result<(), Status> {
         let spec = phase.apply(&registered.canonical, false);
         let mut labels = phase.label(registered.labels.clone(), None);
-        if let (Phase::Draining, Some(asked)) = (phase, stored.and_then(|s| s.label(phase::LABEL))) {
+        if let (ProxyPhase::Draining, Some(asked)) = (phase, stored.and_then(|s| s.label(phase::LABEL))) {
             labels.insert(phase::LABEL.into(), asked.to_owned());
         }
         // A reconnection says nothing about the application, so the fault labels stay until the sidecar restarts.
-        let before = stored.filter(|_| phase != Phase::Starting).into_iter().flat_map(|s| &s.labels);
+        let before = stored.filter(|_| phase != ProxyPhase::Starting).into_iter().flat_map(|s| &s.labels);
         labels.extend(
             before
                 .filter(|(key, _)| proxy_faults::is_label(key))
@@ -270,8 +275,8 @@ impl Registrar {
         }
         // Write only if the stored Dataplane is still the version that the proxy's token was checked against. A concurrent change requires
         // a new check.
-        let expect = stored.map_or(Expect::Absent, |r| Expect::Version(r.version));
-        let put = Put {
+        let expect = stored.map_or(WritePrecondition::Absent, |r| WritePrecondition::Version(r.version));
+        let put = PutOp {
             owner: ResourceKey::mesh_itself(registered.key.mesh()).ok(),
             key: registered.key.clone(),
             labels,
@@ -279,7 +284,7 @@ impl Registrar {
             status: None,
             expect,
         };
-        match self.store_atomic(vec![Op::Put(put)]).await? {
+        match self.store_atomic(vec![WriteOp::Put(put)]).await? {
             Ok(_) => Ok(()),
             Err(why @ (OpError::Exists(_) | OpError::Missing(_) | OpError::Conflict { .. })) => Err(Status::aborted(format!(
                 "the Dataplane was changed at the same time, connect again: {why}"
@@ -301,7 +306,7 @@ impl Registrar {
                 view.get(a)
                     .is_some_and(|r| r.label(labels::MANAGED_BY) == Some(addresses::MANAGED_BY))
             });
-            ops.extend(derived.map(Op::delete));
+            ops.extend(derived.map(WriteOp::delete));
             if ops.is_empty() {
                 return Ok(Some(view.revision()));
             }
@@ -317,7 +322,7 @@ impl Registrar {
     /// Ends the drain of a Dataplane, and returns whether it was draining. `given` is the spec that its proxy sent.
     pub(super) async fn recover(&self, key: &ResourceKey, given: Option<&serde_json::Value>) -> Result<bool, Status> {
         let view = self.view();
-        match view.get(key).filter(|stored| Phase::of(stored) == Phase::Draining) {
+        match view.get(key).filter(|stored| ProxyPhase::of(stored) == ProxyPhase::Draining) {
             Some(stored) => self.serve(stored, given).await.map(|()| true),
             None => Ok(false),
         }
@@ -333,7 +338,7 @@ impl Registrar {
         }
     }
 
-    pub(super) async fn store_atomic(&self, ops: Vec<Op>) -> Result<Result<u64, OpError>, Status> {
+    pub(super) async fn store_atomic(&self, ops: Vec<WriteOp>) -> Result<Result<u64, OpError>, Status> {
         let set = Changeset::atomic(RequestId(rand::random()), Timestamp::now(), ops);
         let applied = self.store.propose(set).await.map_err(Status::unavailable)?;
         Ok(match applied.rejected {
@@ -353,7 +358,7 @@ mod tests {
     fn dataplane_with_its_own_ports_gets_the_ip_versions_of_its_sidecar() {
         for (given, expected) in [("", "DualStack"), ("IPv4", "IPv4")] {
             let proxying = |port: u16, mode: &str| json!({"redirectPortInbound": port, "ipFamilyMode": mode});
-            let mut registered = Registered {
+            let mut registered = RegisteredDataplane {
                 key: ResourceKey::new(Kind::Dataplane, "default", "a").unwrap(),
                 proxy: ProxyId::new("default", "a"),
                 labels: Labels::new(),

@@ -9,13 +9,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use ursa_model::{Kind, ResourceKey};
 use ursa_runtime::{
-    error::Chain,
+    error::ErrorChain,
     lease,
-    tasks::{OnExit, Tasks},
+    tasks::{OnExit, TaskGroup},
 };
 use ursa_zone_world::proxy::ProxyId;
 
-use super::registrar::Registrar;
+use super::registrar::DataplaneRegistrar;
 
 /// How long to wait for a client's first message, and how long to wait for its ADS stream to register its Dataplane.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send
 pub(super) type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// Runs `serve` as a task, until it ends or the control plane stops. Its error is the stream's last message.
-pub(super) fn spawn<T, F>(tasks: &Tasks, name: &'static str, serve: impl FnOnce(Sender<T>) -> F) -> Response<Answers<T>>
+pub(super) fn spawn<T, F>(tasks: &TaskGroup, name: &'static str, serve: impl FnOnce(Sender<T>) -> F) -> Response<Answers<T>>
 where
     T: Send + 'static,
     F: Future<Output = Result<(), Status>> + Send + 'static,
@@ -59,7 +59,11 @@ pub(super) async fn first<T>(messages: &mut Streaming<T>) -> Result<Option<T>, S
 }
 
 /// Waits until the Dataplane of the Envoy with this node ID is stored, and checks that the token is valid for that Dataplane.
-pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Option<&str>) -> Result<(ProxyId, ResourceKey), Status> {
+pub(super) async fn authenticate(
+    registrar: &DataplaneRegistrar,
+    node_id: &str,
+    token: Option<&str>,
+) -> Result<(ProxyId, ResourceKey), Status> {
     let proxy = ProxyId::parse(node_id).ok_or_else(|| Status::invalid_argument(format!("node id {node_id:?} is not <mesh>.<name>")))?;
     let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).map_err(|e| Status::invalid_argument(e.to_string()))?;
     let mut views = registrar.views.clone();
@@ -71,6 +75,6 @@ pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Op
     registrar
         .tokens
         .may_speak_for(&proxy, stored, token, OffsetDateTime::now_utc())
-        .map_err(|e| Status::unauthenticated(Chain(&e).to_string()))?;
+        .map_err(|e| Status::unauthenticated(ErrorChain(&e).to_string()))?;
     Ok((proxy, key))
 }

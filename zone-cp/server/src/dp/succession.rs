@@ -3,25 +3,25 @@
 //! uses it.
 
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey,
+    Kind, Labels, Resource, ResourceKey, ResourceOrigin,
     kind::{dataplane::Dataplane, mesh_multi_zone_service::MeshMultiZoneService},
     proxy_faults::PortFault,
 };
-use ursa_state::View;
-use ursa_zone_world::{phase::Phase, proxy::ProxyId, world::MeshWorld};
+use ursa_state::StoreView;
+use ursa_zone_world::{phase::ProxyPhase, proxy::ProxyId, world::MeshSnapshot};
 
-use crate::connections::{Connected, Connections};
+use crate::connections::{ConnectedProxies, ProxyRegistry};
 
 /// Whether a proxy can be drained without failing calls. That is true if another connected proxy serves the same service, if one of the
 /// proxy's services can fail over to another zone, or if the proxy has no callers.
-pub(super) fn has_other(view: &View, connections: &Connections, proxy: &ProxyId, stored: &Resource) -> bool {
+pub(super) fn has_other(view: &StoreView, connections: &ProxyRegistry, proxy: &ProxyId, stored: &Resource) -> bool {
     let (mesh, connected) = (proxy.mesh.as_ref(), connections.now());
     let others = connected
         .iter()
         .map(|(other, _)| other)
         .filter(|other| other.mesh == proxy.mesh && other.name != proxy.name);
     let others = others.filter_map(|other| view.get(&ResourceKey::new(Kind::Dataplane, &other.mesh, &other.name).ok()?));
-    let mut others = others.filter(|other| Phase::of(other) == Phase::Serving);
+    let mut others = others.filter(|other| ProxyPhase::of(other) == ProxyPhase::Serving);
     if is_zone_proxy(stored) {
         let listeners = |resource: &Resource| {
             resource
@@ -42,7 +42,7 @@ pub(super) fn has_other(view: &View, connections: &Connections, proxy: &ProxyId,
         return true;
     }
     let of_mesh = || view.list_in(Kind::MeshService, mesh);
-    let is_ours = |service: &&std::sync::Arc<Resource>| !matches!(service.origin(), Some(Origin::Global));
+    let is_ours = |service: &&std::sync::Arc<Resource>| !matches!(service.origin(), Some(ResourceOrigin::Global));
     let services: Vec<_> = of_mesh().filter(is_ours).filter(|service| selects(service, stored)).collect();
     // A proxy without a service, such as a gateway or a job, has no callers in the mesh.
     if services.is_empty() {
@@ -63,7 +63,7 @@ pub(super) fn has_other(view: &View, connections: &Connections, proxy: &ProxyId,
 
 /// Looks for another instance in the mesh's index, so that a usual deploy does not go through the whole zone. The index may be older than
 /// `view`, so it only proposes candidates.
-fn has_sibling(view: &View, connected: &Connected, mesh: &MeshWorld, stored: &Resource) -> bool {
+fn has_sibling(view: &StoreView, connected: &ConnectedProxies, mesh: &MeshSnapshot, stored: &Resource) -> bool {
     let names = mesh
         .dataplanes
         .get(stored.name())
@@ -73,7 +73,7 @@ fn has_sibling(view: &View, connected: &Connected, mesh: &MeshWorld, stored: &Re
     services.filter(|(service, _)| selects(service, stored)).any(|(service, proxies)| {
         proxies.iter().filter_map(|other| view.get(&other.resource.key)).any(|other| {
             let is_other = other.key != stored.key && connected.contains_key(&ProxyId::new(other.mesh(), other.name()));
-            is_other && Phase::of(other) == Phase::Serving && selects(service, other) && !has_stopped(other)
+            is_other && ProxyPhase::of(other) == ProxyPhase::Serving && selects(service, other) && !has_stopped(other)
         })
     })
 }

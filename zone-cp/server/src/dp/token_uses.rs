@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 use ursa_api::tokens::TokenInfo;
 use ursa_backend::keys;
 use ursa_diagnosis::check::tokens::describe;
-use ursa_questions::survey::Proxies;
-use ursa_state::View;
+use ursa_questions::survey::ProxySample;
+use ursa_state::StoreView;
 use ursa_zone_world::proxy::ProxyId;
 
 /// The tokens of the connected proxies. Clones share them.
@@ -76,7 +76,7 @@ impl TokenUses {
                 .push(&proxy.name);
         }
         let with_users = |(token, names): (&TokenInfo, Vec<&str>)| TokenInfo {
-            used_by: Proxies::of(names),
+            used_by: ProxySample::of(names),
             ..token.clone()
         };
         by_token.into_values().map(with_users).collect()
@@ -88,7 +88,7 @@ impl TokenUses {
     }
 
     /// Wakes the streams after each change of a signing key or of a list of revoked tokens, until cancelled.
-    pub async fn follow(self, mut views: watch::Receiver<View>, cancel: CancellationToken) {
+    pub async fn follow(self, mut views: watch::Receiver<StoreView>, cancel: CancellationToken) {
         let mut seen = views.borrow_and_update().revision();
         while let Some(Ok(())) = cancel.run_until_cancelled(views.changed()).await {
             let view = views.borrow_and_update().clone();

@@ -16,12 +16,12 @@ use axum::{
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_model::{Kind, Resource, ResourceKey, labels};
-use ursa_policy::Destination;
-use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, MAX_JOINED, Received, Report};
-use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_policy::ServiceDestination;
+use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, MAX_JOINED, TrafficReport, TrafficReportAck};
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 
-use super::{long_poll, registrar::Registrar};
-use crate::{connections::Connections, traffic::Traffic};
+use super::{long_poll, registrar::DataplaneRegistrar};
+use crate::{connections::ProxyRegistry, traffic::TrafficCollector};
 
 /// Target number of reports per second for the whole zone. It determines the report interval. 150
 /// reports per second take about 5 % of a core.
@@ -34,18 +34,18 @@ const IDLE_REPORT_INTERVAL: u64 = 30;
 
 /// State of the handler for `POST /traffic`.
 #[derive(Clone)]
-pub struct Reports {
-    pub registrar: Registrar,
-    pub connections: Connections,
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub traffic: Traffic,
+pub struct TrafficReportHandler {
+    pub registrar: DataplaneRegistrar,
+    pub connections: ProxyRegistry,
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub traffic: TrafficCollector,
 }
 
-impl Reports {
+impl TrafficReportHandler {
     /// Counts the report of an authenticated proxy, and returns the seconds until its next report.
     /// Returns `None` if the proxy has no configuration from this control plane yet, or the control
     /// plane is stopping.
-    pub(super) fn count(&self, proxy: &ProxyId, dataplane: &Resource, report: &Report) -> Option<u64> {
+    pub(super) fn count(&self, proxy: &ProxyId, dataplane: &Resource, report: &TrafficReport) -> Option<u64> {
         // Skip ingresses and egresses. The caller's own proxy has already counted the calls that pass through them.
         let passes_on = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
         if passes_on.iter().any(|label| dataplane.label(label).is_some()) {
@@ -65,14 +65,14 @@ impl Reports {
     }
 
     /// Returns the reported clusters whose MeshServices fail over to other zones.
-    fn joined(&self, report: &Report) -> Vec<String> {
+    fn joined(&self, report: &TrafficReport) -> Vec<String> {
         let world = self.worlds.borrow().clone();
         let Some(mesh) = world.mesh(&report.mesh).filter(|mesh| !mesh.multi_zone_services.is_empty()) else {
             return Vec::new();
         };
         let is_joined = |name: &&String| {
             name.parse()
-                .is_ok_and(|kri| mesh.destinations.get(&kri).is_some_and(Destination::is_joined))
+                .is_ok_and(|kri| mesh.destinations.get(&kri).is_some_and(ServiceDestination::is_joined))
         };
         let names = report.clusters.iter().map(|cluster| &cluster.name);
         names.filter(is_joined).take(MAX_JOINED).cloned().collect()
@@ -80,18 +80,18 @@ impl Reports {
 }
 
 /// Builds the router for `POST /traffic`.
-pub fn router(reports: Reports) -> Router {
+pub fn router(reports: TrafficReportHandler) -> Router {
     Router::new()
         .route("/traffic", post(take))
         .layer(DefaultBodyLimit::max(MAX_BYTES))
         .with_state(reports)
 }
 
-async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
+async fn take(State(reports): State<TrafficReportHandler>, body: Bytes) -> Response {
     if !reports.traffic.is_enabled() {
         return (StatusCode::NOT_FOUND, "this zone counts no calls: traffic.enabled is false").into_response();
     }
-    let report: Report = match long_poll::read(&body) {
+    let report: TrafficReport = match long_poll::read(&body) {
         Ok(report) => report,
         Err(answer) => return answer,
     };
@@ -116,7 +116,7 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
         return long_poll::refuse(&reports.connections, "the report of calls", &proxy, &denied);
     }
     match dataplane.and_then(|dataplane| reports.count(&proxy, dataplane, &report)) {
-        Some(next) => Json(Received {
+        Some(next) => Json(TrafficReportAck {
             next,
             joined: reports.joined(&report),
         })

@@ -14,7 +14,7 @@ const MAX_NAMED: usize = 10;
 /// Whether the other zones have a change. It is part of the response to a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Others {
+pub struct OtherZoneAcks {
     /// Whether the global control plane confirmed that every connected zone has stored the change.
     pub confirmed: bool,
     /// Some of the zones that have not stored the change.
@@ -26,29 +26,29 @@ pub struct Others {
 }
 
 /// Asks the global which changes the other zones have stored.
-pub trait OtherZones: Send + Sync + 'static {
+pub trait ZoneAckSource: Send + Sync + 'static {
     /// Waits at most `limit` until every other connected zone has stored this zone's changes up to the revision `own`. If no confirmation is
     /// possible, it returns earlier, with the reason.
-    fn have(&self, own: GlobalRevision, limit: Duration) -> BoxFuture<'_, Others>;
+    fn have(&self, own: GlobalRevision, limit: Duration) -> BoxFuture<'_, OtherZoneAcks>;
 }
 
-impl OtherZones for ZoneAcks {
-    fn have(&self, own: GlobalRevision, limit: Duration) -> BoxFuture<'_, Others> {
+impl ZoneAckSource for ZoneAcks {
+    fn have(&self, own: GlobalRevision, limit: Duration) -> BoxFuture<'_, OtherZoneAcks> {
         Box::pin(async move {
             match self.stored(own, limit).await {
                 Ok(zones) => {
                     let behind: Vec<String> = zones.behind.iter().take(MAX_NAMED).map(ToString::to_string).collect();
                     let silent = zones.silent.iter().take(MAX_NAMED).map(ToString::to_string).collect::<Vec<_>>();
-                    Others {
+                    OtherZoneAcks {
                         confirmed: behind.is_empty() && silent.is_empty(),
                         reason: (!silent.is_empty())
                             .then(|| format!("zones that do not report their stored revision: {}", silent.join(", "))),
                         behind,
                     }
                 }
-                Err(unknown) => Others {
+                Err(unknown) => OtherZoneAcks {
                     reason: Some(unknown.to_string()),
-                    ..Others::default()
+                    ..OtherZoneAcks::default()
                 },
             }
         })

@@ -152,13 +152,13 @@ mod tests {
     use std::collections::{BTreeSet, VecDeque};
 
     use proptest::prelude::*;
-    use ursa_zone_world::addresses::Socket;
+    use ursa_zone_world::addresses::IpAndPort;
 
     use super::*;
 
     fn socket(port: u16) -> IngressKey {
         let ip = [127, 0, 0, 1].into();
-        Socket { ip, port }.into()
+        IpAndPort { ip, port }.into()
     }
 
     fn ingresses(ports: impl IntoIterator<Item = u16>) -> Ingresses {

@@ -6,26 +6,26 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use ursa_model::{Timestamp, kind::mesh_identity::MeshIdentity};
 use ursa_pki::CertificateAuthority;
-use ursa_policy::Parsed;
-use ursa_questions::survey::{self, IdentityAuthority, Proxies, ZoneAuthorities};
-use ursa_state::View;
+use ursa_policy::ParsedResource;
+use ursa_questions::survey::{self, IdentityAuthority, ProxySample, ZoneAuthorities};
+use ursa_state::StoreView;
 use ursa_zone_world::{
-    authority::Authority,
+    authority::CaState,
     proxy::ProxyId,
     services::is_local,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use crate::{
-    connections::Connections,
+    connections::ProxyRegistry,
     derive::rotation::{Secrets, fingerprint},
 };
 
 /// How long the CA report waits for the proxies to accept their latest configuration.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers [`ursa_questions::question::Question::Authorities`]. `view` must be at least as new as `world`.
-pub(super) async fn answer(world: &World, view: &View, connections: &Connections, mesh: &str) -> ZoneAuthorities {
+/// Answers [`ursa_questions::question::DiagnosticQuery::Authorities`]. `view` must be at least as new as `world`.
+pub(super) async fn answer(world: &ZoneSnapshot, view: &StoreView, connections: &ProxyRegistry, mesh: &str) -> ZoneAuthorities {
     let zone = world.zone.to_string();
     let Some(of_mesh) = world.mesh(mesh) else {
         return ZoneAuthorities {
@@ -50,12 +50,12 @@ pub(super) async fn answer(world: &World, view: &View, connections: &Connections
             .map(|identity| of_identity(world, of_mesh, identity, &view))
             .collect(),
         trusted: roots.map(|root| root.fingerprint().to_string()).collect(),
-        behind: Proxies::of(applied.behind.iter().filter(in_mesh).map(|proxy| &*proxy.name)),
-        offline: Proxies::of(offline.chain(refusing.map(|proxy| &*proxy.name))),
+        behind: ProxySample::of(applied.behind.iter().filter(in_mesh).map(|proxy| &*proxy.name)),
+        offline: ProxySample::of(offline.chain(refusing.map(|proxy| &*proxy.name))),
     }
 }
 
-fn of_identity(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, view: &View) -> IdentityAuthority {
+fn of_identity(world: &ZoneSnapshot, mesh: &MeshSnapshot, identity: &ParsedResource<MeshIdentity>, view: &StoreView) -> IdentityAuthority {
     let secrets = Secrets::of(identity, view);
     let mut facts = IdentityAuthority {
         identity: identity.resource.display_name().to_owned(),
@@ -65,9 +65,9 @@ fn of_identity(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>,
         ..IdentityAuthority::default()
     };
     let ca = match mesh.authority(identity) {
-        Authority::Ready(ca) | Authority::Untrusted(ca) => ca,
-        Authority::NotNeeded | Authority::Missing(_) | Authority::Spire => return facts,
-        Authority::Failed(why) => {
+        CaState::Ready(ca) | CaState::Untrusted(ca) => ca,
+        CaState::NotNeeded | CaState::Missing(_) | CaState::Spire => return facts,
+        CaState::Failed(why) => {
             facts.problem = Some(why.to_string());
             return facts;
         }
@@ -84,10 +84,10 @@ fn of_identity(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>,
     facts
 }
 
-fn shown(ca: &CertificateAuthority, rotation: Option<&str>) -> survey::Authority {
+fn shown(ca: &CertificateAuthority, rotation: Option<&str>) -> survey::CaSummary {
     let (not_before, not_after) = ca.validity();
     let text = |time: OffsetDateTime| Timestamp(u64::try_from(time.unix_timestamp()).unwrap_or(0).saturating_mul(1000)).rfc3339();
-    survey::Authority {
+    survey::CaSummary {
         fingerprint: fingerprint(ca),
         not_before: text(not_before),
         not_after: text(not_after),

@@ -8,43 +8,57 @@
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use ursa_model::envoy;
-use ursa_policy::Shadow;
-use ursa_questions::question::{MAX_ANSWER, NoAnswer, Question};
-use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_policy::ShadowPolicies;
+use ursa_questions::question::{DiagnosticQuery, MAX_ANSWER, QueryError};
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 use ursa_zone_xds::{
-    Generator,
+    ProxyConfigGenerator,
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
 const REDACTED: &str = "[redacted]";
 
-/// The answer to [`Question::Config`].
-pub(super) fn answer(generator: &dyn Generator, world: &World, proxy: &ProxyId, question: &Question) -> Result<Bytes, NoAnswer> {
-    let Question::Config { shadow, diff } = *question else {
-        return Err(NoAnswer::unanswered("this request must be answered by Envoy"));
+/// The answer to [`DiagnosticQuery::Config`].
+pub(super) fn answer(
+    generator: &dyn ProxyConfigGenerator,
+    world: &ZoneSnapshot,
+    proxy: &ProxyId,
+    question: &DiagnosticQuery,
+) -> Result<Bytes, QueryError> {
+    let DiagnosticQuery::Config { shadow, diff } = *question else {
+        return Err(QueryError::unanswered("this request must be answered by Envoy"));
     };
-    let wanted = if shadow { Shadow::Included } else { Shadow::Ignored };
+    let wanted = if shadow {
+        ShadowPolicies::Included
+    } else {
+        ShadowPolicies::Ignored
+    };
     let xds = config(generator, world, proxy, wanted)?;
     let mut answer = Map::new();
     if diff {
-        let now = config(generator, world, proxy, Shadow::Ignored)?;
+        let now = config(generator, world, proxy, ShadowPolicies::Ignored)?;
         answer.insert("diff".into(), json!(json_patch::diff(&now, &xds)));
     }
     answer.insert("xds".into(), xds);
-    let bytes = serde_json::to_vec(&answer).map_err(NoAnswer::unanswered)?;
+    let bytes = serde_json::to_vec(&answer).map_err(QueryError::unanswered)?;
     match bytes.len() <= MAX_ANSWER {
         true => Ok(bytes.into()),
-        false => Err(NoAnswer::unanswered(format_args!(
+        false => Err(QueryError::unanswered(format_args!(
             "the configuration has {} bytes, more than {MAX_ANSWER}",
             bytes.len()
         ))),
     }
 }
 
-fn config(generator: &dyn Generator, world: &World, proxy: &ProxyId, shadow: Shadow) -> Result<Value, NoAnswer> {
+fn config(
+    generator: &dyn ProxyConfigGenerator,
+    world: &ZoneSnapshot,
+    proxy: &ProxyId,
+    shadow: ShadowPolicies,
+) -> Result<Value, QueryError> {
     let snapshot = generator.preview(world, proxy, shadow);
-    let snapshot = snapshot.ok_or_else(|| NoAnswer::unanswered(format_args!("the control plane does not know proxy {proxy} yet")))?;
-    shown(&snapshot).map_err(|why| NoAnswer::unanswered(format_args!("the configuration cannot be shown: {why}")))
+    let snapshot = snapshot.ok_or_else(|| QueryError::unanswered(format_args!("the control plane does not know proxy {proxy} yet")))?;
+    shown(&snapshot).map_err(|why| QueryError::unanswered(format_args!("the configuration cannot be shown: {why}")))
 }
 
 fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {

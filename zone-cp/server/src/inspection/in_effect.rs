@@ -5,25 +5,25 @@ use std::time::Duration;
 use tokio::time::Instant;
 use ursa_model::{Resource, kind::dataplane_insight::LagCause, labels};
 use ursa_questions::{
-    in_effect::{Lagging, MAX_LISTED, MAX_WAIT, Revisions, ZoneProxies},
-    survey::Proxies,
+    in_effect::{LaggingProxy, MAX_LISTED, MAX_WAIT, RevisionPair, ZonePropagation},
+    survey::ProxySample,
 };
-use ursa_state::{GlobalRevision, HistoryId, RevisionChanges, View};
-use ursa_zone_world::{proxy::ProxyId, services::is_local, world::World};
+use ursa_state::{GlobalRevision, HistoryId, RevisionChanges, StoreView};
+use ursa_zone_world::{proxy::ProxyId, services::is_local, world::ZoneSnapshot};
 
 use crate::connections::{
-    Connections,
+    ProxyRegistry,
     running::{Position, Span, Tally},
 };
 
-/// Answers [`ursa_questions::question::Question::InEffect`]. `view` must contain the change.
+/// Answers [`ursa_questions::question::DiagnosticQuery::InEffect`]. `view` must contain the change.
 pub(super) async fn answer(
-    world: &World,
-    view: &View,
-    connections: &Connections,
+    world: &ZoneSnapshot,
+    view: &StoreView,
+    connections: &ProxyRegistry,
     change: Option<GlobalRevision>,
     wait: Duration,
-) -> ZoneProxies {
+) -> ZonePropagation {
     let (span, asked) = (span(view, world.zone.as_str(), change), Instant::now());
     if !wait.is_zero() {
         connections.wait_until_run(span, asked, wait.min(MAX_WAIT)).await;
@@ -36,7 +36,7 @@ pub(super) async fn answer(
         mut lagging,
     } = connections.tally(span, asked);
     lagging.sort_by_key(|(_, lag)| lag.cause() != LagCause::Refused);
-    let listed = lagging.iter().take(MAX_LISTED).map(|(proxy, lag)| Lagging {
+    let listed = lagging.iter().take(MAX_LISTED).map(|(proxy, lag)| LaggingProxy {
         mesh: proxy.mesh.to_string(),
         name: proxy.name.to_string(),
         runs: lag.runs.map(revisions).unwrap_or_default(),
@@ -49,21 +49,21 @@ pub(super) async fn answer(
     let registered = world.meshes.values().flat_map(|mesh| mesh.dataplanes.values());
     let own = registered.filter(|proxy| !labels::is_stand_in(&proxy.resource.labels));
     let offline = own.filter(|proxy| !streams.contains_key(&ProxyId::new(proxy.resource.mesh(), proxy.resource.name())));
-    ZoneProxies {
+    ZonePropagation {
         zone: world.zone.to_string(),
         runs: revisions(published),
         connected,
         affected,
         lagging: listed.collect(),
         lagging_count: lagging.len(),
-        offline: Proxies::at_most(MAX_LISTED, offline.map(|proxy| proxy.resource.name())),
+        offline: ProxySample::at_most(MAX_LISTED, offline.map(|proxy| proxy.resource.name())),
     }
 }
 
 /// Converts a position for users. A zone with pending deletions may record the history id 0 in place of the global's, and its global
 /// revision is then not known.
-pub(crate) fn revisions((zone_revision, global): Position) -> Revisions {
-    Revisions {
+pub(crate) fn revisions((zone_revision, global): Position) -> RevisionPair {
+    RevisionPair {
         revision: global
             .filter(|global| global.history != HistoryId::default())
             .map(|global| global.revision),
@@ -72,7 +72,7 @@ pub(crate) fn revisions((zone_revision, global): Position) -> Revisions {
 }
 
 /// Returns the zone revisions that hold a change. If the zone's recent history does not tell, it returns all revisions so far.
-fn span(view: &View, zone: &str, change: Option<GlobalRevision>) -> Span {
+fn span(view: &StoreView, zone: &str, change: Option<GlobalRevision>) -> Span {
     let found = change.and_then(|change| match change.history == view.history_id() {
         true => Some(Span {
             after: change.revision.saturating_sub(1),
@@ -88,7 +88,7 @@ fn span(view: &View, zone: &str, change: Option<GlobalRevision>) -> Span {
 
 /// Returns the zone revisions in which zone sync has stored a revision of the global control plane. Zone sync may need several changesets
 /// for it, and records the global revision with the last one. The zone's own writes may lie between them.
-fn synced_span(view: &View, zone: &str, change: GlobalRevision) -> Option<Span> {
+fn synced_span(view: &StoreView, zone: &str, change: GlobalRevision) -> Option<Span> {
     let recorded = |set: &RevisionChanges| set.global.filter(|at| at.history == change.history).map(|at| at.revision);
     let recent: Vec<&RevisionChanges> = view.changes_since(view.floor()).ok()?.map(|set| &**set).collect();
     let previous = recent
@@ -122,7 +122,7 @@ fn synced_span(view: &View, zone: &str, change: GlobalRevision) -> Option<Span> 
 mod tests {
     use serde_json::json;
     use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
-    use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
+    use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn global_revision_maps_to_a_span_of_zone_revisions() {
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(0xb) });
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(0xb) });
         // From revision 2 on: the origin of the written resource, if there is one, and the recorded global revision.
         let sets = [
             (Some("global"), Some(10)),
@@ -153,18 +153,18 @@ mod tests {
         for (revision, (origin, recorded)) in (2_u64..).zip(sets) {
             let put = origin.map(|origin| {
                 let key = ResourceKey::new(Kind::Mesh, "", &format!("m{revision}")).unwrap();
-                Op::Put(Put {
+                WriteOp::Put(PutOp {
                     key,
                     labels: Labels::from([("kuma.io/origin".to_owned(), origin.to_owned())]),
                     spec: json!({}),
                     status: None,
                     owner: None,
-                    expect: Expect::default(),
+                    expect: WritePrecondition::default(),
                 })
             });
             let mut set = Changeset::each(RequestId(revision.into()), Timestamp(revision), Vec::from_iter(put));
             set.global = recorded.map(global);
-            state.apply(revision, &Command::Change(set));
+            state.apply(revision, &StoreCommand::Change(set));
         }
         let span = |change| {
             let Span { after, through } = span(state.view(), "east", change);

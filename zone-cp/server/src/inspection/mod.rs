@@ -1,5 +1,5 @@
 //! Answers inspection requests about this zone's proxies, from the REST API or the global control
-//! plane. A [`Question`] is answered either by the proxy's Envoy or from the configuration that
+//! plane. A [`DiagnosticQuery`] is answered either by the proxy's Envoy or from the configuration that
 //! this control plane builds. Secrets are removed from the answers.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -11,25 +11,25 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{error, info};
 use ursa_model::{
     Resource,
-    on_demand::{Loaded, LoadedService},
+    on_demand::{LoadedService, LoadedServices},
 };
 use ursa_questions::{
-    question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Reply, Respondent},
+    question::{self, DiagnosticQuery, MAX_QUESTIONS, QueryError, QueryHandler, QueryReply, ReplyFuture},
     upgrade::ZoneUpgrade,
 };
-use ursa_state::View;
-use ursa_traffic::Query;
-use ursa_zone_kubernetes::Restarts;
-use ursa_zone_world::{proxy::ProxyId, world::World};
-use ursa_zone_xds::Generator;
+use ursa_state::StoreView;
+use ursa_traffic::TrafficQuery;
+use ursa_zone_kubernetes::WorkloadRestarter;
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
+use ursa_zone_xds::ProxyConfigGenerator;
 
 use crate::{
     connections::{
-        Connection, Connections,
-        admin_listener::{self, AdminListener, Authority},
+        ProxyConnection, ProxyRegistry,
+        admin_listener::{self, AdminListener, AdminListenerCa},
     },
     dp::questions::AdminRequestBroker,
-    traffic::Traffic,
+    traffic::TrafficCollector,
 };
 
 mod authorities;
@@ -44,32 +44,32 @@ pub use config::without_keys;
 
 /// Answers inspection requests about this zone's proxies. Clones share the concurrency limit.
 #[derive(Clone)]
-pub struct Inspection {
-    worlds: watch::Receiver<Arc<World>>,
-    views: watch::Receiver<View>,
-    connections: Connections,
+pub struct ProxyInspector {
+    worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    views: watch::Receiver<StoreView>,
+    connections: ProxyRegistry,
     desk: AdminRequestBroker,
-    traffic: Traffic,
-    generator: Arc<dyn Generator>,
+    traffic: TrafficCollector,
+    generator: Arc<dyn ProxyConfigGenerator>,
     places: Arc<Semaphore>,
     /// Permits for questions that wait for proxies. Further ones are answered at once, so that they cannot fill the stream on which the
     /// global control plane sends all its questions.
     waiters: Arc<Semaphore>,
     /// The CA for the listeners that expose Envoy's admin interface. It is created at the first admin request to a proxy that runs an
     /// unmodified `kuma-dp`.
-    authority: Arc<Mutex<Option<Authority>>>,
+    authority: Arc<Mutex<Option<AdminListenerCa>>>,
     /// Set if the zone runs in Kubernetes.
-    restarts: Option<Restarts>,
+    restarts: Option<WorkloadRestarter>,
 }
 
-impl Inspection {
+impl ProxyInspector {
     pub fn new(
-        worlds: watch::Receiver<Arc<World>>,
-        views: watch::Receiver<View>,
-        connections: Connections,
+        worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+        views: watch::Receiver<StoreView>,
+        connections: ProxyRegistry,
         desk: AdminRequestBroker,
-        traffic: Traffic,
-        generator: Arc<dyn Generator>,
+        traffic: TrafficCollector,
+        generator: Arc<dyn ProxyConfigGenerator>,
     ) -> Self {
         Self {
             worlds,
@@ -86,12 +86,12 @@ impl Inspection {
     }
 
     /// Lets upgrades of proxies restart the workloads of a Kubernetes cluster.
-    pub fn with_restarts(self, restarts: Option<Restarts>) -> Self {
+    pub fn with_restarts(self, restarts: Option<WorkloadRestarter>) -> Self {
         Self { restarts, ..self }
     }
 
-    async fn answer(&self, proxy: &ProxyId, question: Question) -> Result<Bytes, NoAnswer> {
-        if let Question::Destinations(asked) = &question {
+    async fn answer(&self, proxy: &ProxyId, question: DiagnosticQuery) -> Result<Bytes, QueryError> {
+        if let DiagnosticQuery::Destinations(asked) = &question {
             return self.destinations(proxy)?.reply_to(asked);
         }
         let Some(request) = question.to_envoy() else {
@@ -99,13 +99,13 @@ impl Inspection {
             let built = tokio::task::spawn_blocking(move || config::answer(generator.as_ref(), &world, &proxy, &question)).await;
             return built.unwrap_or_else(|failed| {
                 error!(error = %failed, "the configuration of a proxy could not be shown");
-                Err(NoAnswer::unanswered(
+                Err(QueryError::unanswered(
                     "the configuration could not be built: the log of the zone control plane says why",
                 ))
             });
         };
         let connection = self.connection(proxy)?;
-        if let Question::SetLogLevel { logger, level } = &question {
+        if let DiagnosticQuery::SetLogLevel { logger, level } = &question {
             let logger = logger.as_ref().map_or_else(|| "all".to_owned(), ToString::to_string);
             info!(%proxy, logger, %level, "the level of the proxy's log is changed");
         }
@@ -114,82 +114,82 @@ impl Inspection {
             None => self.admin_listener(proxy, &connection)?.ask(&request).await?,
         };
         match question {
-            Question::ConfigDump { .. } => redact::tokens(said),
+            DiagnosticQuery::ConfigDump { .. } => redact::tokens(said),
             _ => Ok(said),
         }
     }
 
-    fn connection(&self, proxy: &ProxyId) -> Result<Connection, NoAnswer> {
+    fn connection(&self, proxy: &ProxyId) -> Result<ProxyConnection, QueryError> {
         self.connections.now().get(proxy).cloned().ok_or_else(|| {
-            NoAnswer::unanswered(format_args!(
+            QueryError::unanswered(format_args!(
                 "proxy {proxy} is offline: its Envoy is not connected to the control plane of its zone"
             ))
         })
     }
 
-    /// The answer to [`Question::Destinations`].
-    fn destinations(&self, proxy: &ProxyId) -> Result<Loaded, NoAnswer> {
+    /// The answer to [`DiagnosticQuery::Destinations`].
+    fn destinations(&self, proxy: &ProxyId) -> Result<LoadedServices, QueryError> {
         let served = self.connection(proxy)?.served();
-        let served = served.ok_or_else(|| NoAnswer::unanswered(format_args!("proxy {proxy} has no configuration yet")))?;
+        let served = served.ok_or_else(|| QueryError::unanswered(format_args!("proxy {proxy} has no configuration yet")))?;
         let services = served.chosen.iter().flat_map(|chosen| &chosen.services);
         let items = services.map(|(kri, service)| LoadedService {
             kri: kri.to_string(),
             cause: service.cause,
         });
-        Ok(Loaded {
+        Ok(LoadedServices {
             on_demand: served.chosen.is_some(),
             items: items.collect(),
         })
     }
 
     /// The answer to a question about all proxies, as JSON.
-    async fn answer_for_zone(&self, world: Arc<World>, question: Question) -> Result<Bytes, NoAnswer> {
+    async fn answer_for_zone(&self, world: Arc<ZoneSnapshot>, question: DiagnosticQuery) -> Result<Bytes, QueryError> {
         let view = self.views.borrow().clone();
         match question {
-            Question::Authorities(asked) => authorities::answer(&world, &view, &self.connections, &asked.mesh)
+            DiagnosticQuery::Authorities(asked) => authorities::answer(&world, &view, &self.connections, &asked.mesh)
                 .await
                 .reply_to(&asked),
-            Question::InEffect(asked) => {
+            DiagnosticQuery::InEffect(asked) => {
                 let place = self.waiters.try_acquire();
                 let wait = Duration::from_millis(if place.is_ok() { asked.wait_ms } else { 0 });
                 let proxies = in_effect::answer(&world, &view, &self.connections, asked.change, wait).await;
                 proxies.reply_to(&asked)
             }
-            Question::Upgrade(asked) => {
+            DiagnosticQuery::Upgrade(asked) => {
                 let (zone, units) = (world.zone.to_string(), &asked.units);
                 let wanted = (!units.is_empty()).then(|| units.get(&zone).map(Vec::as_slice).unwrap_or_default());
                 let units = Box::pin(upgrade::answer(self, &asked.mesh, asked.order, wanted))
                     .await
-                    .map_err(NoAnswer::Unanswered)?;
+                    .map_err(QueryError::Unanswered)?;
                 ZoneUpgrade { zone, units }.reply_to(&asked)
             }
-            Question::Tap(_) if !self.traffic.is_enabled() => Err(NoAnswer::unanswered("its setting traffic.enabled is false")),
-            Question::Tap(request) => {
+            DiagnosticQuery::Tap(_) if !self.traffic.is_enabled() => Err(QueryError::unanswered("its setting traffic.enabled is false")),
+            DiagnosticQuery::Tap(request) => {
                 let mesh = world
                     .mesh(&request.mesh)
-                    .ok_or_else(|| NoAnswer::unanswered("it does not have the mesh"))?;
+                    .ok_or_else(|| QueryError::unanswered("it does not have the mesh"))?;
                 let place = self.waiters.try_acquire();
                 let patience = Duration::from_millis(if place.is_ok() { 1500 } else { 250 });
                 let calls = Box::pin(tap::answer(self, mesh, (*request).clone(), patience)).await;
                 calls.reply_to(&request)
             }
-            Question::Plan(mut asked) => {
+            DiagnosticQuery::Plan(mut asked) => {
                 let (place, generator) = (
-                    self.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?,
+                    self.places.clone().try_acquire_owned().map_err(|_| QueryError::Busy)?,
                     self.generator.clone(),
                 );
                 let plan = tokio::task::spawn_blocking(move || {
                     let _place = place;
                     plan::answer(generator.as_ref(), &world, &view, std::mem::take(&mut asked.changes))?.reply_to(&asked)
                 });
-                plan.await.map_err(NoAnswer::unanswered)?
+                plan.await.map_err(QueryError::unanswered)?
             }
-            _ => Err(NoAnswer::unanswered("the question is about one proxy")),
+            _ => Err(QueryError::unanswered("the question is about one proxy")),
         }
     }
 
     /// Returns the admin listener of a proxy that does not forward admin requests itself.
-    fn admin_listener(&self, proxy: &ProxyId, connection: &Connection) -> Result<Arc<AdminListener>, NoAnswer> {
+    fn admin_listener(&self, proxy: &ProxyId, connection: &ProxyConnection) -> Result<Arc<AdminListener>, QueryError> {
         let world = self.worlds.borrow().clone();
         let mesh = world.mesh(&proxy.mesh);
         let socket = mesh.and_then(|mesh| {
@@ -198,7 +198,9 @@ impl Inspection {
             mesh.socket(&networking.address, port)
         });
         let Some(socket) = socket else {
-            return Err(NoAnswer::unanswered(format_args!("the address of proxy {proxy} is not known yet")));
+            return Err(QueryError::unanswered(format_args!(
+                "the address of proxy {proxy} is not known yet"
+            )));
         };
         let at = SocketAddr::new(socket.ip, socket.port);
         let made = connection.admin_listener(at, || {
@@ -206,33 +208,33 @@ impl Inspection {
             let now = OffsetDateTime::now_utc();
             let authority = match &mut *authority {
                 Some(authority) => authority,
-                none => none.insert(Authority::new(now)?),
+                none => none.insert(AdminListenerCa::new(now)?),
             };
             AdminListener::new(authority, at, now)
         });
         made.map_err(|why| {
             error!(%proxy, why, "cannot issue a certificate for an Envoy's admin listener");
-            NoAnswer::unanswered("the proxy's Envoy cannot be reached: the log of the zone control plane says why")
+            QueryError::unanswered("the proxy's Envoy cannot be reached: the log of the zone control plane says why")
         })
     }
 }
 
-impl Respondent for Inspection {
-    fn ask(&self, dataplane: &Resource, question: Question) -> Answer {
+impl QueryHandler for ProxyInspector {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
         let this = self.clone();
         let proxy = ProxyId::new(dataplane.mesh(), dataplane.name());
         Box::pin(async move {
-            let _place = this.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?;
+            let _place = this.places.clone().try_acquire_owned().map_err(|_| QueryError::Busy)?;
             this.answer(&proxy, question).await
         })
     }
 
-    fn survey(&self, question: Question) -> question::Answers {
+    fn survey(&self, question: DiagnosticQuery) -> question::ZoneRepliesFuture {
         let (this, world) = (self.clone(), self.worlds.borrow().clone());
         Box::pin(async move { vec![(world.zone.to_string(), this.answer_for_zone(world, question).await)] })
     }
 
-    fn traffic(&self, query: Query) -> question::Traffic {
+    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
         // Clone the snapshot first. Holding the channel's borrow in the expression below would block the publishing of the next snapshot.
         let world = self.worlds.borrow().clone();
         let (traffic, connected) = (self.traffic.clone(), self.connections.now());

@@ -17,16 +17,16 @@ use std::{
 use json_patch::PatchOperation;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use ursa_model::{Resource, labels::DISPLAY_NAME, share::Share};
+use ursa_model::{Resource, labels::DISPLAY_NAME, share::RolloutShare};
 use ursa_questions::{
-    question::{NoAnswer, Planned},
+    question::{PlannedResource, QueryError},
     survey::{FieldDifference, ProxyGroup, ResourceDifference, ZonePlan},
 };
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Expect, Op, Put, View};
-use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_state::{PutOp, StoreView, WriteOp, WritePrecondition};
+use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 use ursa_zone_xds::{
-    Generator,
+    ProxyConfigGenerator,
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
@@ -45,13 +45,18 @@ type Hash = [u8; 32];
 /// The difference between two versions of one xDS resource, as shown to the user, and a hash of the untruncated difference.
 type Compared = Arc<(ResourceDifference, Hash)>;
 
-/// Answers [`ursa_questions::question::Question::Plan`]. This function blocks, so call it on a blocking thread.
-pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, changes: Vec<Planned>) -> Result<ZonePlan, NoAnswer> {
+/// Answers [`ursa_questions::question::DiagnosticQuery::Plan`]. This function blocks, so call it on a blocking thread.
+pub(super) fn answer(
+    generator: &dyn ProxyConfigGenerator,
+    world: &ZoneSnapshot,
+    view: &StoreView,
+    changes: Vec<PlannedResource>,
+) -> Result<ZonePlan, QueryError> {
     let deadline = Deadline::after(TIME_LIMIT);
     let (planned, _) = view
         .preview(changes.into_iter().map(op).collect())
-        .map_err(|(_, why)| NoAnswer::unanswered(why))?;
-    let next = |world: &World, view| world.next(view, world.inputs.clone(), world.svids.clone(), &mut Vec::new());
+        .map_err(|(_, why)| QueryError::unanswered(why))?;
+    let next = |world: &ZoneSnapshot, view| world.next(view, world.inputs.clone(), world.svids.clone(), &mut Vec::new());
     let before = next(world, view);
     let after = next(&before, &planned);
     let generators = [generator.scratch(), generator.scratch()];
@@ -66,7 +71,7 @@ pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, chan
     for mesh in after.changes.keys() {
         for class in classes(&before, &after, mesh) {
             if deadline.has_passed() {
-                return Err(NoAnswer::unanswered(format_args!(
+                return Err(QueryError::unanswered(format_args!(
                     "its proxies were not all compared within {TIME_LIMIT:?}"
                 )));
             }
@@ -100,15 +105,15 @@ pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, chan
     Ok(plan)
 }
 
-fn op(Planned { key, labels, spec }: Planned) -> Op {
-    let Some(spec) = spec else { return Op::delete(key) };
-    Op::Put(Put {
+fn op(PlannedResource { key, labels, spec }: PlannedResource) -> WriteOp {
+    let Some(spec) = spec else { return WriteOp::delete(key) };
+    WriteOp::Put(PutOp {
         key,
         labels,
         spec,
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
@@ -118,14 +123,14 @@ fn hash(value: &impl serde::Serialize) -> Hash {
 
 /// Groups the Dataplanes of a mesh to which the same policies apply. The Dataplanes of a group differ only in their addresses and names. A
 /// Dataplane that a policy selects by name is not grouped with others.
-fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>> {
+fn classes(before: &ZoneSnapshot, after: &ZoneSnapshot, mesh: &str) -> Vec<Vec<Arc<Resource>>> {
     let policies = || {
         [before, after]
             .into_iter()
             .filter_map(|world| world.mesh(mesh))
             .flat_map(|mesh| mesh.policies.iter())
     };
-    let has_shares = policies().any(|policy| Share::of(&policy.resource).is_some());
+    let has_shares = policies().any(|policy| RolloutShare::of(&policy.resource).is_some());
     let named: BTreeSet<&String> = policies()
         .filter_map(|policy| policy.target.as_ref()?.labels.as_ref()?.get(DISPLAY_NAME))
         .collect();

@@ -8,18 +8,18 @@ use std::{
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ursa_model::{Resource, instances};
-use ursa_policy::{Backend, Destination};
+use ursa_policy::{DestinationPort, ServiceDestination};
 use ursa_questions::question::EnvoyRequest;
 use ursa_runtime::lease::within;
 use ursa_traffic::{
-    Caller,
+    CallingWorkload,
     edge::OUTSIDE,
     outcome::PASSTHROUGH,
-    tap::{self, Call, MAX_CALLS, Request, ZoneCalls},
+    tap::{self, MAX_CALLS, TapRequest, TappedCall, ZoneTappedCalls},
 };
-use ursa_zone_world::{proxy::ProxyId, world::MeshWorld};
+use ursa_zone_world::{proxy::ProxyId, world::MeshSnapshot};
 
-use super::Inspection;
+use super::ProxyInspector;
 use crate::traffic::served_ports;
 
 /// Maximum number of proxies of a zone that one tap asks.
@@ -54,7 +54,7 @@ fn choose<K>(workloads: &mut BTreeMap<K, Workload<'_>>) {
     }
 }
 
-fn destinations<'a>(mesh: &'a MeshWorld, request: &Request) -> Vec<&'a Destination> {
+fn destinations<'a>(mesh: &'a MeshSnapshot, request: &TapRequest) -> Vec<&'a ServiceDestination> {
     let names = [
         Some(request.service.as_str()),
         request.service.rsplit_once('.').map(|(name, _)| name),
@@ -66,22 +66,27 @@ fn destinations<'a>(mesh: &'a MeshWorld, request: &Request) -> Vec<&'a Destinati
 }
 
 /// Returns the inbounds of a proxy that serve the tapped service, each with the KRI of its port.
-fn inbounds(mesh: &MeshWorld, proxy: &str, request: &Request) -> BTreeMap<String, String> {
+fn inbounds(mesh: &MeshSnapshot, proxy: &str, request: &TapRequest) -> BTreeMap<String, String> {
     let served = mesh.dataplanes.get(proxy).into_iter().flat_map(|proxy| served_ports(mesh, proxy));
     let served = served.map(|(inbound, port)| (inbound, port.to_string()));
     served.filter(|(_, port)| request.wants_destination(port)).collect()
 }
 
 /// Returns the proxies that may call the service, and adds notes about the calls that a tap cannot show.
-fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes: &mut Vec<String>) -> BTreeMap<Caller, Workload<'a>> {
-    let ports = |destination: &'a Destination| destination.ports().iter().map(move |port| Backend { destination, port });
+fn callers<'a>(
+    zone: &ProxyInspector,
+    mesh: &'a MeshSnapshot,
+    request: &TapRequest,
+    notes: &mut Vec<String>,
+) -> BTreeMap<CallingWorkload, Workload<'a>> {
+    let ports = |destination: &'a ServiceDestination| destination.ports().iter().map(move |port| DestinationPort { destination, port });
     let ports = Vec::from_iter(destinations(mesh, request).into_iter().flat_map(ports));
     if ports.iter().any(|port| !port.port.is_http_like()) || request.service == PASSTHROUGH {
         notes.push("A TCP connection appears when it ends. Ursa cannot see the queries inside it.".to_owned());
     }
     let ports = Vec::from_iter(ports.iter().map(|port| port.kri().to_string()));
     let (known, connected) = (zone.traffic.callers_of(&request.mesh, &request.service), zone.connections.now());
-    let (mut workloads, mut too_old) = (BTreeMap::<Caller, Workload<'_>>::new(), BTreeSet::new());
+    let (mut workloads, mut too_old) = (BTreeMap::<CallingWorkload, Workload<'_>>::new(), BTreeSet::new());
     for (id, connection) in connected.iter().filter(|(id, _)| *id.mesh == *request.mesh) {
         let Some(proxy) = mesh.dataplanes.get(&id.name).filter(|proxy| !proxy.spec.is_zone_proxy()) else {
             continue;
@@ -110,9 +115,9 @@ fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes:
         workload.proxies.push(&proxy.resource);
     }
     // The service's own sidecars show the callers that have none.
-    let outside = Caller::outside(&mesh.zone);
+    let outside = CallingWorkload::outside(&mesh.zone);
     if request.from == OUTSIDE || request.from.is_empty() && known.contains(&outside) {
-        let services = destinations(mesh, request).into_iter().filter_map(Destination::service);
+        let services = destinations(mesh, request).into_iter().filter_map(ServiceDestination::service);
         let behind = services.filter_map(|service| mesh.selection.behind(service.resource.name()));
         for proxy in behind.flat_map(|proxies| proxies.iter()).map(|proxy| &*proxy.resource) {
             let Some(connection) = connected.get(&ProxyId::new(proxy.mesh(), proxy.name())) else {
@@ -147,10 +152,10 @@ fn callers<'a>(zone: &Inspection, mesh: &'a MeshWorld, request: &Request, notes:
 }
 
 /// Collects the calls of a tap. Waits at most `patience` for the proxies.
-pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Request, patience: Duration) -> ZoneCalls {
-    let mut found = ZoneCalls {
+pub(super) async fn answer(zone: &ProxyInspector, mesh: &MeshSnapshot, mut request: TapRequest, patience: Duration) -> ZoneTappedCalls {
+    let mut found = ZoneTappedCalls {
         zone: mesh.zone.to_string(),
-        ..ZoneCalls::default()
+        ..ZoneTappedCalls::default()
     };
     let workloads = callers(zone, mesh, &request, &mut found.notes);
     let busy: usize = workloads.values().filter(|one| one.has_called).map(|one| one.asked).sum();
@@ -158,7 +163,7 @@ pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Req
     let query = |inbounds: Vec<String>| {
         // A sidecar that also calls the service runs two taps.
         let id = request.id ^ u64::from(!inbounds.is_empty());
-        let query = serde_json::to_string(&Request {
+        let query = serde_json::to_string(&TapRequest {
             id,
             inbounds,
             ..request.clone()
@@ -194,12 +199,12 @@ pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Req
     let mut silent = BTreeSet::new();
     for (caller, proxy, weight, ports, answer) in futures::future::join_all(asked).await {
         let answer = answer.ok().and_then(Result::ok).filter(|bytes| bytes.len() <= MAX_ANSWER);
-        let Some(calls) = answer.and_then(|bytes| serde_json::from_slice::<Vec<Call>>(&bytes).ok()) else {
+        let Some(calls) = answer.and_then(|bytes| serde_json::from_slice::<Vec<TappedCall>>(&bytes).ok()) else {
             silent.insert(proxy);
             continue;
         };
         found.proxies += 1;
-        let completed = |mut call: Call| {
+        let completed = |mut call: TappedCall| {
             (call.from, call.proxy, call.weight) = (caller.clone(), proxy.to_owned(), call.weight.saturating_mul(weight));
             if let Some(port) = ports.get(&call.service) {
                 call.proxy = format!("{OUTSIDE} ({})", call.instance);
@@ -222,7 +227,7 @@ pub(super) async fn answer(zone: &Inspection, mesh: &MeshWorld, mut request: Req
 }
 
 /// Replaces the addresses in the calls with the names of instances, and lists this zone's instances for the calls of other zones.
-fn name_instances(mesh: &MeshWorld, request: &Request, found: &mut ZoneCalls) {
+fn name_instances(mesh: &MeshSnapshot, request: &TapRequest, found: &mut ZoneTappedCalls) {
     let mut names = BTreeMap::new();
     for (address, zone) in mesh
         .addresses
@@ -236,7 +241,7 @@ fn name_instances(mesh: &MeshWorld, request: &Request, found: &mut ZoneCalls) {
     }
     let routed = BTreeSet::from_iter(found.calls.iter().map(|call| call.service.as_str()));
     let routed = routed.into_iter().filter_map(|port| mesh.destinations.get(&port.parse().ok()?));
-    let members = routed.chain(destinations(mesh, request)).flat_map(Destination::members);
+    let members = routed.chain(destinations(mesh, request)).flat_map(ServiceDestination::members);
     let services = BTreeSet::from_iter(members.map(|service| service.resource.name()));
     for proxy in services
         .into_iter()

@@ -6,12 +6,12 @@ use futures::{FutureExt, StreamExt};
 use ursa_model::Kind;
 use ursa_questions::{
     question::EnvoyRequest,
-    upgrade::{Order, State, is_machine, unit_of},
+    upgrade::{UpgradeOrder, UpgradeState, is_machine, unit_of},
 };
 use ursa_runtime::lease::{Deadline, within};
 use ursa_zone_world::proxy::ProxyId;
 
-use super::Inspection;
+use super::ProxyInspector;
 
 /// The admin path at which a sidecar passes an order on to its machine.
 const ROUTE: &str = "/ursa/upgrade";
@@ -24,15 +24,15 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the states of the `wanted` units. Without those, it lists all units that are not up to date.
 pub(super) async fn answer(
-    zone: &Inspection,
+    zone: &ProxyInspector,
     mesh: &str,
-    order: Order,
+    order: UpgradeOrder,
     wanted: Option<&[String]>,
-) -> Result<BTreeMap<String, State>, String> {
+) -> Result<BTreeMap<String, UpgradeState>, String> {
     let (order, timeout) = if wanted.is_some() {
         (order, ORDER_TIMEOUT)
     } else {
-        (Order::Look, SURVEY_TIMEOUT)
+        (UpgradeOrder::Look, SURVEY_TIMEOUT)
     };
     let deadline = Deadline::after(timeout);
     let mut asked = Vec::new();
@@ -52,12 +52,12 @@ pub(super) async fn answer(
     };
     let (mut states, workloads) = futures::future::join(machines, workloads).await;
     states.extend(workloads?);
-    states.retain(|_, state| wanted.is_some() || *state != State::Done);
+    states.retain(|_, state| wanted.is_some() || *state != UpgradeState::Done);
     Ok(states)
 }
 
 /// Returns each wanted machine with a proxy that can be asked, or with the reason why it has none.
-fn machines(zone: &Inspection, mesh: &str, wanted: Option<&[String]>) -> BTreeMap<String, Result<ProxyId, &'static str>> {
+fn machines(zone: &ProxyInspector, mesh: &str, wanted: Option<&[String]>) -> BTreeMap<String, Result<ProxyId, &'static str>> {
     const OFFLINE: &str = "none of its proxies is connected";
     let (view, connected) = (zone.views.borrow().clone(), zone.connections.now());
     let named = wanted.into_iter().flatten().filter(|unit| is_machine(unit));
@@ -77,15 +77,15 @@ fn machines(zone: &Inspection, mesh: &str, wanted: Option<&[String]>) -> BTreeMa
     machines
 }
 
-async fn state_of(zone: &Inspection, sidecar: Result<ProxyId, &'static str>, order: Order, deadline: Deadline) -> State {
+async fn state_of(zone: &ProxyInspector, sidecar: Result<ProxyId, &'static str>, order: UpgradeOrder, deadline: Deadline) -> UpgradeState {
     let state = match sidecar {
         Ok(proxy) => within(deadline.remaining(), ask(zone, &proxy, order)).await.ok(),
-        Err(why) => Some(State::Blocked(why.to_owned())),
+        Err(why) => Some(UpgradeState::Blocked(why.to_owned())),
     };
-    state.unwrap_or_else(|| State::Blocked("its sidecar does not answer".to_owned()))
+    state.unwrap_or_else(|| UpgradeState::Blocked("its sidecar does not answer".to_owned()))
 }
 
-async fn ask(zone: &Inspection, proxy: &ProxyId, order: Order) -> State {
+async fn ask(zone: &ProxyInspector, proxy: &ProxyId, order: UpgradeOrder) -> UpgradeState {
     let request = EnvoyRequest {
         method: "POST".to_owned(),
         path: format!("{ROUTE}?{order}"),
@@ -93,16 +93,16 @@ async fn ask(zone: &Inspection, proxy: &ProxyId, order: Order) -> State {
     let answer = match zone.desk.ask(proxy, request).await {
         Ok(answer) => answer,
         Err(why) if ursa_model::older_messages::refuses_admin_path(&why.to_string(), ROUTE) => {
-            return State::Blocked("its proxies are older than 0.5: run `ursactl vm upgrade` there".to_owned());
+            return UpgradeState::Blocked("its proxies are older than 0.5: run `ursactl vm upgrade` there".to_owned());
         }
-        Err(why) => return State::Blocked(why.to_string()),
+        Err(why) => return UpgradeState::Blocked(why.to_string()),
     };
     match (serde_json::from_slice(&answer), order) {
-        (Ok(State::Unstaged(version)), Order::Look) if version == env!("CARGO_PKG_VERSION") => State::Done,
-        (Ok(State::Unstaged(version)), _) => {
-            State::Blocked(format!("it runs {version}, and has no staged bundle: run `ursactl vm stage` there"))
+        (Ok(UpgradeState::Unstaged(version)), UpgradeOrder::Look) if version == env!("CARGO_PKG_VERSION") => UpgradeState::Done,
+        (Ok(UpgradeState::Unstaged(version)), _) => {
+            UpgradeState::Blocked(format!("it runs {version}, and has no staged bundle: run `ursactl vm stage` there"))
         }
         (Ok(state), _) => state,
-        (Err(_), _) => State::Blocked("its installer gave no answer: see `journalctl -t ursa-upgrade` there".to_owned()),
+        (Err(_), _) => UpgradeState::Blocked("its installer gave no answer: see `journalctl -t ursa-upgrade` there".to_owned()),
     }
 }

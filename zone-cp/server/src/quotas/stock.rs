@@ -12,7 +12,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ursa_proto::peer::{QuotaAsk, QuotaGrant};
-use ursa_zone_xds::quotas::Terms;
+use ursa_zone_xds::quotas::RateLimitTerms;
 
 /// The amount reserved in advance covers `1 / AHEAD` seconds of requests.
 const AHEAD: u32 = 5;
@@ -25,7 +25,7 @@ const RETRY_MS: u64 = 1000;
 const MAX_QUOTAS: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum QuotaDecision {
     Allowed,
     /// The quota is used up. The caller may try again after `again_ms` milliseconds.
     Refused {
@@ -38,11 +38,11 @@ pub enum Verdict {
 /// The limit on the number of quotas in use is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("more than {MAX_QUOTAS} rate limits are in use")]
-pub struct Full;
+pub struct TooManyQuotas;
 
 /// This zone's allowances of all quotas in use.
 #[derive(Debug)]
-pub struct Allowances {
+pub struct QuotaAllowances {
     all: HashMap<String, Allowance>,
     /// The quotas for which the zone may have to reserve more from the global control plane.
     short: BTreeSet<String>,
@@ -106,7 +106,7 @@ fn part(of: u32, numerator: u64, denominator: u64) -> u32 {
 
 impl Allowance {
     /// Advances to the current window, and applies the policy's current limit and window length.
-    fn turn(&mut self, now: u64, terms: &Terms) {
+    fn turn(&mut self, now: u64, terms: &RateLimitTerms) {
         self.demand.turn(now);
         if self.window_ms != terms.window_ms {
             let (waiting, demand) = (self.waiting, std::mem::take(&mut self.demand));
@@ -158,18 +158,18 @@ impl Allowance {
     }
 
     /// Allows a request if fewer than `most` were allowed in this window.
-    fn count_to(&mut self, now: u64, most: u32) -> Verdict {
+    fn count_to(&mut self, now: u64, most: u32) -> QuotaDecision {
         if self.used < most {
             self.used += 1;
-            return Verdict::Allowed;
+            return QuotaDecision::Allowed;
         }
-        Verdict::Refused {
+        QuotaDecision::Refused {
             again_ms: self.ends.saturating_sub(now),
         }
     }
 }
 
-impl Allowances {
+impl QuotaAllowances {
     /// Creates the allowances. `shared` says whether the zone has a global control plane.
     pub fn new(shared: bool) -> Self {
         Self {
@@ -182,16 +182,18 @@ impl Allowances {
     }
 
     /// Decides whether a request is allowed. Set `has_waited` if the previous verdict for this
-    /// request was [`Verdict::Wait`].
+    /// request was [`QuotaDecision::Wait`].
     ///
     /// # Errors
-    /// Returns [`Full`] if too many quotas are in use.
-    pub fn take(&mut self, now: u64, quota: &str, terms: &Terms, has_waited: bool) -> Result<Verdict, Full> {
+    /// Returns [`TooManyQuotas`] if too many quotas are in use.
+    pub fn take(&mut self, now: u64, quota: &str, terms: &RateLimitTerms, has_waited: bool) -> Result<QuotaDecision, TooManyQuotas> {
         if !self.all.contains_key(quota) {
             self.make_room(now)?;
             self.all.insert(quota.to_owned(), Allowance::default());
         }
-        let Some(stock) = self.all.get_mut(quota) else { return Err(Full) };
+        let Some(stock) = self.all.get_mut(quota) else {
+            return Err(TooManyQuotas);
+        };
         stock.turn(now, terms);
         if has_waited {
             stock.waiting = stock.waiting.saturating_sub(1);
@@ -204,19 +206,19 @@ impl Allowances {
         let verdict = if stock.left > 0 {
             stock.left -= 1;
             stock.used = stock.used.saturating_add(1);
-            Verdict::Allowed
+            QuotaDecision::Allowed
         } else if self.away.is_some() {
             stock.count_to(now, part(stock.requests, stock.share.into(), 1000).max(1))
         } else if now < stock.again {
-            Verdict::Refused {
+            QuotaDecision::Refused {
                 again_ms: stock.again - now,
             }
         } else {
             stock.waiting += 1;
-            Verdict::Wait
+            QuotaDecision::Wait
         };
         let may_ask = self.away.is_none_or(|again| now >= again);
-        if may_ask && (verdict == Verdict::Wait || self.away.is_some() || stock.needs(now) != (0, 0)) {
+        if may_ask && (verdict == QuotaDecision::Wait || self.away.is_some() || stock.needs(now) != (0, 0)) {
             self.short.insert(quota.to_owned());
         }
         Ok(verdict)
@@ -264,7 +266,7 @@ impl Allowances {
         (names, asks)
     }
 
-    /// Applies the global's answer to [`Allowances::asks`].
+    /// Applies the global's answer to [`QuotaAllowances::asks`].
     pub fn answered(&mut self, now: u64, names: &[String], asks: &[QuotaAsk], grants: &[QuotaGrant]) {
         self.away = None;
         for ((quota, ask), grant) in names.iter().zip(asks).zip(grants) {
@@ -300,13 +302,13 @@ impl Allowances {
 
     /// Removes the quotas that were not used in the last window. It does so only when the number of
     /// quotas has doubled since the last cleanup.
-    fn make_room(&mut self, now: u64) -> Result<(), Full> {
+    fn make_room(&mut self, now: u64) -> Result<(), TooManyQuotas> {
         if self.all.len() < self.sweep_at.max(64) {
             return Ok(());
         }
         self.all.retain(|_, stock| stock.waiting > 0 || now < stock.ends + stock.window_ms);
         self.sweep_at = (self.all.len() * 2).min(MAX_QUOTAS);
-        if self.all.len() >= MAX_QUOTAS { Err(Full) } else { Ok(()) }
+        if self.all.len() >= MAX_QUOTAS { Err(TooManyQuotas) } else { Ok(()) }
     }
 }
 

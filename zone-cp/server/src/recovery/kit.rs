@@ -7,10 +7,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_backend::{keys, proxy_key::ProxyKey};
+use ursa_backend::{keys, proxy_key::ProxyTokenKey};
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp, labels::KDS_SYNC};
-use ursa_pki::Bundle;
-use ursa_state::{Expect, Op, Put, Revision, View};
+use ursa_pki::TrustBundle;
+use ursa_state::{PutOp, Revision, StoreView, WriteOp, WritePrecondition};
 use ursa_sync::MAX_KIT_BYTES;
 
 use crate::derive::origin::{is_own, is_transient};
@@ -76,7 +76,7 @@ fn belongs(resource: &Resource) -> bool {
         Kind::Mesh => true,
         Kind::Config | Kind::Zone => false,
         Kind::Secret | Kind::GlobalSecret => {
-            is_own(resource) && (keys::is_revocation_list(&resource.key) || ProxyKey::of(resource).is_some())
+            is_own(resource) && (keys::is_revocation_list(&resource.key) || ProxyTokenKey::of(resource).is_some())
         }
         _ => is_own(resource) && !is_transient(resource),
     }
@@ -84,14 +84,14 @@ fn belongs(resource: &Resource) -> bool {
 
 /// Returns a resource as the kit has it: of a key of proxy tokens only the public half, and nothing if that key is unreadable.
 fn saved_form(resource: &Arc<Resource>) -> Option<Arc<Resource>> {
-    match ProxyKey::of(resource) {
+    match ProxyTokenKey::of(resource) {
         Some(key) => key.public_half().map(Arc::new),
         None => Some(resource.clone()),
     }
 }
 
 /// Whether a kit of this extent may have changed after `revision`.
-pub(super) fn changed_since(view: &View, revision: Revision, extent: Extent) -> bool {
+pub(super) fn changed_since(view: &StoreView, revision: Revision, extent: Extent) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let changes = revisions.flat_map(|revision| &revision.changes);
     changes
@@ -100,12 +100,12 @@ pub(super) fn changed_since(view: &View, revision: Revision, extent: Extent) -> 
 }
 
 /// Splits operations into changesets that the store accepts, in their order. The last one is the fullest.
-pub(super) fn batches(mut ops: Vec<Op>) -> Vec<Vec<Op>> {
+pub(super) fn batches(mut ops: Vec<WriteOp>) -> Vec<Vec<WriteOp>> {
     let mut batches = Vec::new();
     while !ops.is_empty() {
         let mut bytes = 0;
         let first = ops.iter().rposition(|op| {
-            if let Op::Put(put) = op {
+            if let WriteOp::Put(put) = op {
                 bytes += serde_json::to_vec(&(&put.labels, &put.spec)).map_or(0, |text| text.len());
             }
             bytes > MAX_KIT_BYTES
@@ -117,7 +117,7 @@ pub(super) fn batches(mut ops: Vec<Op>) -> Vec<Vec<Op>> {
 
 /// Returns each certificate in these texts, in one spelling.
 fn certificates<'a>(pems: impl IntoIterator<Item = &'a str>) -> BTreeSet<String> {
-    let bundles = pems.into_iter().filter_map(|pem| Bundle::parse(pem).ok());
+    let bundles = pems.into_iter().filter_map(|pem| TrustBundle::parse(pem).ok());
     bundles
         .flat_map(|bundle| Vec::from_iter(bundle.certificates().iter().map(|one| one.to_pem())))
         .collect()
@@ -134,7 +134,7 @@ fn certificates_in(secret: &Resource) -> BTreeSet<String> {
 
 impl Kit {
     /// Returns the encoded kit of a store, and the extent that had room in it.
-    pub(super) fn encode(view: &View) -> (Vec<u8>, Extent) {
+    pub(super) fn encode(view: &StoreView) -> (Vec<u8>, Extent) {
         let item = |resource: Arc<Resource>| Item {
             key: resource.key.clone(),
             labels: resource.labels.clone(),
@@ -190,7 +190,7 @@ impl Kit {
 
     /// Returns the operations that give the store the kit's state, and the roots whose keys the store lacks. `changed` is the time of the
     /// kit's last change. A stored resource that is newer stays.
-    pub(super) fn merge(mut self, view: &View, changed: Timestamp) -> (Vec<Op>, Vec<String>) {
+    pub(super) fn merge(mut self, view: &StoreView, changed: Timestamp) -> (Vec<WriteOp>, Vec<String>) {
         let was_left_out = |copy: &Item| {
             let resource = Resource::unstored(copy.key.clone(), copy.labels.clone(), Value::Null);
             belongs(&resource) && Extent::of(&resource) == Extent::All
@@ -204,7 +204,7 @@ impl Kit {
         let mut deleted: BTreeSet<ResourceKey> = deleted.map(|stored| stored.key.clone()).collect();
         let own_keys = view
             .list(Kind::Secret)
-            .filter_map(|secret| ProxyKey::of(secret).filter(|key| !key.is_global())?.public_half());
+            .filter_map(|secret| ProxyTokenKey::of(secret).filter(|key| !key.is_global())?.public_half());
         let own_keys: BTreeSet<ResourceKey> = own_keys.map(|half| half.key).collect();
         self.resources.retain(|item| !own_keys.contains(&item.key));
         self.resources
@@ -246,16 +246,16 @@ impl Kit {
                        status,
                        owner,
                    }| {
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key,
                 labels,
                 spec,
                 status,
                 owner,
-                expect: Expect::Any,
+                expect: WritePrecondition::Any,
             })
         };
-        let ops = self.resources.into_iter().map(put).chain(deleted.into_iter().map(Op::delete));
+        let ops = self.resources.into_iter().map(put).chain(deleted.into_iter().map(WriteOp::delete));
         (ops.collect(), lost.into_iter().collect())
     }
 }

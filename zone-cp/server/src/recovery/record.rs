@@ -1,13 +1,13 @@
 //! The stored record of a recovery, and the removal of the roots whose keys were lost.
 
 use serde::{Deserialize, Serialize};
-use ursa_model::{Timestamp, ZoneName, labels::Site};
-use ursa_pki::Bundle;
+use ursa_model::{Timestamp, ZoneName, labels::WritingControlPlane};
+use ursa_pki::TrustBundle;
 use ursa_state::{
-    Op, View,
-    records::{self, RecordKind, StoredRecord, Unreadable},
+    StoreView, WriteOp,
+    records::{self, RecordKind, StoredRecord, UnreadableRecord},
 };
-use ursa_zone_world::{authority::Authority, world::World};
+use ursa_zone_world::{authority::CaState, world::ZoneSnapshot};
 
 use crate::derive::trust;
 
@@ -50,7 +50,7 @@ impl Record {
     }
 
     /// Reads the record. An unreadable one from a backup is no obstacle, because a restore begins a new recovery whatever it says.
-    pub(super) fn of(view: &View) -> Result<Option<Self>, Unreadable> {
+    pub(super) fn of(view: &StoreView) -> Result<Option<Self>, UnreadableRecord> {
         match Self::load(view, NAME) {
             Err(_) if records::get(view, NAME).is_some_and(|stored| view.is_from_backup(stored)) => Ok(None),
             read => read,
@@ -58,24 +58,24 @@ impl Record {
     }
 
     /// Returns the operation that stores the record for the history of `view`, or `None` if it would replace an unreadable one.
-    pub(super) fn put(mut self, zone: &ZoneName, view: &View, has_settled: bool) -> Option<Op> {
+    pub(super) fn put(mut self, zone: &ZoneName, view: &StoreView, has_settled: bool) -> Option<WriteOp> {
         Self::of(view).ok()?;
         (self.history, self.has_settled) = (view.history_id().to_string(), has_settled);
-        records::put(Site::Zone(zone.as_str()), NAME, &serde_json::to_string(&self).ok()?).map(Op::Put)
+        records::put(WritingControlPlane::Zone(zone.as_str()), NAME, &serde_json::to_string(&self).ok()?).map(WriteOp::Put)
     }
 }
 
 /// Returns the operations that stop trusting a lost root of a generated CA, once all of its certificates have expired.
-pub(crate) fn expired_roots(world: &World, view: &View, now: Timestamp) -> Vec<Op> {
+pub(crate) fn expired_roots(world: &ZoneSnapshot, view: &StoreView, now: Timestamp) -> Vec<WriteOp> {
     let Ok(Some(record @ Record { has_settled: true, .. })) = Record::of(view) else {
         return Vec::new();
     };
-    let roots: Vec<Bundle> = record.lost_roots.iter().filter_map(|pem| Bundle::parse(pem).ok()).collect();
+    let roots: Vec<TrustBundle> = record.lost_roots.iter().filter_map(|pem| TrustBundle::parse(pem).ok()).collect();
     let passed = u128::from(now.0.saturating_sub(record.began_ms));
     let mut ops = Vec::new();
     for mesh in world.meshes.values() {
         for identity in mesh.identities.iter().filter(|identity| identity.spec.generates_ca()) {
-            if matches!(mesh.authority(identity), Authority::Ready(_)) && passed > identity.spec.certificate_lifetime().as_millis() {
+            if matches!(mesh.authority(identity), CaState::Ready(_)) && passed > identity.spec.certificate_lifetime().as_millis() {
                 ops.extend(roots.iter().find_map(|root| trust::unpublish(world, mesh, identity, root)));
             }
         }
@@ -85,15 +85,18 @@ pub(crate) fn expired_roots(world: &World, view: &View, now: Timestamp) -> Vec<O
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::{Changeset, Command, GAP, HistoryId, OriginKind, RecoveryOrigin, RequestId, State};
+    use ursa_state::{Changeset, GAP, HistoryId, OriginKind, RecoveryOrigin, RequestId, StoreCommand, StoreState};
 
     use super::*;
 
-    fn state_with(text: &str) -> State {
-        let (mut state, put) = (State::default(), records::put(Site::Zone("east"), NAME, text).unwrap());
+    fn state_with(text: &str) -> StoreState {
+        let (mut state, put) = (
+            StoreState::default(),
+            records::put(WritingControlPlane::Zone("east"), NAME, text).unwrap(),
+        );
         state.apply(
             1,
-            &Command::Change(Changeset::atomic(RequestId(1), Timestamp(1), vec![Op::Put(put)])),
+            &StoreCommand::Change(Changeset::atomic(RequestId(1), Timestamp(1), vec![WriteOp::Put(put)])),
         );
         state
     }
@@ -115,7 +118,7 @@ mod tests {
             at: Timestamp(2),
             forget: Vec::new(),
         });
-        let is_replaced = |state: State| Record::partial().put(&"east".parse().unwrap(), state.view(), false).is_some();
+        let is_replaced = |state: StoreState| Record::partial().put(&"east".parse().unwrap(), state.view(), false).is_some();
         assert_eq!([state, restored].map(is_replaced), [false, true]);
     }
 }

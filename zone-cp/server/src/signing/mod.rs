@@ -16,26 +16,26 @@ use ursa_model::{
     ResourceKey,
     kind::{
         mesh_identity::MeshIdentity,
-        signed_ca::{SignedCa, Signer},
+        signed_ca::{CaSigner, SignedCaConfig},
     },
 };
 use ursa_pki::{CertificateAuthority, TrustDomain, ca::SigningRequest};
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 use ursa_runtime::{
     backoff::Backoff,
     lease::{self, Deadline},
 };
-use ursa_state::{Expect, GlobalRevision, Op, View};
+use ursa_state::{GlobalRevision, StoreView, WriteOp, WritePrecondition};
 use ursa_zone_kubernetes::CertManager;
 use ursa_zone_world::{
-    authority::Authority,
+    authority::CaState,
     identity,
-    world::{MeshWorld, World},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use crate::{
     derive::trust,
-    dp::zone_acks::{OtherZones, Others},
+    dp::zone_acks::{OtherZoneAcks, ZoneAckSource},
 };
 
 pub mod vault;
@@ -63,19 +63,19 @@ const ASK_ZONES: Duration = Duration::from_secs(10);
 const LAST_PART: i32 = 8;
 
 /// Asks a signer to sign a CA with this lifetime. Returns the new certificate and its issuer chain, in PEM.
-pub type Sign = Arc<dyn Fn(Signer, SigningRequest, Duration) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+pub type SignCaFn = Arc<dyn Fn(CaSigner, SigningRequest, Duration) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
-/// Returns a [`Sign`] that uses the zone's Vault or cert-manager.
-pub fn signers(vault: Option<vault::Vault>, cert_manager: Option<CertManager>) -> Sign {
+/// Returns a [`SignCaFn`] that uses the zone's Vault or cert-manager.
+pub fn signers(vault: Option<vault::VaultClient>, cert_manager: Option<CertManager>) -> SignCaFn {
     Arc::new(move |signer, request, lifetime| {
         let (vault, cert_manager) = (vault.clone(), cert_manager.clone());
         Box::pin(async move {
             match signer {
-                Signer::Vault(issuer) => {
+                CaSigner::Vault(issuer) => {
                     let vault = vault.ok_or("this zone control plane has no setting vault.address")?;
                     vault.sign(&issuer, &request, lifetime).await
                 }
-                Signer::CertManager(issuer) => {
+                CaSigner::CertManager(issuer) => {
                     let cert_manager = cert_manager.ok_or("cert-manager signs only for zones in Kubernetes")?;
                     let signed = cert_manager.sign(&issuer, &request.csr_pem, lifetime).await;
                     signed.map_err(|error| error.to_string())
@@ -111,7 +111,7 @@ enum RootSpread {
     Unknown,
     /// The zone is asking the global control plane whether all zones have the new root certificate. The query returns as soon as they do,
     /// or else after [`ASK_ZONES`].
-    Asking(BoxFuture<'static, Others>),
+    Asking(BoxFuture<'static, OtherZoneAcks>),
     Everywhere,
 }
 
@@ -127,18 +127,18 @@ struct Job {
 }
 
 /// The zone's signing requests and their renewal schedule.
-pub struct Signing {
-    sign: Sign,
-    other_zones: Option<Arc<dyn OtherZones>>,
+pub struct CaSigningJobs {
+    sign: SignCaFn,
+    other_zones: Option<Arc<dyn ZoneAckSource>>,
     jobs: BTreeMap<ResourceKey, Job>,
     /// When the next request or renewal is due.
     wake: Option<Deadline>,
-    /// Whether the set of failed signing requests has changed since the last `World` snapshot was built.
+    /// Whether the set of failed signing requests has changed since the last `ZoneSnapshot` was built.
     has_news: bool,
 }
 
-impl Signing {
-    pub fn new(sign: Sign) -> Self {
+impl CaSigningJobs {
+    pub fn new(sign: SignCaFn) -> Self {
         Self {
             sign,
             other_zones: None,
@@ -150,7 +150,7 @@ impl Signing {
 
     /// Sets the client that checks whether the other zones have a new root certificate. The zone waits for that before it uses a CA signed
     /// by the new root.
-    pub fn waiting_for(self, other_zones: Option<Arc<dyn OtherZones>>) -> Self {
+    pub fn waiting_for(self, other_zones: Option<Arc<dyn ZoneAckSource>>) -> Self {
         Self { other_zones, ..self }
     }
 
@@ -161,7 +161,7 @@ impl Signing {
     }
 
     /// Starts the signing requests that are due. Returns the store operations that save the CAs that were signed since the last call.
-    pub fn run_pass(&mut self, world: &World, view: &View, now: OffsetDateTime) -> Vec<Op> {
+    pub fn run_pass(&mut self, world: &ZoneSnapshot, view: &StoreView, now: OffsetDateTime) -> Vec<WriteOp> {
         let (mut before, mut ops, mut waits) = (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
         for mesh in world.meshes.values() {
             for need in mesh.identities.iter().filter_map(|identity| Need::of(world, mesh, identity)) {
@@ -219,7 +219,7 @@ impl Job {
     /// Whether the zone must delay the switch to a newly signed CA. That is the case if other zones may lack the new CA's root certificate,
     /// and the old CA is still usable.
     fn waits_for_zones(&self, need: &Need<'_>, now: OffsetDateTime) -> bool {
-        let (State::Signed(new), Authority::Ready(old)) = (&self.state, need.mesh.authority(need.identity)) else {
+        let (State::Signed(new), CaState::Ready(old)) = (&self.state, need.mesh.authority(need.identity)) else {
             return false;
         };
         let roots = |ca: &CertificateAuthority| ca.roots().iter().map(|root| root.to_pem()).collect::<Vec<_>>();
@@ -231,7 +231,7 @@ impl Job {
 
     /// Returns the store operation that adds a new root certificate to the zone's MeshTrust. Once the root is stored, this function starts
     /// to ask whether the other zones have it.
-    fn spread_root(&mut self, need: &Need<'_>, zones: &Arc<dyn OtherZones>, view: &View) -> Option<Op> {
+    fn spread_root(&mut self, need: &Need<'_>, zones: &Arc<dyn ZoneAckSource>, view: &StoreView) -> Option<WriteOp> {
         let State::Signed(signed) = &self.state else { return None };
         let publish = trust::publish(need.world, need.mesh, need.identity, &signed.ca);
         if let (None, RootSpread::Unknown) = (&publish, &self.root) {
@@ -252,7 +252,7 @@ impl Job {
         publish
     }
 
-    fn advance(&mut self, need: &Need<'_>, sign: &Sign, now: OffsetDateTime) -> Option<Op> {
+    fn advance(&mut self, need: &Need<'_>, sign: &SignCaFn, now: OffsetDateTime) -> Option<WriteOp> {
         let start = || State::Running(Box::pin(request(sign.clone(), need.config.clone(), need.domain.clone())));
         match &self.state {
             State::Waiting(due) if due.has_passed() => self.state = start(),
@@ -304,7 +304,7 @@ impl Job {
     }
 }
 
-async fn request(sign: Sign, config: SignedCa, domain: TrustDomain) -> Result<Box<Signed>, NotSigned> {
+async fn request(sign: SignCaFn, config: SignedCaConfig, domain: TrustDomain) -> Result<Box<Signed>, NotSigned> {
     let (request, key) = SigningRequest::new(&domain).map_err(|why| NotSigned::Refused(why.to_string()))?;
     let pem = format!(
         "{}\n{key}",
@@ -323,10 +323,10 @@ async fn request(sign: Sign, config: SignedCa, domain: TrustDomain) -> Result<Bo
 
 /// The CA that an identity asks for.
 struct Need<'a> {
-    world: &'a World,
-    mesh: &'a MeshWorld,
-    identity: &'a Parsed<MeshIdentity>,
-    config: SignedCa,
+    world: &'a ZoneSnapshot,
+    mesh: &'a MeshSnapshot,
+    identity: &'a ParsedResource<MeshIdentity>,
+    config: SignedCaConfig,
     domain: TrustDomain,
     secret: ResourceKey,
     signed_for: String,
@@ -334,7 +334,7 @@ struct Need<'a> {
 
 impl<'a> Need<'a> {
     /// Returns the CA that an identity needs signed. An invalid identity needs none; its status names the mistake.
-    fn of(world: &'a World, mesh: &'a MeshWorld, identity: &'a Parsed<MeshIdentity>) -> Option<Self> {
+    fn of(world: &'a ZoneSnapshot, mesh: &'a MeshSnapshot, identity: &'a ParsedResource<MeshIdentity>) -> Option<Self> {
         let config = identity.spec.signed_ca()?.ok().filter(|_| !mesh.authority(identity).is_dormant())?;
         let domain = identity::trust_domain(identity, world.zone.as_str()).ok()?;
         let asked = json!([config.signer, config.lifetime.as_secs(), domain.as_str()]).to_string();
@@ -350,7 +350,7 @@ impl<'a> Need<'a> {
     }
 
     /// Returns the time until renewal, or `None` if a new CA is needed now.
-    fn until_renewal(&self, view: &View, now: OffsetDateTime) -> Option<Duration> {
+    fn until_renewal(&self, view: &StoreView, now: OffsetDateTime) -> Option<Duration> {
         let stored = view
             .get(&self.secret)
             .filter(|stored| stored.label(SIGNED_FOR) == Some(&self.signed_for))?;
@@ -369,12 +369,12 @@ impl<'a> Need<'a> {
         })
     }
 
-    fn put(&self, signed: &Signed) -> Option<Op> {
+    fn put(&self, signed: &Signed) -> Option<WriteOp> {
         let (begin, end) = signed.ca.validity();
         let renew_at = begin.unix_timestamp().midpoint(end.unix_timestamp());
-        let mut put = trust::secret(self.world, self.secret.clone(), signed.pem.as_bytes(), Expect::Any)?;
+        let mut put = trust::secret(self.world, self.secret.clone(), signed.pem.as_bytes(), WritePrecondition::Any)?;
         put.labels.insert(SIGNED_FOR.to_owned(), self.signed_for.clone());
         put.labels.insert(RENEW_AT.to_owned(), renew_at.to_string());
-        Some(Op::Put(put))
+        Some(WriteOp::Put(put))
     }
 }

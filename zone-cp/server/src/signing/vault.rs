@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_model::kind::signed_ca::{VaultIssuer, is_vault_path};
 use ursa_pki::ca::SigningRequest;
-use ursa_runtime::{config::Problems, text, tls, web::Web};
+use ursa_runtime::{config::ConfigProblems, text, tls, web::HttpsFetcher};
 
 /// Maximum size of a token file, in bytes.
 const MAX_TOKEN: u64 = 64 * 1024;
@@ -22,7 +22,7 @@ const QUOTED: usize = 300;
 /// How the zone reaches Vault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct VaultSettings {
     /// Vault's URL, with `https://`. Empty: the zone has no Vault.
     pub address: String,
     /// The CA of Vault's own certificate, PEM. Default: the authorities that this machine trusts.
@@ -41,7 +41,7 @@ pub struct Settings {
     pub jwt_file: PathBuf,
 }
 
-impl Default for Settings {
+impl Default for VaultSettings {
     fn default() -> Self {
         Self {
             address: String::new(),
@@ -55,8 +55,8 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
-    pub fn validate(&self, problems: &mut Problems) {
+impl VaultSettings {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         let (has_token, has_role) = (self.token_file.is_some(), !self.role.is_empty());
         if self.address.is_empty() {
             return problems.check(!has_token && !has_role, || "vault.address must be set".into());
@@ -77,17 +77,17 @@ impl Settings {
 
 /// A client of Vault.
 #[derive(Clone)]
-pub struct Vault {
-    settings: Settings,
-    web: Web,
+pub struct VaultClient {
+    settings: VaultSettings,
+    web: HttpsFetcher,
 }
 
-impl Vault {
+impl VaultClient {
     /// Creates the client, or returns `None` if the settings have no address.
     ///
     /// # Errors
     /// The CA file cannot be used.
-    pub fn new(settings: &Settings) -> anyhow::Result<Option<Self>> {
+    pub fn new(settings: &VaultSettings) -> anyhow::Result<Option<Self>> {
         if settings.address.is_empty() {
             return Ok(None);
         }
@@ -100,7 +100,7 @@ impl Vault {
         let trust = tls::public_client_config(ca.as_ref().map(String::as_bytes)).context("vault.ca_file")?;
         Ok(Some(Self {
             settings: settings.clone(),
-            web: Web::new(trust),
+            web: HttpsFetcher::new(trust),
         }))
     }
 
@@ -134,7 +134,7 @@ impl Vault {
     /// Returns a Vault token from `token_file`, or logs in. A login token is used for one request
     /// and then revoked, because requests are days apart.
     async fn token(&self) -> Result<String, String> {
-        let Settings {
+        let VaultSettings {
             role,
             auth_mount,
             jwt_file,
@@ -205,8 +205,8 @@ mod tests {
     #[test]
     fn settings_that_cannot_work_are_refused() {
         let check = |settings: Value| {
-            let mut problems = Problems::new();
-            serde_json::from_value::<Settings>(settings).unwrap().validate(&mut problems);
+            let mut problems = ConfigProblems::new();
+            serde_json::from_value::<VaultSettings>(settings).unwrap().validate(&mut problems);
             problems.into_result().map_err(|why| why.to_string())
         };
         assert_eq!(check(json!({})), Ok(()));

@@ -13,7 +13,7 @@ use ursa_runtime::{
     CancellationToken,
     lease::within,
     serve,
-    tasks::{OnExit, Tasks},
+    tasks::{OnExit, TaskGroup},
 };
 use ursa_store::Store;
 
@@ -25,14 +25,14 @@ const CONNECT: Duration = Duration::from_secs(5);
 const END: Duration = Duration::from_secs(2);
 
 /// Forwards a standby node's connections on the given ports to the active node, until it is dropped.
-pub(crate) struct Relay(Tasks);
+pub(crate) struct Relay(TaskGroup);
 
 impl Relay {
     /// Starts listening on `addresses`. Connections are forwarded to the same port of the active node.
     ///
     /// # Errors
     /// Fails if a port is in use.
-    pub(crate) async fn start(addresses: &[SocketAddr], store: &Store, owner: &Tasks) -> Result<Self> {
+    pub(crate) async fn start(addresses: &[SocketAddr], store: &Store, owner: &TaskGroup) -> Result<Self> {
         let tasks = owner.child();
         for address in addresses {
             let listener = serve::bind(*address)
@@ -53,7 +53,7 @@ impl Relay {
     }
 }
 
-async fn listen(listener: TcpListener, port: u16, store: Store, tasks: Tasks, cancel: CancellationToken) {
+async fn listen(listener: TcpListener, port: u16, store: Store, tasks: TaskGroup, cancel: CancellationToken) {
     let free = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let leader = store.leader();
     while let Some((client, from)) = serve::accept(&listener, &cancel).await {

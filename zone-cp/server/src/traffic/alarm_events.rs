@@ -5,25 +5,29 @@ use std::{
     sync::Arc,
 };
 
-use ursa_diagnosis::{RefusalJudge, incident::History};
+use ursa_diagnosis::{RefusalJudge, incident::ResourceHistory};
 use ursa_model::{Timestamp, kind::dataplane::Dataplane};
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 use ursa_state::{
-    Catalog, Role, View,
-    events::{Reason, Report, Subject},
+    ControlPlaneRole, ResourceCatalog, StoreView,
+    events::{EventReason, EventSubject, NewEvent},
 };
 use ursa_traffic::{
-    Edge, Window,
-    alarms::{Alarm, Key},
-    cause::Cause,
+    TrafficEdge, TrafficWindow,
+    alarms::{AlarmKey, TrafficAlarm},
+    cause::SuspectedCause,
     detector,
-    verdict::Proof,
+    verdict::HealthProof,
 };
 
 /// Removes the refusals that a user intends from this zone's findings, so that they get no event. Returns their edges.
-pub(super) fn take_intended(window: &mut Window, view: View, proxies: Vec<Arc<Parsed<Dataplane>>>) -> BTreeSet<Edge> {
-    let catalog = Catalog {
-        role: Role::Zone,
+pub(super) fn take_intended(
+    window: &mut TrafficWindow,
+    view: StoreView,
+    proxies: Vec<Arc<ParsedResource<Dataplane>>>,
+) -> BTreeSet<TrafficEdge> {
+    let catalog = ResourceCatalog {
+        role: ControlPlaneRole::Zone,
         durable: view,
         observed: Default::default(),
     };
@@ -34,23 +38,28 @@ pub(super) fn take_intended(window: &mut Window, view: View, proxies: Vec<Arc<Pa
 }
 
 /// Removes the alarms from `told` whose calls are now all refused on purpose, so that no event calls them well.
-pub(super) fn forget_intended(told: &mut BTreeMap<Key, Alarm>, intended: &BTreeSet<Edge>) {
+pub(super) fn forget_intended(told: &mut BTreeMap<AlarmKey, TrafficAlarm>, intended: &BTreeSet<TrafficEdge>) {
     told.retain(|_, alarm| !alarm.edges.iter().all(|edge| intended.contains(edge)));
 }
 
 /// Removes the causes without evidence from the alarms that will get an event. `view` has this zone's resources and their history.
-pub(super) fn examined(mut alarms: Vec<Alarm>, told: &BTreeMap<Key, Alarm>, view: &View, here: &str) -> Vec<Alarm> {
+pub(super) fn examined(
+    mut alarms: Vec<TrafficAlarm>,
+    told: &BTreeMap<AlarmKey, TrafficAlarm>,
+    view: &StoreView,
+    here: &str,
+) -> Vec<TrafficAlarm> {
     let now = view.time();
     for alarm in alarms.iter_mut().filter(|alarm| alarm.certain && !told.contains_key(&alarm.key())) {
-        History { view, here, now }.examine(alarm, |_| true);
+        ResourceHistory { view, here, now }.examine(alarm, |_| true);
     }
     alarms
 }
 
 /// Removes the alarms from `told` that have ended without good calls, so that no event calls them well.
-pub(super) fn forget_unproven(told: &mut BTreeMap<Key, Alarm>, alarms: &[Alarm], window: &Window) {
+pub(super) fn forget_unproven(told: &mut BTreeMap<AlarmKey, TrafficAlarm>, alarms: &[TrafficAlarm], window: &TrafficWindow) {
     let ended = window.findings.iter().flat_map(|findings| &findings.ended);
-    for end in ended.filter(|end| !matches!(end.proof, Some(Proof::Calls(_)))) {
+    for end in ended.filter(|end| !matches!(end.proof, Some(HealthProof::Calls(_)))) {
         let key = (end.mesh.clone(), end.service.clone(), end.kind);
         if told.get(&key).is_some_and(|alarm| alarm.since < end.at) && alarms.iter().all(|alarm| alarm.key() != key) {
             told.remove(&key);
@@ -63,11 +72,16 @@ pub(super) fn forget_unproven(told: &mut BTreeMap<Key, Alarm>, alarms: &[Alarm],
 /// on the traffic page.
 ///
 /// `zone` is this zone. `subject` returns the local resource that an alarm is about.
-pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, zone: &str, subject: impl Fn(&Alarm) -> Subject) -> Vec<Report> {
-    let mut now: BTreeMap<Key, Alarm> = alarms.into_iter().map(|alarm| (alarm.key(), alarm)).collect();
+pub(super) fn news(
+    told: &mut BTreeMap<AlarmKey, TrafficAlarm>,
+    alarms: Vec<TrafficAlarm>,
+    zone: &str,
+    subject: impl Fn(&TrafficAlarm) -> EventSubject,
+) -> Vec<NewEvent> {
+    let mut now: BTreeMap<AlarmKey, TrafficAlarm> = alarms.into_iter().map(|alarm| (alarm.key(), alarm)).collect();
     // A reported alarm ends only when it is no longer in `alarms`. It does not end when it merely becomes uncertain.
-    let over: Vec<Key> = told.keys().filter(|key| !now.contains_key(*key)).cloned().collect();
-    let mut reports: Vec<Report> = over
+    let over: Vec<AlarmKey> = told.keys().filter(|key| !now.contains_key(*key)).cloned().collect();
+    let mut reports: Vec<NewEvent> = over
         .iter()
         .filter_map(|key| told.remove(key))
         .map(|alarm| well(&alarm, subject(&alarm)))
@@ -78,11 +92,11 @@ pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, zone: &s
     reports
 }
 
-fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
+fn worse(alarm: &TrafficAlarm, zone: &str, subject: EventSubject) -> NewEvent {
     let reason = match alarm.what {
-        detector::Kind::Failed => Reason::CallsFail,
-        detector::Kind::Refused => Reason::CallsRefused,
-        detector::Kind::Slow => Reason::CallsSlow,
+        detector::AlarmKind::Failed => EventReason::CallsFail,
+        detector::AlarmKind::Refused => EventReason::CallsRefused,
+        detector::AlarmKind::Slow => EventReason::CallsSlow,
     };
     let callers: Vec<String> = alarm.callers.iter().map(ToString::to_string).collect();
     let since = Timestamp(alarm.since.saturating_mul(1000)).rfc3339();
@@ -96,10 +110,10 @@ fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
     let symptoms = alarm.symptoms().map(|symptoms| symptoms + "; ").unwrap_or_default();
     let (callers, service, verb, extent) = (callers.join(", "), &alarm.service, alarm.verb(), alarm.extent());
     let message = format!("calls from {callers} to {service} {verb} since {since}: {extent}; {symptoms}{why}");
-    Report::new(reason, subject, message)
+    NewEvent::new(reason, subject, message)
 }
 
-fn because(cause: &Cause) -> String {
+fn because(cause: &SuspectedCause) -> String {
     let revision = &cause.revision;
     match revision.zone.as_str() {
         "" => format!("most likely because of revision {}", revision.revision),
@@ -107,32 +121,32 @@ fn because(cause: &Cause) -> String {
     }
 }
 
-fn well(alarm: &Alarm, subject: Subject) -> Report {
+fn well(alarm: &TrafficAlarm, subject: EventSubject) -> NewEvent {
     let message = format!("calls to {} no longer {} more than usual", alarm.service, alarm.verb());
-    Report::new(Reason::CallsWell, subject, message)
+    NewEvent::new(EventReason::CallsWell, subject, message)
 }
 
 #[cfg(test)]
 mod tests {
     use ursa_model::Kind;
-    use ursa_traffic::{Callee, Caller, cause::Revision};
+    use ursa_traffic::{CalledServicePort, CallingWorkload, cause::ChangeId};
 
     use super::*;
 
-    fn alarm(certain: bool) -> Alarm {
-        Alarm {
+    fn alarm(certain: bool) -> TrafficAlarm {
+        TrafficAlarm {
             last_bad: None,
             mesh: "default".to_owned(),
-            service: Callee {
+            service: CalledServicePort {
                 kind: "MeshService".to_owned(),
                 zone: "west".to_owned(),
                 name: "payments".to_owned(),
-                ..Callee::default()
+                ..CalledServicePort::default()
             },
-            what: detector::Kind::Failed,
+            what: detector::AlarmKind::Failed,
             certain,
             since: 1_800_000_000,
-            callers: vec![Caller {
+            callers: vec![CallingWorkload {
                 zone: "east".to_owned(),
                 namespace: String::new(),
                 workload: "shop".to_owned(),
@@ -144,8 +158,8 @@ mod tests {
             expected_share: 0.001,
             p95: None,
             usual_p95: None,
-            cause: Some(Cause {
-                revision: Revision {
+            cause: Some(SuspectedCause {
+                revision: ChangeId {
                     revision: 840,
                     after: 839,
                     zone: String::new(),
@@ -159,13 +173,13 @@ mod tests {
             recovering: None,
             unknown: None,
             edges: Vec::new(),
-            counts: ursa_traffic::Counts::default(),
+            counts: ursa_traffic::CallCounts::default(),
         }
     }
 
-    fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>) -> Vec<Report> {
+    fn news(told: &mut BTreeMap<AlarmKey, TrafficAlarm>, alarms: Vec<TrafficAlarm>) -> Vec<NewEvent> {
         super::news(told, alarms, "east", |alarm| {
-            Subject::named(Kind::MeshService, &alarm.mesh, &alarm.service.name)
+            EventSubject::named(Kind::MeshService, &alarm.mesh, &alarm.service.name)
         })
     }
 

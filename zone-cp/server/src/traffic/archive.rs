@@ -1,5 +1,5 @@
 //! Stores the [`history`] of the zone's traffic in the node's local database, and answers queries on it. A query result sums the per-minute
-//! call counts on disk and those that are still in memory, in the `Ledger`.
+//! call counts on disk and those that are still in memory, in the `TrafficCounters`.
 //!
 //! Invariant: the calls of each minute are counted exactly once. Queries take the same lock as the code that moves a minute's counts from
 //! memory to disk.
@@ -7,13 +7,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use ursa_store::local::{Batch, Error, Local, Table};
+use ursa_store::local::{Error, LocalDb, LocalTable, LocalWriteBatch};
 use ursa_traffic::{
-    Ledger, Query, Window,
-    coverage::Coverage,
-    history::{self, Key, Reading, SHARDS, Sums, Tier},
-    ledger::{Flow, RECENT},
-    monitor::Memory,
+    TrafficCounters, TrafficQuery, TrafficWindow,
+    coverage::CoveredPeriods,
+    history::{self, HistoryAccumulator, HistoryResolution, HistoryRowKey, SHARDS, TrafficSums},
+    ledger::{EdgeTraffic, RECENT},
+    monitor::AlarmMemory,
 };
 
 /// The key of the stored alarms among the marks of the local database.
@@ -23,9 +23,9 @@ const MARGIN: u64 = 3600;
 
 /// The traffic history of one zone: its call counts per minute and per hour.
 pub(super) struct Archive {
-    ledger: Arc<Mutex<Ledger>>,
-    /// The node's local database. If it is `None`, only the call counts that are still in memory (in the `Ledger`) are available.
-    local: Option<Local>,
+    ledger: Arc<Mutex<TrafficCounters>>,
+    /// The node's local database. If it is `None`, only the call counts that are still in memory (in the `TrafficCounters`) are available.
+    local: Option<LocalDb>,
     max_bytes: u64,
     /// When this process began to count calls.
     pub(super) started: u64,
@@ -37,57 +37,59 @@ pub(super) struct Archive {
 /// An index of the traffic history rows on disk, with their sizes.
 #[derive(Default)]
 struct Rows {
-    /// The value of [`Local::emptied`] when the sizes were read, or `None` if they must still be read.
+    /// The value of [`LocalDb::emptied`] when the sizes were read, or `None` if they must still be read.
     read_at: Option<u64>,
     /// Bytes in each shard, by tier and start time.
-    sizes: BTreeMap<(Tier, u64), [u64; SHARDS as usize]>,
+    sizes: BTreeMap<(HistoryResolution, u64), [u64; SHARDS as usize]>,
 }
 
 impl Rows {
-    fn set(&mut self, key: Key, bytes: usize) {
+    fn set(&mut self, key: HistoryRowKey, bytes: usize) {
         if let Some(size) = self.sizes.entry((key.tier, key.begin)).or_default().get_mut(usize::from(key.shard)) {
             *size = bytes as u64;
         }
     }
 
-    fn oldest(&self, tier: Tier) -> Option<u64> {
+    fn oldest(&self, tier: HistoryResolution) -> Option<u64> {
         self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
     }
 
     /// Returns the time of the oldest data in a tier (the per-minute or the per-hour rows). The oldest hourly row may cover only part of
     /// its hour. So if the oldest per-minute row is in that hour, the time of that row is returned.
-    fn since(&self, tier: Tier) -> Option<u64> {
+    fn since(&self, tier: HistoryResolution) -> Option<u64> {
         let oldest = self.oldest(tier)?;
-        let minute = self.oldest(Tier::Minutes).filter(|minute| tier.begin(*minute) == oldest);
+        let minute = self
+            .oldest(HistoryResolution::Minutes)
+            .filter(|minute| tier.begin(*minute) == oldest);
         Some(minute.unwrap_or(oldest))
     }
 
     /// Returns the time in which the rows of a tier prove that the zone has counted calls. Where per-minute rows exist, they decide,
     /// because they also show short gaps.
-    fn coverage(&self, tier: Tier) -> Coverage {
-        let [minutes, hours] = [Tier::Minutes, Tier::Hours].map(|tier| {
+    fn coverage(&self, tier: HistoryResolution) -> CoveredPeriods {
+        let [minutes, hours] = [HistoryResolution::Minutes, HistoryResolution::Hours].map(|tier| {
             let rows = self.sizes.range((tier, 0)..=(tier, u64::MAX));
-            Coverage::of_rows(rows.map(|((_, begin), _)| *begin), tier.length())
+            CoveredPeriods::of_rows(rows.map(|((_, begin), _)| *begin), tier.length())
         });
-        let earlier = hours.between(0, self.oldest(Tier::Minutes).unwrap_or(u64::MAX));
+        let earlier = hours.between(0, self.oldest(HistoryResolution::Minutes).unwrap_or(u64::MAX));
         minutes.union(&earlier).between(self.oldest(tier).unwrap_or(u64::MAX), u64::MAX)
     }
 
     /// Removes the history rows that are too old, and returns the keys of all removed rows. If the remaining rows exceed `max_bytes`, it
     /// also removes the oldest rows of the tier (per-minute or per-hour) that uses more space, so that neither tier displaces the other.
-    fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<Key> {
+    fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<HistoryRowKey> {
         let mut gone = Vec::new();
-        let mut take = |rows: &mut Self, tier: Tier, begin: u64| -> u64 {
+        let mut take = |rows: &mut Self, tier: HistoryResolution, begin: u64| -> u64 {
             let sizes = rows.sizes.remove(&(tier, begin)).unwrap_or_default();
             gone.extend(
                 (0..SHARDS)
                     .zip(sizes)
                     .filter(|(_, size)| *size > 0)
-                    .map(|(shard, _)| Key { tier, shard, begin }),
+                    .map(|(shard, _)| HistoryRowKey { tier, shard, begin }),
             );
             sizes.iter().sum()
         };
-        for tier in Tier::ALL {
+        for tier in HistoryResolution::ALL {
             while let Some(begin) = self.oldest(tier).filter(|begin| begin + tier.kept() + MARGIN < now) {
                 take(self, tier, begin);
             }
@@ -98,12 +100,12 @@ impl Rows {
                 .flat_map(|(_, sizes)| sizes)
                 .sum::<u64>()
         };
-        let [mut minutes, mut hours] = [Tier::Minutes, Tier::Hours].map(bytes_of);
+        let [mut minutes, mut hours] = [HistoryResolution::Minutes, HistoryResolution::Hours].map(bytes_of);
         while minutes + hours > max_bytes {
             let (tier, bytes) = if minutes >= hours {
-                (Tier::Minutes, &mut minutes)
+                (HistoryResolution::Minutes, &mut minutes)
             } else {
-                (Tier::Hours, &mut hours)
+                (HistoryResolution::Hours, &mut hours)
             };
             let Some(begin) = self.oldest(tier) else { break };
             *bytes -= take(self, tier, begin);
@@ -113,21 +115,21 @@ impl Rows {
 }
 
 /// Returns the key range of one shard, starting at the time `from`.
-fn range(tier: Tier, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
-    let key = |begin| Key { tier, shard, begin }.bytes();
+fn range(tier: HistoryResolution, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
+    let key = |begin| HistoryRowKey { tier, shard, begin }.bytes();
     (key(from), key(u64::MAX))
 }
 
-/// Decodes one row of the traffic history, and calls `see` with the row's start time and each `Flow` in it. A row that a newer version of
+/// Decodes one row of the traffic history, and calls `see` with the row's start time and each `EdgeTraffic` in it. A row that a newer version of
 /// Ursa wrote is skipped.
-fn flows_of(key: &[u8], value: &[u8], mut see: impl FnMut(u64, Flow)) {
-    if let Some((key, flows)) = Key::parse(key).zip(history::decode(value)) {
+fn flows_of(key: &[u8], value: &[u8], mut see: impl FnMut(u64, EdgeTraffic)) {
+    if let Some((key, flows)) = HistoryRowKey::parse(key).zip(history::decode(value)) {
         flows.into_iter().for_each(|flow| see(key.begin, flow));
     }
 }
 
 impl Archive {
-    pub(super) fn new(ledger: Arc<Mutex<Ledger>>, local: Option<Local>, max_bytes: u64, now: u64) -> Self {
+    pub(super) fn new(ledger: Arc<Mutex<TrafficCounters>>, local: Option<LocalDb>, max_bytes: u64, now: u64) -> Self {
         Self {
             ledger,
             local,
@@ -139,14 +141,18 @@ impl Archive {
     }
 
     /// Takes the lock, and reads the row sizes if they were not read since the database was last recreated.
-    async fn lock(&self, local: &Local) -> Result<tokio::sync::MutexGuard<'_, Rows>, Error> {
+    async fn lock(&self, local: &LocalDb) -> Result<tokio::sync::MutexGuard<'_, Rows>, Error> {
         let mut rows = self.rows.lock().await;
         if rows.read_at != Some(local.emptied()) {
             let mut found = Rows::default();
-            for (tier, shard) in Tier::ALL.into_iter().flat_map(|tier| (0..SHARDS).map(move |shard| (tier, shard))) {
-                let note =
-                    |found: &mut Rows, key: &[u8], value: &[u8]| Key::parse(key).into_iter().for_each(|key| found.set(key, value.len()));
-                found = local.fold(Table::Traffic, range(tier, shard, 0), found, note).await?;
+            for (tier, shard) in HistoryResolution::ALL
+                .into_iter()
+                .flat_map(|tier| (0..SHARDS).map(move |shard| (tier, shard)))
+            {
+                let note = |found: &mut Rows, key: &[u8], value: &[u8]| {
+                    HistoryRowKey::parse(key).into_iter().for_each(|key| found.set(key, value.len()))
+                };
+                found = local.fold(LocalTable::Traffic, range(tier, shard, 0), found, note).await?;
             }
             found.read_at = Some(local.emptied());
             *rows = found;
@@ -154,7 +160,7 @@ impl Archive {
         Ok(rows)
     }
 
-    /// Moves the call counts of the minutes that start before the time `before` from memory (the `Ledger`) to disk. Also deletes rows that
+    /// Moves the call counts of the minutes that start before the time `before` from memory (the `TrafficCounters`) to disk. Also deletes rows that
     /// exceed the age or size limit. After an error, the counts are still in memory.
     pub(super) async fn save(&self, now: u64, before: u64) -> Result<(), Error> {
         let Some(local) = &self.local else { return Ok(()) };
@@ -164,17 +170,20 @@ impl Archive {
             let minutes = ledger.lock().unsaved(0..before, |_| is_kept);
             history::rows(minutes)
         });
-        let mut batch = Batch::default();
+        let mut batch = LocalWriteBatch::default();
         // Mark the cached row sizes as invalid until the batch is written. If the write fails, they are read from disk again.
         let read_at = rows.read_at.take();
         for (key, sums) in new.await.map_err(|_| Error::Closed)? {
-            let add = |sums: &mut Sums, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| sums.add(flow));
-            let value = local.fold(Table::Traffic, (key.bytes(), key.bytes()), sums, add).await?.encode();
+            let add = |sums: &mut TrafficSums, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| sums.add(flow));
+            let value = local
+                .fold(LocalTable::Traffic, (key.bytes(), key.bytes()), sums, add)
+                .await?
+                .encode();
             rows.set(key, value.len());
-            batch.put(Table::Traffic, &key.bytes(), value);
+            batch.put(LocalTable::Traffic, &key.bytes(), value);
         }
         for key in rows.expire(now, self.max_bytes) {
-            batch.remove(Table::Traffic, &key.bytes());
+            batch.remove(LocalTable::Traffic, &key.bytes());
         }
         if batch.is_empty() {
             rows.read_at = read_at;
@@ -189,12 +198,12 @@ impl Archive {
     }
 
     /// Stores the open alarms, or removes the stored ones if there are none.
-    pub(super) async fn remember(&self, memory: impl FnOnce() -> Option<Memory>) -> Result<(), Error> {
+    pub(super) async fn remember(&self, memory: impl FnOnce() -> Option<AlarmMemory>) -> Result<(), Error> {
         let Some(local) = &self.local else { return Ok(()) };
-        let (_turn, mut batch) = (self.remembering.lock().await, Batch::default());
+        let (_turn, mut batch) = (self.remembering.lock().await, LocalWriteBatch::default());
         match memory().and_then(|memory| serde_json::to_vec(&memory).ok()) {
-            Some(bytes) => batch.put(Table::Marks, ALARMS, bytes),
-            None if local.get(Table::Marks, ALARMS.to_vec()).await?.is_some() => batch.remove(Table::Marks, ALARMS),
+            Some(bytes) => batch.put(LocalTable::Marks, ALARMS, bytes),
+            None if local.get(LocalTable::Marks, ALARMS.to_vec()).await?.is_some() => batch.remove(LocalTable::Marks, ALARMS),
             None => return Ok(()),
         }
         local.apply(batch).await?;
@@ -202,21 +211,23 @@ impl Archive {
     }
 
     /// Reads the stored alarms. `None` if there are none, or if they cannot be read.
-    pub(super) async fn memory(&self) -> Option<Memory> {
-        let bytes = self.local.as_ref()?.get(Table::Marks, ALARMS.to_vec()).await.ok()??;
+    pub(super) async fn memory(&self) -> Option<AlarmMemory> {
+        let bytes = self.local.as_ref()?.get(LocalTable::Marks, ALARMS.to_vec()).await.ok()??;
         serde_json::from_slice(&bytes).ok()
     }
 
-    /// Answers a query for which [`Query::needs_history`] is true.
-    pub(super) async fn read(&self, query: &Query, now: u64) -> Result<Window, Error> {
-        let mut reading = Reading::new(query.clone(), now);
+    /// Answers a query for which [`TrafficQuery::needs_history`] is true.
+    pub(super) async fn read(&self, query: &TrafficQuery, now: u64) -> Result<TrafficWindow, Error> {
+        let mut reading = HistoryAccumulator::new(query.clone(), now);
         let (tier, from) = (reading.tier, reading.from);
         let mut rows = None;
         if let Some(local) = &self.local {
             rows = Some(self.lock(local).await?);
             for shard in reading.shards() {
-                let add = |reading: &mut Reading, key: &[u8], value: &[u8]| flows_of(key, value, |begin, flow| reading.add(begin, flow));
-                reading = local.fold(Table::Traffic, range(tier, shard, from), reading, add).await?;
+                let add = |reading: &mut HistoryAccumulator, key: &[u8], value: &[u8]| {
+                    flows_of(key, value, |begin, flow| reading.add(begin, flow))
+                };
+                reading = local.fold(LocalTable::Traffic, range(tier, shard, from), reading, add).await?;
             }
         }
         let (unsaved, recent) = {
@@ -235,18 +246,22 @@ impl Archive {
     }
 
     /// Returns the time in which the stored rows of a tier prove that the zone has counted calls. It is empty if they cannot be read.
-    pub(super) async fn coverage(&self, tier: Tier) -> Coverage {
-        let Some(local) = &self.local else { return Coverage::default() };
+    pub(super) async fn coverage(&self, tier: HistoryResolution) -> CoveredPeriods {
+        let Some(local) = &self.local else {
+            return CoveredPeriods::default();
+        };
         self.lock(local).await.map(|rows| rows.coverage(tier)).unwrap_or_default()
     }
 
     /// Calls `see` with each per-minute call count that was saved since the time `from`. The counts of one edge (a caller and a called
     /// service) arrive in time order.
-    pub(super) async fn minutes<T: Send + 'static>(&self, from: u64, mut state: T, see: fn(&mut T, Flow)) -> Result<T, Error> {
+    pub(super) async fn minutes<T: Send + 'static>(&self, from: u64, mut state: T, see: fn(&mut T, EdgeTraffic)) -> Result<T, Error> {
         let Some(local) = &self.local else { return Ok(state) };
         for shard in 0..SHARDS {
             let pass = move |state: &mut T, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| see(state, flow));
-            state = local.fold(Table::Traffic, range(Tier::Minutes, shard, from), state, pass).await?;
+            state = local
+                .fold(LocalTable::Traffic, range(HistoryResolution::Minutes, shard, from), state, pass)
+                .await?;
         }
         Ok(state)
     }
@@ -262,9 +277,9 @@ mod tests {
     /// Builds rows of 100 bytes each, all in one shard.
     fn rows(minutes: u64, hours: u64) -> Rows {
         let mut rows = Rows::default();
-        for (tier, count) in [(Tier::Minutes, minutes), (Tier::Hours, hours)] {
+        for (tier, count) in [(HistoryResolution::Minutes, minutes), (HistoryResolution::Hours, hours)] {
             for begin in (1..=count).map(|age| NOW - age * tier.length()) {
-                rows.set(Key { tier, shard: 3, begin }, 100);
+                rows.set(HistoryRowKey { tier, shard: 3, begin }, 100);
             }
         }
         rows
@@ -277,7 +292,7 @@ mod tests {
         assert_eq!(gone.len(), 2000 - 25 * 60 + 200 - 169);
         assert!(gone.iter().all(|key| key.shard == 3));
         assert_eq!(
-            Tier::ALL.map(|tier| rows.since(tier)),
+            HistoryResolution::ALL.map(|tier| rows.since(tier)),
             [Some(NOW - 25 * 3600), Some(NOW - 169 * 3600)]
         );
     }
@@ -286,21 +301,27 @@ mod tests {
     fn size_limit_evicts_from_the_larger_tier_first() {
         let mut rows = rows(100, 10);
         assert_eq!(rows.expire(NOW, 3000).len(), 80);
-        assert_eq!(Tier::ALL.map(|tier| rows.since(tier)), [Some(NOW - 20 * 60), Some(NOW - 10 * 3600)]);
+        assert_eq!(
+            HistoryResolution::ALL.map(|tier| rows.since(tier)),
+            [Some(NOW - 20 * 60), Some(NOW - 10 * 3600)]
+        );
         rows.expire(NOW, 600);
-        assert_eq!(Tier::ALL.map(|tier| rows.since(tier)), [Some(NOW - 3 * 60), Some(NOW - 3 * 3600)]);
+        assert_eq!(
+            HistoryResolution::ALL.map(|tier| rows.since(tier)),
+            [Some(NOW - 3 * 60), Some(NOW - 3 * 3600)]
+        );
     }
 
     #[test]
     fn coverage_of_the_history_omits_the_hours_without_a_zone() {
         let mut rows = rows(600, 48);
         rows.sizes.retain(|(_, begin), _| !(NOW - 5 * 3600..NOW - 2 * 3600).contains(begin));
-        let seconds = Tier::ALL.map(|tier| rows.coverage(tier).seconds());
+        let seconds = HistoryResolution::ALL.map(|tier| rows.coverage(tier).seconds());
         assert_eq!(seconds, [7 * 3600 - 4 * 60, (37 + 7) * 3600 - 4 * 60]);
     }
 
     #[test]
     fn hourly_tier_begins_at_its_first_recorded_minute() {
-        assert_eq!(rows(5, 1).since(Tier::Hours), Some(NOW - 300));
+        assert_eq!(rows(5, 1).since(HistoryResolution::Hours), Some(NOW - 300));
     }
 }

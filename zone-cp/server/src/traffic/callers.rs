@@ -1,4 +1,4 @@
-//! Keeps [`Callers`] in the zone's store, and answers queries with them. The store outlives the node: it is replicated on machines, and
+//! Keeps [`CallerHistory`] in the zone's store, and answers queries with them. The store outlives the node: it is replicated on machines, and
 //! copied to ConfigMaps in Kubernetes.
 //!
 //! Invariant: while a record is unreadable, none is written, and no query reaches back beyond this process.
@@ -9,31 +9,31 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tracing::debug;
-use ursa_model::{Resource, Timestamp, ZoneName, labels::Site};
+use ursa_model::{Resource, Timestamp, ZoneName, labels::WritingControlPlane};
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{
-    Changeset, Op, RequestId, View, pieces,
-    records::{self, RecordKind, StoredRecord, Unreadable},
+    Changeset, RequestId, StoreView, WriteOp, pieces,
+    records::{self, RecordKind, StoredRecord, UnreadableRecord},
 };
 use ursa_traffic::{
-    Ledger, Query, Window,
-    callers::{Callers, RECORDS, RETENTION, Record},
-    coverage::Coverage,
+    TrafficCounters, TrafficQuery, TrafficWindow,
+    callers::{CallerHistory, CallerHistoryRecord, RECORDS, RETENTION},
+    coverage::CoveredPeriods,
     findings::DegradedEdge,
 };
 
 use super::seconds;
-use crate::to_store::Propose;
+use crate::to_store::ChangesetProposer;
 
 /// Interval of the check whether a record must be written. A killed process forgets the edges that are newer.
 const CHECK: Duration = Duration::from_secs(5);
 /// Largest changeset, in bytes of its log entry. The store's own limit is higher.
 const MAX_ENTRY: usize = 1024 * 1024;
 
-/// A [`Record`] as the content of a Config.
+/// A [`CallerHistoryRecord`] as the content of a Config.
 #[derive(Deserialize)]
 #[serde(transparent)]
-pub(crate) struct CallersRecord(Record);
+pub(crate) struct CallersRecord(CallerHistoryRecord);
 
 impl StoredRecord for CallersRecord {
     const KIND: RecordKind = RecordKind::Callers;
@@ -44,16 +44,16 @@ fn name(number: u8) -> String {
 }
 
 struct State {
-    callers: Callers,
+    callers: CallerHistory,
     /// The Configs as they were last read, by their number.
     loaded: BTreeMap<u8, Arc<Resource>>,
     /// The unreadable Configs, each with the time of its last change in seconds since 1970.
-    unreadable: BTreeMap<u8, (Unreadable, u64)>,
+    unreadable: BTreeMap<u8, (UnreadableRecord, u64)>,
 }
 
 impl State {
     /// Loads the records that have changed in the store.
-    fn load(&mut self, view: &View) {
+    fn load(&mut self, view: &StoreView) {
         for number in (0..RECORDS).rev() {
             let stored = records::get(view, &name(number));
             if stored.map(Arc::as_ptr) == self.loaded.get(&number).map(Arc::as_ptr) {
@@ -71,20 +71,29 @@ impl State {
     }
 
     /// Returns the writes that are due. An unreadable record is deleted once all its calls must have expired.
-    fn ops(&mut self, zone: &str, now: u64, is_stopping: bool) -> Vec<Op> {
+    fn ops(&mut self, zone: &str, now: u64, is_stopping: bool) -> Vec<WriteOp> {
         if !self.unreadable.is_empty() {
             let expired = self
                 .unreadable
                 .values()
                 .filter(|(_, changed)| now.saturating_sub(*changed) > RETENTION);
-            return expired.filter_map(|(why, _)| records::key(&why.name)).map(Op::delete).collect();
+            return expired
+                .filter_map(|(why, _)| records::key(&why.name))
+                .map(WriteOp::delete)
+                .collect();
         }
-        let put = |(number, record): (u8, Record)| records::put(Site::Zone(zone), &name(number), &serde_json::to_string(&record).ok()?);
+        let put = |(number, record): (u8, CallerHistoryRecord)| {
+            records::put(
+                WritingControlPlane::Zone(zone),
+                &name(number),
+                &serde_json::to_string(&record).ok()?,
+            )
+        };
         self.callers
             .due_records(is_stopping)
             .into_iter()
             .filter_map(put)
-            .map(Op::Put)
+            .map(WriteOp::Put)
             .collect()
     }
 }
@@ -94,17 +103,17 @@ impl State {
 pub(crate) struct StoredCallers {
     zone: ZoneName,
     started: u64,
-    ledger: Arc<Mutex<Ledger>>,
-    views: watch::Receiver<View>,
+    ledger: Arc<Mutex<TrafficCounters>>,
+    views: watch::Receiver<StoreView>,
     state: Arc<Mutex<State>>,
     /// Keeps an older form of a record from replacing a newer one.
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl StoredCallers {
-    pub(super) fn new(zone: ZoneName, ledger: Arc<Mutex<Ledger>>, views: watch::Receiver<View>, now: u64) -> Self {
+    pub(super) fn new(zone: ZoneName, ledger: Arc<Mutex<TrafficCounters>>, views: watch::Receiver<StoreView>, now: u64) -> Self {
         let state = State {
-            callers: Callers::new(now),
+            callers: CallerHistory::new(now),
             loaded: BTreeMap::new(),
             unreadable: BTreeMap::new(),
         };
@@ -129,7 +138,14 @@ impl StoredCallers {
 
     /// Adds the edges that were called since the time `from` to a window, and sets its `seconds` to the time in which calls were counted.
     /// `history` is the time that the node's own history covers.
-    pub(super) fn complete(&self, window: &mut Window, query: &Query, from: u64, history: &Coverage, now: u64) -> Result<(), Unreadable> {
+    pub(super) fn complete(
+        &self,
+        window: &mut TrafficWindow,
+        query: &TrafficQuery,
+        from: u64,
+        history: &CoveredPeriods,
+        now: u64,
+    ) -> Result<(), UnreadableRecord> {
         let state = self.current(now);
         if let Some((why, _)) = state.unreadable.values().next().filter(|_| from < self.started) {
             return Err(why.clone());
@@ -151,7 +167,7 @@ impl StoredCallers {
     }
 
     /// Writes the records that are due. `is_stopping` says that this is the last write of the process.
-    pub(crate) async fn save(&self, store: &dyn Propose, is_stopping: bool) {
+    pub(crate) async fn save(&self, store: &dyn ChangesetProposer, is_stopping: bool) {
         let _turn = self.writing.lock().await;
         let now = seconds();
         let ops = self.current(now).ops(self.zone.as_str(), now, is_stopping);
@@ -165,7 +181,7 @@ impl StoredCallers {
     }
 
     /// Saves the records whenever they are due, until cancelled.
-    pub(crate) async fn run(self, store: Arc<dyn Propose>, cancel: CancellationToken) {
+    pub(crate) async fn run(self, store: Arc<dyn ChangesetProposer>, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(CHECK, &cancel);
         while ticker.tick().await {
             cancel.run_until_cancelled(self.save(&*store, false)).await;
@@ -182,24 +198,25 @@ mod tests {
 
     /// Starts a zone at the time 1000 with these records.
     fn started_with(texts: &[(u8, &str)]) -> StoredCallers {
-        let put = |(number, text): &(u8, &str)| Op::Put(records::put(Site::Zone("east"), &name(*number), text).unwrap());
-        let (view, _) = View::default().preview(texts.iter().map(put).collect()).unwrap();
+        let put =
+            |(number, text): &(u8, &str)| WriteOp::Put(records::put(WritingControlPlane::Zone("east"), &name(*number), text).unwrap());
+        let (view, _) = StoreView::default().preview(texts.iter().map(put).collect()).unwrap();
         StoredCallers::new("east".parse().unwrap(), Arc::default(), watch::channel(view).1, 1000)
     }
 
     /// Returns the number of edges and the covered seconds of a window that ends at the time 1010.
-    fn ask(callers: &StoredCallers, from: u64, history: &Coverage) -> Result<(usize, u64), Unreadable> {
-        let mut window = Window {
+    fn ask(callers: &StoredCallers, from: u64, history: &CoveredPeriods) -> Result<(usize, u64), UnreadableRecord> {
+        let mut window = TrafficWindow {
             until: 1010,
-            ..Window::default()
+            ..TrafficWindow::default()
         };
-        callers.complete(&mut window, &Query::default(), from, history, 1010)?;
+        callers.complete(&mut window, &TrafficQuery::default(), from, history, 1010)?;
         Ok((window.flows.len(), window.seconds))
     }
 
     #[test]
     fn caller_window_combines_stored_records_history_and_uptime() {
-        let (callers, none) = (started_with(&[(0, OUTSIDE_CALL)]), Coverage::default());
+        let (callers, none) = (started_with(&[(0, OUTSIDE_CALL)]), CoveredPeriods::default());
         assert_eq!([0, 850].map(|from| ask(&callers, from, &none)), [Ok((1, 810)), Ok((0, 60))]);
         assert_eq!(ask(&callers, 0, &vec![(50, 200)].into()), Ok((1, 860)));
         assert_eq!(ask(&started_with(&[]), 0, &none), Ok((0, 10)));
@@ -207,13 +224,13 @@ mod tests {
 
     #[test]
     fn unreadable_record_fails_longer_windows_and_stays_until_its_calls_have_expired() {
-        let (callers, none) = (started_with(&[(0, OUTSIDE_CALL), (3, "{}")]), Coverage::default());
+        let (callers, none) = (started_with(&[(0, OUTSIDE_CALL), (3, "{}")]), CoveredPeriods::default());
         assert_eq!(ask(&callers, 0, &none).unwrap_err().name, "ursa-callers-3");
         assert_eq!(ask(&callers, 1000, &none), Ok((0, 10)));
         let mut state = callers.current(1010);
         let changed = state.unreadable[&3].1;
         assert!(state.ops("east", changed + RETENTION, true).is_empty());
-        let deletion = Op::delete(records::key("ursa-callers-3").unwrap());
+        let deletion = WriteOp::delete(records::key("ursa-callers-3").unwrap());
         assert_eq!(state.ops("east", changed + RETENTION + 1, false), [deletion]);
     }
 }

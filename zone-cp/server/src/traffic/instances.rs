@@ -6,10 +6,10 @@ use ursa_model::{
     Kind, Kri, Resource,
     kind::dataplane::{Dataplane, NO_SERVICE_PORT},
 };
-use ursa_policy::Parsed;
-use ursa_state::View;
-use ursa_traffic::{Caller, Edge, Report, deploys::Deploy, handshakes, report::Cluster};
-use ursa_zone_world::world::{MeshWorld, World};
+use ursa_policy::ParsedResource;
+use ursa_state::StoreView;
+use ursa_traffic::{CallingWorkload, TrafficEdge, TrafficReport, deploys::WorkloadDeploy, handshakes, report::ClusterTraffic};
+use ursa_zone_world::world::{MeshSnapshot, ZoneSnapshot};
 use ursa_zone_xds::names;
 
 /// The labels that name the version of an instance, the best first.
@@ -22,7 +22,7 @@ const VERSION_LABELS: [&str; 4] = [
 
 /// Returns each inbound of a proxy with each port of a service that it serves. A caller without a sidecar does not say which service it
 /// means, so the likeliest comes first: the one with the workload's name, then the one with the most instances.
-pub(crate) fn served_ports(mesh: &MeshWorld, proxy: &Parsed<Dataplane>) -> Vec<(String, Kri)> {
+pub(crate) fn served_ports(mesh: &MeshSnapshot, proxy: &ParsedResource<Dataplane>) -> Vec<(String, Kri)> {
     let mut services = Vec::from_iter(mesh.selection.services_of(proxy).filter_map(|name| mesh.services.get(name)));
     services.sort_by_cached_key(|service| {
         let (name, shown) = (service.resource.name(), service.resource.display_name());
@@ -50,17 +50,17 @@ pub(crate) fn served_ports(mesh: &MeshWorld, proxy: &Parsed<Dataplane>) -> Vec<(
 }
 
 /// Returns the failed TLS handshakes of a report, each with the service's port at which they failed.
-pub(super) fn failed_handshakes(world: &World, report: &Report) -> Vec<(Edge, u64)> {
-    let of_listener = |cluster: &Cluster| {
+pub(super) fn failed_handshakes(world: &ZoneSnapshot, report: &TrafficReport) -> Vec<(TrafficEdge, u64)> {
+    let of_listener = |cluster: &ClusterTraffic| {
         let port: u32 = cluster.name.strip_prefix(handshakes::PREFIX)?.parse().ok()?;
         let mesh = world.mesh(&report.mesh)?;
         let proxy = mesh.dataplanes.get(report.name.as_str())?;
         let inbound = proxy.spec.networking.inbound.iter().find(|inbound| inbound.port == port)?;
         let name = names::inbound(&inbound.section());
         let (_, served) = served_ports(mesh, proxy).into_iter().find(|(inbound, _)| *inbound == name)?;
-        let edge = Edge {
+        let edge = TrafficEdge {
             mesh: report.mesh.clone(),
-            from: Caller::outside(world.zone.as_str()),
+            from: CallingWorkload::outside(world.zone.as_str()),
             to: super::service(&served.to_string(), &report.mesh)?,
         };
         Some((edge, cluster.counts.tls_failures))
@@ -73,7 +73,7 @@ fn version(proxy: &Resource) -> &str {
 }
 
 /// Returns the names of the Dataplanes that may differ between two versions of a mesh. `view` is at least as new as both.
-fn changed_names<'a>(view: &'a View, before: &World, [old, new]: [&'a MeshWorld; 2]) -> BTreeSet<&'a str> {
+fn changed_names<'a>(view: &'a StoreView, before: &ZoneSnapshot, [old, new]: [&'a MeshSnapshot; 2]) -> BTreeSet<&'a str> {
     match view.changes_since(before.zone_revision) {
         Ok(revisions) if view.history_id() == before.history => {
             let keys = revisions.flat_map(|revision| &revision.changes).map(|change| &change.key);
@@ -86,7 +86,7 @@ fn changed_names<'a>(view: &'a View, before: &World, [old, new]: [&'a MeshWorld;
 }
 
 /// Returns the instances of services among `names` that `mesh` has and `other` lacks.
-fn only_in<'a>(names: &BTreeSet<&str>, mesh: &'a MeshWorld, other: &MeshWorld) -> Vec<&'a Resource> {
+fn only_in<'a>(names: &BTreeSet<&str>, mesh: &'a MeshSnapshot, other: &MeshSnapshot) -> Vec<&'a Resource> {
     let serving = names
         .iter()
         .filter_map(|name| mesh.dataplanes.get(*name))
@@ -99,20 +99,26 @@ fn only_in<'a>(names: &BTreeSet<&str>, mesh: &'a MeshWorld, other: &MeshWorld) -
 }
 
 /// Returns one step of a deploy for each instance that has left or joined between two worlds. `view` is at least as new as both.
-pub(super) fn steps(before: &World, after: &World, view: &View, now: u64, workload: impl Fn(&Resource) -> Caller) -> Vec<Deploy> {
-    let step = |proxy: &Resource| Deploy {
+pub(super) fn steps(
+    before: &ZoneSnapshot,
+    after: &ZoneSnapshot,
+    view: &StoreView,
+    now: u64,
+    workload: impl Fn(&Resource) -> CallingWorkload,
+) -> Vec<WorkloadDeploy> {
+    let step = |proxy: &Resource| WorkloadDeploy {
         mesh: proxy.mesh().to_owned(),
         workload: workload(proxy),
         at: now,
         until: now,
-        ..Deploy::default()
+        ..WorkloadDeploy::default()
     };
     let mut steps = Vec::new();
     for new in after.meshes.values() {
         let Some(old) = before.mesh(&new.mesh) else { continue };
         let names = changed_names(view, before, [old, new]);
         for proxy in only_in(&names, old, new) {
-            steps.push(Deploy {
+            steps.push(WorkloadDeploy {
                 ended: vec![proxy.display_name().to_owned()],
                 ..step(proxy)
             });
@@ -129,7 +135,7 @@ pub(super) fn steps(before: &World, after: &World, view: &View, now: u64, worklo
                     .insert(version(&other.resource));
             }
             let earlier = versions.get(&(label, workload(proxy)));
-            steps.push(Deploy {
+            steps.push(WorkloadDeploy {
                 started: vec![proxy.display_name().to_owned()],
                 version: version(proxy).to_owned(),
                 is_new_version: earlier.is_some_and(|all| !all.contains(version(proxy))),
@@ -144,7 +150,7 @@ pub(super) fn steps(before: &World, after: &World, view: &View, now: u64, worklo
 mod tests {
     use serde_json::json;
     use ursa_model::{ResourceKey, labels};
-    use ursa_state::{Expect, Op, Put, State};
+    use ursa_state::{PutOp, StoreState, WriteOp, WritePrecondition};
 
     use super::*;
 
@@ -152,13 +158,13 @@ mod tests {
     fn only_changed_proxies_are_compared() {
         let put = |key, version: &str, spec| {
             let labels = [(labels::WORKLOAD.into(), "web".into()), ("version".into(), version.into())].into();
-            Op::Put(Put {
+            WriteOp::Put(PutOp {
                 key,
                 labels,
                 spec,
                 status: None,
                 owner: None,
-                expect: Expect::Any,
+                expect: WritePrecondition::Any,
             })
         };
         let key = |number: u32| ResourceKey::new(Kind::Dataplane, "default", &format!("web-{number}")).unwrap();
@@ -169,19 +175,22 @@ mod tests {
                 json!({"networking": {"address": "10.0.0.1", "inbound": [{"port": 80}]}}),
             )
         };
-        let next = |world: &World, view: &View| world.next(view, Default::default(), Default::default(), &mut Vec::new());
+        let next = |world: &ZoneSnapshot, view: &StoreView| world.next(view, Default::default(), Default::default(), &mut Vec::new());
         let mesh = put(ResourceKey::mesh_itself("default").unwrap(), "1", json!({}));
         let ops = [mesh].into_iter().chain((0..50).map(|number| proxy(number, "1")));
-        let view = State::default().view().preview(ops.collect()).unwrap().0;
-        let before = next(&World::empty("east".parse().unwrap()), &view);
-        let view = view.preview(vec![Op::delete(key(0)), proxy(50, "1"), proxy(51, "2")]).unwrap().0;
+        let view = StoreState::default().view().preview(ops.collect()).unwrap().0;
+        let before = next(&ZoneSnapshot::empty("east".parse().unwrap()), &view);
+        let view = view
+            .preview(vec![WriteOp::delete(key(0)), proxy(50, "1"), proxy(51, "2")])
+            .unwrap()
+            .0;
         let after = next(&before, &view);
 
         assert_eq!(
             changed_names(&view, &before, [&before.meshes["default"], &after.meshes["default"]]).len(),
             3
         );
-        let found = steps(&before, &after, &view, 0, |_| Caller::default());
+        let found = steps(&before, &after, &view, 0, |_| CallingWorkload::default());
         let shown = found
             .iter()
             .map(|step| format!("-{} +{} {}", step.ended.concat(), step.started.concat(), step.is_new_version));

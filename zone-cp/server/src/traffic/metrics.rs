@@ -10,7 +10,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::Unit,
 };
-use ursa_traffic::{Counts, Edge, Latency, Ledger};
+use ursa_traffic::{CallCounts, LatencyHistogram, TrafficCounters, TrafficEdge};
 
 use super::seconds;
 
@@ -19,11 +19,11 @@ pub(super) const BUCKETS: [f64; 14] = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.2
 
 /// The Prometheus collector that exports the zone's call counts.
 #[derive(Debug)]
-pub(super) struct Calls(pub(super) Arc<Mutex<Ledger>>);
+pub(super) struct Calls(pub(super) Arc<Mutex<TrafficCounters>>);
 
 /// Returns the metric labels of an edge (a calling workload and a called service), plus the optional label `more` for the outcome. The
 /// caller's zone is left out, because every series of this program already has a zone label.
-fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'static str, &'a str)> {
+fn labels<'a>(edge: &'a TrafficEdge, more: Option<(&'static str, &'a str)>) -> Vec<(&'static str, &'a str)> {
     let own = [
         ("mesh", edge.mesh.as_str()),
         ("service_name", &edge.from.workload),
@@ -40,7 +40,7 @@ fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'s
 
 /// Returns the sum, count and buckets of a latency histogram. The sum is estimated from the
 /// buckets, and is accurate to 5 %.
-pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
+pub(super) fn histogram(latency: &LatencyHistogram) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;
     for (milliseconds, calls) in latency.iter() {
@@ -65,7 +65,7 @@ pub(super) struct Counter {
     prometheus: &'static str,
     pub help: &'static str,
     pub attribute: &'static str,
-    pub values: fn(&Counts) -> Vec<(&'static str, u64)>,
+    pub values: fn(&CallCounts) -> Vec<(&'static str, u64)>,
 }
 
 pub(super) const DURATION_HELP: &str = "How long the answers to HTTP requests took, as the caller's proxy saw it";
@@ -146,7 +146,7 @@ impl Collector for Calls {
 
 /// The Prometheus collector that marks the edges whose calls are refused on purpose, so that alert rules can leave them out.
 #[derive(Debug)]
-pub(super) struct IntendedRefusals(pub(super) Arc<Mutex<BTreeSet<Edge>>>);
+pub(super) struct IntendedRefusals(pub(super) Arc<Mutex<BTreeSet<TrafficEdge>>>);
 
 impl Collector for IntendedRefusals {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
@@ -161,46 +161,46 @@ impl Collector for IntendedRefusals {
 #[cfg(test)]
 mod tests {
     use prometheus_client::{encoding::text::encode, registry::Registry};
-    use ursa_traffic::{Callee, Caller, Report, ledger::Source, report::Cluster};
+    use ursa_traffic::{CalledServicePort, CallingWorkload, TrafficReport, ledger::ReportingProxy, report::ClusterTraffic};
 
     use super::*;
 
     #[test]
     fn call_metrics_are_labelled_by_edge_and_outcome() {
-        let mut counts = Counts {
+        let mut counts = CallCounts {
             requests: 10,
             status_5xx: 2,
             sent_bytes: 7,
-            ..Counts::default()
+            ..CallCounts::default()
         };
         counts.latency.count(4.0, 5);
         counts.latency.count(1080.0, 1);
         counts.latency.count(20_000.0, 1);
-        let report = Report {
+        let report = TrafficReport {
             mesh: "m".to_owned(),
             name: "web-1".to_owned(),
             number: 1,
-            clusters: vec![Cluster {
+            clusters: vec![ClusterTraffic {
                 name: "backend".to_owned(),
                 open: 3,
                 counts,
             }],
-            ..Report::default()
+            ..TrafficReport::default()
         };
-        let web = Caller {
+        let web = CallingWorkload {
             zone: "east".to_owned(),
             namespace: String::new(),
             workload: "we\"b".to_owned(),
         };
-        let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let web = Source {
+        let ledger = Arc::new(Mutex::new(TrafficCounters::default()));
+        let web = ReportingProxy {
             caller: web,
-            ..Source::default()
+            ..ReportingProxy::default()
         };
         ledger.lock().take(seconds(), &web, &report, |name| {
-            Some(Callee {
+            Some(CalledServicePort {
                 name: name.to_owned(),
-                ..Callee::default()
+                ..CalledServicePort::default()
             })
         });
         let mut registry = Registry::default();

@@ -21,13 +21,13 @@ use parking_lot::Mutex;
 use prost::Message;
 use tracing::{info, warn};
 use ursa_model::Timestamp;
-use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within, tls, version};
-use ursa_traffic::{Edge, Ledger, ledger::Total};
+use ursa_runtime::{CancellationToken, error::ErrorChain, heartbeat, lease::within, tls, version};
+use ursa_traffic::{TrafficCounters, TrafficEdge, ledger::EdgeTotal};
 
 use super::{
-    Traffic,
+    TrafficCollector,
     metrics::{BUCKETS, COUNTERS, DURATION_HELP, OPEN_HELP, histogram},
-    settings::Otlp,
+    settings::OtlpSettings,
 };
 
 /// Maximum number of edges (pairs of caller and called service) in one export request. An edge takes up to 9 KiB, and collectors accept
@@ -47,25 +47,25 @@ const HTTP_NAMES: [(&str, &str); 2] = [
 const NANOS: u64 = 1_000_000_000;
 
 /// The connection to one collector.
-pub struct Exporter {
-    ledger: Arc<Mutex<Ledger>>,
-    client: ursa_runtime::outbound::Client<Full<Bytes>>,
+pub struct OtlpExporter {
+    ledger: Arc<Mutex<TrafficCounters>>,
+    client: ursa_runtime::outbound::OutboundHttpClient<Full<Bytes>>,
     url: Uri,
     headers: HeaderMap,
     interval: Duration,
     has_http_names: bool,
 }
 
-fn read_ca(settings: &Otlp) -> anyhow::Result<Option<String>> {
+fn read_ca(settings: &OtlpSettings) -> anyhow::Result<Option<String>> {
     settings.ca_file.as_deref().map(tls::read_pem).transpose().context(CA_FILE)
 }
 
 /// The name of the setting, for error messages.
 const CA_FILE: &str = "traffic.otlp.ca_file";
 
-impl Exporter {
-    /// Reads the file that [`Exporter::new`] would read.
-    pub(crate) fn check(settings: &Otlp) -> anyhow::Result<()> {
+impl OtlpExporter {
+    /// Reads the file that [`OtlpExporter::new`] would read.
+    pub(crate) fn check(settings: &OtlpSettings) -> anyhow::Result<()> {
         if settings.url().map_err(anyhow::Error::msg)?.is_some() {
             tls::public_client_config(read_ca(settings)?.as_ref().map(String::as_bytes)).context(CA_FILE)?;
         }
@@ -76,7 +76,7 @@ impl Exporter {
     ///
     /// # Errors
     /// The settings or the file with the CA cannot be used.
-    pub fn new(traffic: &Traffic, settings: &Otlp) -> anyhow::Result<Option<Self>> {
+    pub fn new(traffic: &TrafficCollector, settings: &OtlpSettings) -> anyhow::Result<Option<Self>> {
         let Some(url) = settings.url().map_err(anyhow::Error::msg)? else {
             return Ok(None);
         };
@@ -136,7 +136,7 @@ impl Exporter {
         let mut request = Request::post(&self.url).body(Full::from(body)).map_err(|error| error.to_string())?;
         *request.headers_mut() = self.headers.clone();
         let answer = self.client.request(request).await;
-        let answer = answer.map_err(|error| format!("{}; it must take OTLP over HTTP, usually at port 4318", Chain(&error)))?;
+        let answer = answer.map_err(|error| format!("{}; it must take OTLP over HTTP, usually at port 4318", ErrorChain(&error)))?;
         if !answer.status().is_success() {
             return Err(format!("it answers {}", answer.status()));
         }
@@ -161,7 +161,7 @@ fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyV
 
 /// Returns the attributes for the data points of one edge (a caller and the service that it calls). They repeat the mesh, zone and workload
 /// of the OTLP resource, because Prometheus does not turn resource attributes into labels by default.
-fn of_callee(Edge { mesh, from, to }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
+fn of_callee(TrafficEdge { mesh, from, to }: &TrafficEdge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
     let own = [
         ("mesh", mesh.as_str()),
         ("zone", &from.zone),
@@ -177,10 +177,10 @@ fn of_callee(Edge { mesh, from, to }: &Edge, more: Option<(&str, &str)>) -> Vec<
 }
 
 /// Builds the export request for `totals`, which must be sorted by edge. `now` is in nanoseconds since the Unix epoch.
-fn request(totals: &[Total], now: u64, has_http_names: bool) -> ExportMetricsServiceRequest {
+fn request(totals: &[EdgeTotal], now: u64, has_http_names: bool) -> ExportMetricsServiceRequest {
     let callers = totals.chunk_by(|a, b| (&a.edge.mesh, &a.edge.from) == (&b.edge.mesh, &b.edge.from));
-    let resource = |totals: &[Total]| {
-        let Edge { mesh, from, .. } = &*totals.first()?.edge;
+    let resource = |totals: &[EdgeTotal]| {
+        let TrafficEdge { mesh, from, .. } = &*totals.first()?.edge;
         // Put the mesh and zone into the instance ID. Backends identify a resource only by the
         // three `service.*` attributes, and two zones may have the same workload.
         let instance = format!("{mesh}/{}", from.zone);
@@ -227,7 +227,7 @@ fn with_http_names(mut metrics: Vec<Metric>, are_wanted: bool) -> Vec<Metric> {
 }
 
 /// The metrics of one caller.
-fn metrics(totals: &[Total], now: u64) -> Vec<Metric> {
+fn metrics(totals: &[EdgeTotal], now: u64) -> Vec<Metric> {
     let aggregation_temporality = AggregationTemporality::Cumulative.into();
     let metric = |name: &str, unit: &str, help: &str, data| Metric {
         name: name.to_owned(),
@@ -236,7 +236,7 @@ fn metrics(totals: &[Total], now: u64) -> Vec<Metric> {
         data: Some(data),
         ..Metric::default()
     };
-    let point = |total: &Total, more: Option<(&str, &str)>, value: u64| NumberDataPoint {
+    let point = |total: &EdgeTotal, more: Option<(&str, &str)>, value: u64| NumberDataPoint {
         attributes: of_callee(&total.edge, more),
         start_time_unix_nano: total.since.saturating_mul(NANOS),
         time_unix_nano: now,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use axum::http::{HeaderMap, Uri};
 use serde::{Deserialize, Serialize};
-use ursa_runtime::{Secret, config::Problems, outbound};
+use ursa_runtime::{RedactedValue, config::ConfigProblems, outbound};
 
 /// Minimum value of `max_bytes`. This size holds about a week of history for a few pairs of caller and service.
 const LEAST: u64 = 1 << 20;
@@ -15,7 +15,7 @@ const METRICS_PATH: &str = "/v1/metrics";
 /// Settings for the call counts that the zone's proxies report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct TrafficSettings {
     /// Whether proxies report their calls.
     pub enabled: bool,
     /// Maximum size of the call history on disk, in bytes. Above this size, the oldest per-minute or per-hour records are deleted,
@@ -23,13 +23,13 @@ pub struct Settings {
     pub max_bytes: u64,
     /// Whether `/metrics` includes the calls. Each pair of caller and service adds 26 series.
     pub prometheus: bool,
-    pub otlp: Otlp,
+    pub otlp: OtlpSettings,
 }
 
 /// A collector of OpenTelemetry that gets the calls as metrics.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Otlp {
+pub struct OtlpSettings {
     /// URL of the collector's receiver for OTLP over HTTP. Without a path, `/v1/metrics` is used. Empty: nothing is sent.
     pub endpoint: String,
     #[serde(with = "humantime_serde")]
@@ -38,24 +38,24 @@ pub struct Otlp {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
     /// HTTP headers to send with each request, such as `authorization`.
-    pub headers: BTreeMap<String, Secret<String>>,
+    pub headers: BTreeMap<String, RedactedValue<String>>,
     /// Whether two of the metrics are also sent under their OpenTelemetry names `http.client.*`. Turn it off if applications send metrics
     /// with these names themselves.
     pub http_names: bool,
 }
 
-impl Default for Settings {
+impl Default for TrafficSettings {
     fn default() -> Self {
         Self {
             enabled: true,
             max_bytes: 128 << 20,
             prometheus: true,
-            otlp: Otlp::default(),
+            otlp: OtlpSettings::default(),
         }
     }
 }
 
-impl Default for Otlp {
+impl Default for OtlpSettings {
     fn default() -> Self {
         Self {
             endpoint: String::new(),
@@ -67,8 +67,8 @@ impl Default for Otlp {
     }
 }
 
-impl Settings {
-    pub fn validate(&self, problems: &mut Problems) {
+impl TrafficSettings {
+    pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.max_bytes == 0 || self.max_bytes >= LEAST, || {
             format!("traffic.max_bytes must be {LEAST} or more, or 0 to keep no history on disk")
         });
@@ -81,7 +81,7 @@ impl Settings {
     }
 }
 
-impl Otlp {
+impl OtlpSettings {
     /// Returns the URL to which metrics are posted, or `None` if the export is off.
     pub(super) fn url(&self) -> Result<Option<Uri>, String> {
         if self.endpoint.is_empty() {
@@ -116,9 +116,9 @@ mod tests {
     #[test]
     fn otlp_endpoint_without_a_path_gets_v1_metrics() {
         let url = |endpoint: &str| {
-            let otlp = Otlp {
+            let otlp = OtlpSettings {
                 endpoint: endpoint.to_owned(),
-                ..Otlp::default()
+                ..OtlpSettings::default()
             };
             otlp.url().map(|url| url.map(|url| url.to_string()).unwrap_or_default())
         };

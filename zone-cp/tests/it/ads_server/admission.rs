@@ -8,7 +8,7 @@ use tonic::Code;
 use ursa_model::{Kind, ResourceKey};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
-use ursa_state::{Op, View};
+use ursa_state::{StoreView, WriteOp};
 use ursa_test_kit::{patience, wait};
 
 use super::{ack, ingress_request, ingress_token};
@@ -272,11 +272,11 @@ async fn fleet_machine_is_disconnected_and_rejected_when_its_slot_is_deleted() {
     refusal("f-1.earlier").await;
     let (_keep, mut responses) = zone.stream(Some(&token("f-1.a")), request()).await;
     responses.message().await.unwrap().unwrap();
-    let machines = |view: &View| Vec::from_iter(view.list(Kind::Dataplane).map(|d| d.labels[MACHINE].clone()));
+    let machines = |view: &StoreView| Vec::from_iter(view.list(Kind::Dataplane).map(|d| d.labels[MACHINE].clone()));
     assert_eq!(machines(&zone.store.view()), ["f-1.a"]);
 
     zone.store
-        .put(vec![Op::delete(ResourceKey::new(Kind::Enrolment, "", "f-1").unwrap())]);
+        .put(vec![WriteOp::delete(ResourceKey::new(Kind::Enrolment, "", "f-1").unwrap())]);
     wait::within("the stream ends", async { while let Ok(Some(_)) = responses.message().await {} }).await;
     refusal("f-1.a").await;
     assert_eq!(machines(&zone.store.view()), [""; 0]);

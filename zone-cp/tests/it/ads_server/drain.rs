@@ -8,11 +8,11 @@ use serde_json::json;
 use tokio::time::Instant;
 use ursa_model::{Kind, ResourceKey};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
-use ursa_state::{GlobalRevision, View};
+use ursa_state::{GlobalRevision, StoreView};
 use ursa_test_kit::wait;
-use ursa_zone_cp::dp::zone_acks::{OtherZones, Others};
+use ursa_zone_cp::dp::zone_acks::{OtherZoneAcks, ZoneAckSource};
 use ursa_zone_world::{
-    phase::{self, Phase},
+    phase::{self, ProxyPhase},
     proxy::ProxyId,
 };
 
@@ -25,7 +25,7 @@ async fn dataplane_is_ready_from_envoy_listening_until_it_drains() {
     let token = zone.token_for("dp-1", "backend");
     let first = || first_request("default.dp-1", Some(&backend("dp-1")));
     let (requests, mut responses) = zone.stream(Some(&token), first()).await;
-    let available = |v: &View| {
+    let available = |v: &StoreView| {
         v.list(Kind::MeshService)
             .find(|s| s.name() == "backend")
             .map(|s| s.spec["state"] == "Available")
@@ -253,9 +253,9 @@ fn warm(mut request: DeltaDiscoveryRequest) -> DeltaDiscoveryRequest {
     request
 }
 
-fn phase_of(zone: &TestZone, name: &str) -> Phase {
+fn phase_of(zone: &TestZone, name: &str) -> ProxyPhase {
     let view = zone.store.view();
-    Phase::of(view.get(&ResourceKey::new(Kind::Dataplane, MESH, name).unwrap()).unwrap())
+    ProxyPhase::of(view.get(&ResourceKey::new(Kind::Dataplane, MESH, name).unwrap()).unwrap())
 }
 
 /// Waits until the control plane has handled all earlier changes and stored the derived resources. To detect that, it makes two more
@@ -294,9 +294,9 @@ async fn reconnecting_process_serves_unless_it_requested_the_drain() {
     drop((requests, responses));
     away().await;
     assert_eq!(zone.drain(drain("run-1")).await.0, 200);
-    assert_eq!(phase_of(&zone, "dp-1"), Phase::Draining);
+    assert_eq!(phase_of(&zone, "dp-1"), ProxyPhase::Draining);
     looked(&zone).await;
-    assert_eq!(phase_of(&zone, "dp-1"), Phase::Draining, "it is not that run that left");
+    assert_eq!(phase_of(&zone, "dp-1"), ProxyPhase::Draining, "it is not that run that left");
     let (requests, mut responses) = zone.stream(Some(&token), warm(first("run-2"))).await;
     responses.message().await.unwrap().unwrap();
     zone.wait("it serves", |v| is_ready(v, "dp-1")).await;
@@ -332,17 +332,17 @@ async fn draining_process_stays_withdrawn_when_its_stream_reconnects() {
     responses.message().await.unwrap().unwrap();
     looked(&zone).await;
     assert!(zone.connections.now().contains_key(&ProxyId::new(MESH, name)));
-    assert_eq!(phase_of(&zone, name), Phase::Draining);
+    assert_eq!(phase_of(&zone, name), ProxyPhase::Draining);
 }
 
 /// A mock of the other zones. When it is asked whether they have received a change, it always gives the same answer.
 struct FakeZones {
-    answer: Others,
+    answer: OtherZoneAcks,
     asked: Mutex<Vec<GlobalRevision>>,
 }
 
-impl OtherZones for FakeZones {
-    fn have(&self, own: GlobalRevision, _: Duration) -> BoxFuture<'_, Others> {
+impl ZoneAckSource for FakeZones {
+    fn have(&self, own: GlobalRevision, _: Duration) -> BoxFuture<'_, OtherZoneAcks> {
         self.asked.lock().push(own);
         let answer = self.answer.clone();
         Box::pin(async move { answer })
@@ -355,7 +355,7 @@ fn addresses(store: &MemoryStore) -> usize {
 
 /// Starts a zone ingress and then drains it. The mock of the other zones replies with `answer`. Returns the zone, the mock and the drain
 /// response.
-async fn drained_ingress(answer: Others) -> (TestZone, Arc<FakeZones>, serde_json::Value) {
+async fn drained_ingress(answer: OtherZoneAcks) -> (TestZone, Arc<FakeZones>, serde_json::Value) {
     let told = Arc::new(FakeZones {
         answer,
         asked: Mutex::default(),
@@ -380,9 +380,9 @@ async fn drained_ingress(answer: Others) -> (TestZone, Arc<FakeZones>, serde_jso
 
 #[tokio::test]
 async fn ingress_drain_waits_for_confirmation_by_other_zones() {
-    let others = Others {
+    let others = OtherZoneAcks {
         confirmed: true,
-        ..Others::default()
+        ..OtherZoneAcks::default()
     };
     let (zone, told, answer) = drained_ingress(others).await;
     assert_eq!(answer["elsewhere"], json!({"confirmed": true}), "{answer}");
@@ -402,9 +402,9 @@ async fn ingress_drain_waits_for_confirmation_by_other_zones() {
 
 #[tokio::test]
 async fn ingress_drain_without_the_global_waits_and_reports_unconfirmed() {
-    let others = Others {
+    let others = OtherZoneAcks {
         reason: Some("the global control plane cannot be reached".into()),
-        ..Others::default()
+        ..OtherZoneAcks::default()
     };
     let began = Instant::now();
     let (_zone, _told, answer) = drained_ingress(others).await;
@@ -419,7 +419,7 @@ async fn ingress_drain_without_the_global_waits_and_reports_unconfirmed() {
 #[tokio::test]
 async fn sidecar_drain_does_not_consult_other_zones() {
     let told = Arc::new(FakeZones {
-        answer: Others::default(),
+        answer: OtherZoneAcks::default(),
         asked: Mutex::default(),
     });
     let zone = TestZone::beside(Some(told.clone())).await;

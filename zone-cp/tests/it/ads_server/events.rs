@@ -4,25 +4,25 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
-use ursa_policy::Destination;
+use ursa_policy::ServiceDestination;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
-use ursa_state::events::{Reason, Report};
+use ursa_state::events::{EventReason, NewEvent};
 use ursa_test_kit::wait;
-use ursa_zone_world::world::World;
+use ursa_zone_world::world::ZoneSnapshot;
 
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
 /// Collects the events about the proxy `web` until one event has the given `reason`.
-async fn until(zone: &TestZone, reason: Reason) -> Vec<Report> {
+async fn until(zone: &TestZone, reason: EventReason) -> Vec<NewEvent> {
     let mut found = Vec::new();
     wait::until(&format!("the event {reason:?}"), async || {
         found.extend(zone.happened());
-        let reasons: Vec<_> = found.iter().map(|report: &Report| report.reason).collect();
+        let reasons: Vec<_> = found.iter().map(|report: &NewEvent| report.reason).collect();
         if reasons.contains(&reason) { Ok(()) } else { Err(reasons) }
     })
     .await;
     let is_of_web =
-        |report: &Report| (report.subject.kind == "Dataplane", &*report.subject.mesh, &*report.subject.name) == (true, MESH, "web");
+        |report: &NewEvent| (report.subject.kind == "Dataplane", &*report.subject.mesh, &*report.subject.name) == (true, MESH, "web");
     assert!(found.iter().all(is_of_web), "{found:?}");
     found
 }
@@ -36,7 +36,7 @@ async fn rejected_proxy_emits_a_throttled_event_with_the_reason() {
         let (_requests, mut responses) = zone.stream(Some(&token), first).await;
         responses.message().await.unwrap_err();
     }
-    let refused = until(&zone, Reason::ProxyRefused).await;
+    let refused = until(&zone, EventReason::ProxyRefused).await;
     assert_eq!(refused.len(), 1, "once a minute: {refused:?}");
     assert!(
         refused[0].message.contains("from 127.0.0.1") && refused[0].message.contains("other"),
@@ -46,7 +46,7 @@ async fn rejected_proxy_emits_a_throttled_event_with_the_reason() {
     let request = json!({"mesh": MESH, "name": "web", "dataplaneToken": token, "dataplaneResource": backend("web"),
         "features": ["feature-tells-refusals"]});
     assert_eq!(zone.post("/bootstrap", request.to_string()).await.0, 401);
-    let refused = until(&zone, Reason::ProxyRefused).await;
+    let refused = until(&zone, EventReason::ProxyRefused).await;
     assert!(
         refused[0].message.starts_with("its bootstrap from 127.0.0.1 was refused: "),
         "{refused:?}"
@@ -59,7 +59,7 @@ async fn proxy_connect_nack_and_disconnect_emit_events() {
     let zone = TestZone::start().await;
     let token = zone.token_for("web", "backend");
     let (requests, mut responses) = zone.stream(Some(&token), first_request("default.web", Some(&backend("web")))).await;
-    until(&zone, Reason::ProxyConnected).await;
+    until(&zone, EventReason::ProxyConnected).await;
     let response = responses.message().await.unwrap().unwrap();
     let words = "cannot do <this>\nat 'all'";
     let nack = DeltaDiscoveryRequest {
@@ -72,13 +72,13 @@ async fn proxy_connect_nack_and_disconnect_emit_events() {
         ..DeltaDiscoveryRequest::default()
     };
     requests.send(nack).await.unwrap();
-    let refused = until(&zone, Reason::ConfigRefused).await.pop().unwrap();
+    let refused = until(&zone, EventReason::ConfigRefused).await.pop().unwrap();
     assert!(
         refused.message.starts_with("its Envoy refused clusters (") && refused.message.ends_with(words),
         "{refused:?}"
     );
     drop((requests, responses));
-    let left = until(&zone, Reason::ProxyDisconnected).await.pop().unwrap();
+    let left = until(&zone, EventReason::ProxyDisconnected).await.pop().unwrap();
     assert!(left.message.starts_with("its configuration stream ended: "), "{left:?}");
 }
 
@@ -91,7 +91,7 @@ async fn incomplete_configuration_emits_one_event_per_change() {
     let token = zone.token_for("web", "backend");
     let first = first_request("default.web", Some(&dataplane.to_string()));
     let (_requests, _responses) = zone.stream(Some(&token), first).await;
-    let told = until(&zone, Reason::ConfigIncomplete).await.pop().unwrap();
+    let told = until(&zone, EventReason::ConfigIncomplete).await.pop().unwrap();
     let of = |port: u16, name: &str| format!("outbound 127.0.0.1:{port} is left out: there is no MeshService {name} with port 80");
     assert_eq!(
         told.message,
@@ -104,13 +104,13 @@ async fn incomplete_configuration_emits_one_event_per_change() {
         let service = json!({"ports": [{"port": port}]});
         zone.store.put(vec![put(Kind::MeshService, MESH, "a", &[], service)]);
         let mut worlds = zone.worlds.clone();
-        let has_port = |world: &Arc<World>| {
+        let has_port = |world: &Arc<ZoneSnapshot>| {
             let services = world.mesh(MESH).into_iter().flat_map(|mesh| mesh.destinations.iter());
-            services.flat_map(Destination::ports).any(|has| has.port == port)
+            services.flat_map(ServiceDestination::ports).any(|has| has.port == port)
         };
         worlds.wait_for(has_port).await.unwrap();
     }
-    let told = until(&zone, Reason::ConfigIncomplete).await;
+    let told = until(&zone, EventReason::ConfigIncomplete).await;
     assert_eq!(told.len(), 1, "{told:?}");
     assert_eq!(told[0].message, format!("its configuration is incomplete: {}", of(9001, "b")));
 }

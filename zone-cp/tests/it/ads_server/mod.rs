@@ -19,7 +19,7 @@ use tonic::Streaming;
 use ursa_model::Kind;
 use ursa_pki::token::DataplaneClaims;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use ursa_state::View;
+use ursa_state::StoreView;
 use ursa_test_kit::wait;
 
 /// Builds the ACK for a response.
@@ -57,7 +57,7 @@ async fn take_all(requests: &mpsc::Sender<DeltaDiscoveryRequest>, responses: &mu
     }
 }
 
-fn is_ready(view: &View, name: &str) -> bool {
+fn is_ready(view: &StoreView, name: &str) -> bool {
     let inbounds = view
         .list(Kind::Dataplane)
         .find(|d| d.name() == name)

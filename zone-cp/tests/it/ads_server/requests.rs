@@ -11,18 +11,18 @@ use tonic::{Code, Request, Status, body::Body};
 use tower::Service as _;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_zone_xds::{
-    response::Response,
-    server::{DeltaAds, Requests, Server},
+    response::AdsResponse,
+    server::{AdsGrpcService, AdsRequestStream, DeltaAds},
 };
 
 /// A test service that passes the request stream of each client on to the test.
-struct Reader(mpsc::UnboundedSender<Requests>);
+struct Reader(mpsc::UnboundedSender<AdsRequestStream>);
 
 impl DeltaAds for Reader {
-    type Response = Response;
-    type Responses = ReceiverStream<Result<Response, Status>>;
+    type Response = AdsResponse;
+    type Responses = ReceiverStream<Result<AdsResponse, Status>>;
 
-    fn serve(&self, request: Request<Requests>) -> Result<Self::Responses, Status> {
+    fn serve(&self, request: Request<AdsRequestStream>) -> Result<Self::Responses, Status> {
         self.0
             .send(request.into_inner())
             .map_err(|_| Status::internal("the test is over"))?;
@@ -31,13 +31,13 @@ impl DeltaAds for Reader {
 }
 
 /// Returns the request stream of a client that sends these body chunks.
-async fn requests(pieces: Vec<Bytes>) -> Requests {
+async fn requests(pieces: Vec<Bytes>) -> AdsRequestStream {
     let (sender, mut streams) = mpsc::unbounded_channel();
     let pieces = pieces.into_iter().map(|piece| Ok::<_, Infallible>(Frame::data(piece)));
     let request = hyper::Request::post("/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources")
         .body(Body::new(StreamBody::new(futures::stream::iter(pieces))))
         .unwrap();
-    Server::new(Reader(sender)).call(request).await.unwrap();
+    AdsGrpcService::new(Reader(sender)).call(request).await.unwrap();
     streams.recv().await.unwrap()
 }
 

@@ -9,7 +9,7 @@ use tonic::{Code, Request, Status, body::Body};
 use tower::Service as _;
 use ursa_proto::discovery::{DeltaDiscoveryResponse, Resource};
 use ursa_zone_xds::{
-    server::{DeltaAds, Requests, Response, Server},
+    server::{AdsGrpcService, AdsRequestStream, DeltaAds, LazyResponse},
     snapshot::{XdsResource, XdsType},
 };
 
@@ -20,7 +20,7 @@ struct Parts {
     resources: Vec<XdsResource>,
 }
 
-impl Response for Parts {
+impl LazyResponse for Parts {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }
@@ -39,7 +39,7 @@ impl DeltaAds for Answers {
     type Response = Parts;
     type Responses = futures::stream::Iter<std::vec::IntoIter<Answer>>;
 
-    fn serve(&self, _: Request<Requests>) -> Result<Self::Responses, Status> {
+    fn serve(&self, _: Request<AdsRequestStream>) -> Result<Self::Responses, Status> {
         Ok(futures::stream::iter(self.0.clone()))
     }
 }
@@ -52,7 +52,7 @@ fn request() -> hyper::Request<Body> {
 
 /// Returns the body chunks that a client receives, and the final status.
 async fn sent(answers: Vec<Answer>) -> (Vec<Bytes>, Code) {
-    let mut body = Server::new(Answers(answers)).call(request()).await.unwrap().into_body();
+    let mut body = AdsGrpcService::new(Answers(answers)).call(request()).await.unwrap().into_body();
     let mut pieces = Vec::new();
     loop {
         match body.frame().await.unwrap().unwrap().into_data() {
@@ -119,7 +119,7 @@ async fn error_status_follows_the_earlier_responses() {
 #[tokio::test]
 async fn grpc_status_message_stays_human_readable() {
     let reason = Status::unauthenticated("the token is for \"a\", not \"ü\": 100 % sure");
-    let mut body = Server::new(Answers(vec![Err(reason.clone())]))
+    let mut body = AdsGrpcService::new(Answers(vec![Err(reason.clone())]))
         .call(request())
         .await
         .unwrap()
@@ -135,7 +135,7 @@ struct Kept {
     head: DeltaDiscoveryResponse,
 }
 
-impl Response for Kept {
+impl LazyResponse for Kept {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }
@@ -152,7 +152,7 @@ impl DeltaAds for Silent {
     type Response = Kept;
     type Responses = BoxStream<'static, Result<Kept, Status>>;
 
-    fn serve(&self, _: Request<Requests>) -> Result<Self::Responses, Status> {
+    fn serve(&self, _: Request<AdsRequestStream>) -> Result<Self::Responses, Status> {
         let one = Kept {
             _counted: self.0.clone(),
             head: response(&[]).head,
@@ -164,7 +164,7 @@ impl DeltaAds for Silent {
 #[tokio::test]
 async fn idle_stream_releases_the_sent_response() {
     let kept = Arc::new(());
-    let mut body = Server::new(Silent(kept.clone())).call(request()).await.unwrap().into_body();
+    let mut body = AdsGrpcService::new(Silent(kept.clone())).call(request()).await.unwrap().into_body();
     body.frame().await.unwrap().unwrap();
     assert!(body.frame().now_or_never().is_none(), "nothing more comes");
     assert_eq!(Arc::strong_count(&kept), 1);

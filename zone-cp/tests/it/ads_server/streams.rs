@@ -3,7 +3,7 @@
 use serde_json::json;
 use tonic::Code;
 use ursa_model::{Kind, ResourceKey};
-use ursa_state::Op;
+use ursa_state::WriteOp;
 use ursa_test_kit::wait;
 
 use super::with_instance;
@@ -146,7 +146,7 @@ async fn dataplane_that_is_deleted_under_its_proxy_comes_back() {
         .await;
     responses.message().await.unwrap().unwrap();
     let key = ResourceKey::new(Kind::Dataplane, MESH, "dp-1").unwrap();
-    zone.store.put(vec![Op::delete(key.clone())]);
+    zone.store.put(vec![WriteOp::delete(key.clone())]);
     let end = loop {
         match wait::within("the stream ends", responses.message()).await {
             Ok(Some(_)) => {}

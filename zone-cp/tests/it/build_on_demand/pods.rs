@@ -48,18 +48,18 @@ fn put_front(zone: &mut Zone, name: &str, addresses: &[&str]) {
     zone.put_raw(Kind::MeshService, MESH, name, labels, spec, Some(json!({"vips": vips})));
 }
 
-fn demand(asked: &[&str]) -> Demand {
+fn demand(asked: &[&str]) -> OnDemandState {
     let asked = asked.iter().map(|address| address.parse().unwrap());
-    Demand {
+    OnDemandState {
         asked: asked.clone().collect(),
         released: asked.collect(),
         calls_pods: true,
-        ..Demand::default()
+        ..OnDemandState::default()
     }
 }
 
-fn generate(world: &World, demand: &Demand) -> (ProxySnapshot, Reads) {
-    Encoder::default()
+fn generate(world: &ZoneSnapshot, demand: &OnDemandState) -> (ProxySnapshot, ConfigDependencies) {
+    ProxyConfigEncoder::default()
         .generate(world, &ProxyId::new(MESH, "web-1"), Some(demand), None)
         .unwrap()
 }
@@ -118,7 +118,7 @@ fn only_a_denial_of_all_calls_closes_the_undeclared_ports_of_a_pod() {
     zone.put_policy(Kind::MeshMetric, "metrics", json!({"default": {"backends": [backend]}}));
     let (first, demand) = (zone.world(), demand(&["10.244.0.3", "10.244.0.9"]));
     // Returns the addresses that a listener refuses, and the ports that it spares.
-    let refused = |world: &World, name: &str| {
+    let refused = |world: &ZoneSnapshot, name: &str| {
         let listener = without_keys(XdsType::Listener, &generate(world, &demand).0.of(XdsType::Listener)[name]).unwrap();
         let matchers = listener["filterChainMatcher"]["matcherList"]["matchers"].as_array().unwrap();
         let text = String::from_iter(matchers.iter().map(Value::to_string).filter(|one| one.contains("denied-pods")));
@@ -155,7 +155,7 @@ fn sidecar_with_a_list_calls_only_the_pods_of_its_services() {
 #[test]
 fn on_demand_address_is_held_until_envoy_has_its_listeners() {
     let world = cluster("/run/web").world();
-    let waits = |demand: &Demand| {
+    let waits = |demand: &OnDemandState| {
         let listener = without_keys(XdsType::Listener, &generate(&world, demand).0.of(XdsType::Listener)[OUTBOUND]).unwrap();
         let condition = listener["filterChainMatcher"]["matcherList"]["matchers"][1].to_string();
         Vec::from_iter(condition.split('"').filter(|word| word.starts_with("10."))).join(" ")
@@ -179,7 +179,7 @@ fn on_demand_address_is_held_until_envoy_has_its_listeners() {
 fn service_with_only_ipv6_keeps_a_virtual_ip_from_the_zones_range() {
     let mut zone = cluster("/run/web");
     put_front(&mut zone, "cart", &["fd96::7"]);
-    let mut empty = World::empty("east".parse().unwrap());
+    let mut empty = ZoneSnapshot::empty("east".parse().unwrap());
     empty.virtual_ips.mesh_service = "198.18.0.0/16".to_owned().try_into().unwrap();
     let world = zone.next_world(&empty);
     let directory = &world.mesh(MESH).unwrap().directory;

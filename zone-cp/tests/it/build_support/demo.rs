@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use ursa_model::{Kind, labels};
 use ursa_zone_envoy::{
-    plan::route::{Action, Forward, Route},
+    plan::route::{ForwardAction, RouteActionPlan, RoutePlan},
     snapshot::{ProxySnapshot, XdsType},
 };
 
@@ -27,14 +27,14 @@ pub fn names<T>(map: &BTreeMap<String, T>) -> Vec<&str> {
     map.keys().map(String::as_str).collect()
 }
 
-pub fn forward(route: &Route) -> &Forward {
+pub fn forward(route: &RoutePlan) -> &ForwardAction {
     match &route.action {
-        Action::Forward(forward) => forward,
+        RouteActionPlan::Forward(forward) => forward,
         other => panic!("{other:?}"),
     }
 }
 
-pub fn targets(route: &Route) -> Vec<(&str, u32)> {
+pub fn targets(route: &RoutePlan) -> Vec<(&str, u32)> {
     forward(route).targets.iter().map(|t| (t.cluster.as_str(), t.weight)).collect()
 }
 

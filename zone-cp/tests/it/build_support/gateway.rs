@@ -7,8 +7,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use ursa_model::{Kind, labels};
 use ursa_test_kit::{network, wait};
-use ursa_zone_envoy::Encoder;
-use ursa_zone_world::proxy::{NewStream, ProxyId, Stream};
+use ursa_zone_envoy::ProxyConfigEncoder;
+use ursa_zone_world::proxy::{NewStream, ProxyId, ProxyStream};
 
 use crate::{
     ads::Ads,
@@ -82,7 +82,7 @@ impl Zone {
         let stream = |proxy: &&str| {
             (
                 ProxyId::new(MESH, proxy),
-                Stream {
+                ProxyStream {
                     number: 1,
                     new: new.clone(),
                 },
@@ -100,7 +100,7 @@ pub struct Edge {
     /// Two free ports at the gateway's address.
     pub ports: [u16; 2],
     ads: Ads,
-    encoder: Encoder,
+    encoder: ProxyConfigEncoder,
     envoys: Vec<(&'static str, Envoy)>,
 }
 
@@ -117,7 +117,7 @@ impl Edge {
             zone,
             ca: PublicCa::new(),
             ads: Ads::start().await,
-            encoder: Encoder::default(),
+            encoder: ProxyConfigEncoder::default(),
             envoys: Vec::new(),
         };
         ["backend-1", "edge-1"].into_iter().for_each(|proxy| edge.run(binary, proxy));

@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp, hash::hashed, kind::secret::Secret, labels};
 use ursa_pki::{CaMaterial, CertificateAuthority};
-use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
-use ursa_zone_envoy::{Encoder, plan::Plan, snapshot::ProxySnapshot};
+use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
+use ursa_zone_envoy::{ProxyConfigEncoder, plan::ProxyConfigPlan, snapshot::ProxySnapshot};
 use ursa_zone_world::{
-    addresses::{Names, UnreachableIngresses},
+    addresses::{ResolvedNames, UnreachableIngresses},
     external_sources::{IdTokens, KeySets},
-    proxy::{Files, IssuedSvid, NewStream, ProxyId, Stream, Streams, Svids},
-    world::{Inputs, World},
+    proxy::{IssuedSvid, NewStream, ProxyId, ProxyStream, ProxyStreams, SidecarFiles, SvidsByProxy},
+    world::{SnapshotInputs, ZoneSnapshot},
 };
 
 pub const MESH: &str = "default";
@@ -61,20 +61,20 @@ pub fn spiffe_id(zone: &str, workload: &str) -> String {
 #[derive(Clone)]
 pub struct Zone {
     pub name: String,
-    state: State,
+    state: StoreState,
     index: u64,
-    pub svids: Svids,
-    /// The problems that were found when the last `World` snapshot was built.
+    pub svids: SvidsByProxy,
+    /// The problems that were found when the last `ZoneSnapshot` was built.
     pub problems: Vec<String>,
     /// The addresses that DNS names resolve to.
-    pub names: Names,
+    pub names: ResolvedNames,
     /// Ingresses of other zones that do not answer.
     pub silent: UnreachableIngresses,
     /// The public keys of JWT issuers.
     pub key_sets: KeySets,
     pub id_tokens: IdTokens,
     /// Proxies that are connected.
-    pub seen: Streams,
+    pub seen: ProxyStreams,
     /// Whether proxies connect with an Envoy that cannot run the filters of a route configuration.
     pub has_old_envoys: bool,
 }
@@ -98,15 +98,15 @@ impl Zone {
     pub fn new(name: &str) -> Self {
         let mut zone = Self {
             name: name.into(),
-            state: State::default(),
+            state: StoreState::default(),
             index: 0,
-            svids: Svids::default(),
+            svids: SvidsByProxy::default(),
             problems: Vec::new(),
-            names: Names::new(),
+            names: ResolvedNames::new(),
             silent: UnreachableIngresses::new(),
             key_sets: KeySets::new(),
             id_tokens: IdTokens::new(),
-            seen: Streams::default(),
+            seen: ProxyStreams::default(),
             has_old_envoys: false,
         };
         zone.put_at(Kind::Mesh, "", MESH, Labels::new(), json!({}), None);
@@ -126,52 +126,52 @@ impl Zone {
     /// Stores a resource as it is, valid or not.
     pub fn put_raw(&mut self, kind: Kind, mesh: &str, name: &str, labels: Labels, spec: Value, status: Option<Value>) {
         let key = ResourceKey::new(kind, mesh, name).unwrap();
-        self.apply(Op::Put(Put {
+        self.apply(WriteOp::Put(PutOp {
             key,
             labels,
             spec,
             status,
             owner: None,
-            expect: Expect::Any,
+            expect: WritePrecondition::Any,
         }));
     }
 
     pub fn delete(&mut self, kind: Kind, name: &str) {
-        self.apply(Op::delete(ResourceKey::new(kind, MESH, name).unwrap()));
+        self.apply(WriteOp::delete(ResourceKey::new(kind, MESH, name).unwrap()));
     }
 
     /// Deletes the mesh with everything in it.
     pub fn delete_mesh(&mut self) {
-        self.apply(Op::delete(ResourceKey::new(Kind::Mesh, "", MESH).unwrap()));
+        self.apply(WriteOp::delete(ResourceKey::new(Kind::Mesh, "", MESH).unwrap()));
     }
 
-    pub fn apply(&mut self, op: Op) {
+    pub fn apply(&mut self, op: WriteOp) {
         self.index += 1;
         let set = Changeset::atomic(RequestId::default(), Timestamp(self.index), vec![op]);
-        let applied = self.state.apply(self.index, &Command::Change(set));
+        let applied = self.state.apply(self.index, &StoreCommand::Change(set));
         assert_eq!(applied.rejected, None);
     }
 
-    pub fn view(&self) -> &ursa_state::View {
+    pub fn view(&self) -> &ursa_state::StoreView {
         self.state.view()
     }
 
-    pub fn world(&mut self) -> World {
+    pub fn world(&mut self) -> ZoneSnapshot {
         self.problems.clear();
-        let inputs = Inputs {
+        let inputs = SnapshotInputs {
             silent: Arc::new(self.silent.clone()),
             key_sets: Arc::new(self.key_sets.clone()),
             id_tokens: Arc::new(self.id_tokens.clone()),
             names: Arc::new(self.names.clone()),
             seen: self.seen.clone(),
-            ..Inputs::default()
+            ..SnapshotInputs::default()
         };
-        let before = World::empty(self.name.parse().unwrap());
+        let before = ZoneSnapshot::empty(self.name.parse().unwrap());
         before.next(self.state.view(), inputs, Arc::new(self.svids.clone()), &mut self.problems)
     }
 
-    /// Builds the `World` snapshot that follows `before`, and reuses the unchanged parts of `before`.
-    pub fn next_world(&mut self, before: &World) -> World {
+    /// Builds the `ZoneSnapshot` that follows `before`, and reuses the unchanged parts of `before`.
+    pub fn next_world(&mut self, before: &ZoneSnapshot) -> ZoneSnapshot {
         let mut inputs = before.inputs.clone();
         if *inputs.silent != self.silent {
             inputs.silent = Arc::new(self.silent.clone());
@@ -203,23 +203,23 @@ impl Zone {
             .filter(|k| k.kind() != Kind::Mesh)
             .collect();
         let Some(key) = all.get(nth % all.len().max(1)) else { return };
-        self.apply(Op::delete(key.clone()));
+        self.apply(WriteOp::delete(key.clone()));
     }
 
-    pub fn plan(&mut self, proxy: &str) -> Plan {
+    pub fn plan(&mut self, proxy: &str) -> ProxyConfigPlan {
         let world = self.world();
         let plan = ursa_zone_envoy::plan(&world, &ProxyId::new(MESH, proxy)).unwrap_or_else(|| panic!("no proxy {proxy}"));
         assert_eq!(ursa_zone_envoy::plan::check::check(&plan), Vec::<String>::new());
         plan
     }
 
-    pub fn snapshot(&mut self, proxy: &str, encoder: &Encoder) -> ProxySnapshot {
+    pub fn snapshot(&mut self, proxy: &str, encoder: &ProxyConfigEncoder) -> ProxySnapshot {
         let world = self.world();
         ursa_zone_envoy::build(&world, &ProxyId::new(MESH, proxy), encoder).unwrap_or_else(|| panic!("no proxy {proxy}"))
     }
 
     /// Connects a proxy whose sidecar process has these files.
-    pub fn connect(&mut self, proxy: &str, files: Files) {
+    pub fn connect(&mut self, proxy: &str, files: SidecarFiles) {
         self.connect_as(
             proxy,
             NewStream {
@@ -231,7 +231,7 @@ impl Zone {
 
     /// Connects a proxy with these stream properties.
     pub fn connect_as(&mut self, proxy: &str, new: NewStream) {
-        let stream = Stream {
+        let stream = ProxyStream {
             number: 1,
             new: Arc::new(new),
         };

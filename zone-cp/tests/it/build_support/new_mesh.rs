@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, labels};
 use ursa_policy::defaults::initial_policies;
 use ursa_test_kit::{network, wait};
-use ursa_zone_envoy::Encoder;
+use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
     ads::Ads,
@@ -102,7 +102,7 @@ impl NewMesh {
     pub async fn push(&mut self) {
         for (zone, proxy, envoy) in &self.envoys {
             let ((zone, ads), node) = (&mut self.zones[*zone], format!("default.{proxy}"));
-            let snapshot = zone.snapshot(proxy, &Encoder::default());
+            let snapshot = zone.snapshot(proxy, &ProxyConfigEncoder::default());
             assert_eq!(snapshot.warnings, Vec::<String>::new());
             ads.serve(&node, snapshot);
             assert_eq!(ads.settled(&node).await, Vec::<String>::new());

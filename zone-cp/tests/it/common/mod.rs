@@ -16,35 +16,35 @@ use ursa_proto::discovery::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, Node, aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
 };
 use ursa_runtime::{
-    stages::Stages,
-    tasks::{OnExit, Tasks},
+    stages::PropagationLog,
+    tasks::{OnExit, TaskGroup},
 };
 use ursa_state::{
-    Applied, Changeset, Command, Expect, HistoryId, Observed, Op, Put, RequestId, State, View,
-    events::{Recorder, Report},
+    ApplyOutcome, Changeset, HistoryId, ObservedTier, PutOp, RequestId, StoreCommand, StoreState, StoreView, WriteOp, WritePrecondition,
+    events::{EventRecorder, NewEvent},
 };
 use ursa_test_kit::wait;
 use ursa_zone_cp::{
-    connections::Connections,
+    connections::ProxyRegistry,
     dp::{
-        ads::{AdsServer, Registrar},
-        bootstrap::{self, Bootstrap},
-        drain::{self, Drain},
-        insight::Insights,
-        names::{self, Names},
-        zone_acks::OtherZones,
+        ads::{AdsServer, DataplaneRegistrar},
+        bootstrap::{self, BootstrapHandler},
+        drain::{self, DrainHandler},
+        insight::InsightRecorder,
+        names::{self, LongPollHandler},
+        zone_acks::ZoneAckSource,
     },
-    ingresses::{IngressMetrics, Prober, Reachability},
+    ingresses::{IngressMetrics, IngressProber, IngressReachability},
     metrics::XdsMetrics,
-    reconcile::Reconciler,
-    to_store::Propose,
-    traffic::Traffic,
+    reconcile::ZoneReconciler,
+    to_store::ChangesetProposer,
+    traffic::TrafficCollector,
 };
-use ursa_zone_envoy::Encoder;
-use ursa_zone_world::world::World;
+use ursa_zone_envoy::ProxyConfigEncoder;
+use ursa_zone_world::world::ZoneSnapshot;
 
 /// The store's state with the index of its newest entry, and the channel that publishes its views.
-type Shared = (Mutex<(State, u64)>, watch::Sender<View>);
+type Shared = (Mutex<(StoreState, u64)>, watch::Sender<StoreView>);
 
 /// A store of one process, without disk.
 #[derive(Clone)]
@@ -52,71 +52,71 @@ pub struct MemoryStore(Arc<Shared>);
 
 impl MemoryStore {
     pub fn new() -> Self {
-        let mut state = State::default();
-        state.apply(1, &Command::Init { history: HistoryId(1) });
+        let mut state = StoreState::default();
+        state.apply(1, &StoreCommand::Init { history: HistoryId(1) });
         let views = watch::Sender::new(state.view().clone());
         Self(Arc::new((Mutex::new((state, 1)), views)))
     }
 
-    pub fn apply(&self, set: Changeset) -> Applied {
+    pub fn apply(&self, set: Changeset) -> ApplyOutcome {
         let mut guard = self.0.0.lock();
         guard.1 += 1;
         let index = guard.1;
-        let applied = guard.0.apply(index, &Command::Change(set));
+        let applied = guard.0.apply(index, &StoreCommand::Change(set));
         self.0.1.send_replace(guard.0.view().clone());
         applied
     }
 
-    pub fn put(&self, ops: Vec<Op>) -> Applied {
+    pub fn put(&self, ops: Vec<WriteOp>) -> ApplyOutcome {
         let applied = self.apply(Changeset::atomic(RequestId(rand::random()), Timestamp::now(), ops));
         assert_eq!(applied.rejected, None);
         applied
     }
 
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> StoreView {
         self.0.1.borrow().clone()
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<View> {
+    pub fn subscribe(&self) -> watch::Receiver<StoreView> {
         self.0.1.subscribe()
     }
 }
 
-impl Propose for MemoryStore {
-    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<Applied, String>> {
+impl ChangesetProposer for MemoryStore {
+    fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<ApplyOutcome, String>> {
         let applied = self.apply(set);
         Box::pin(async move { Ok(applied) })
     }
 }
 
-pub fn put(kind: Kind, mesh: &str, name: &str, labels: &[(&str, &str)], spec: Value) -> Op {
+pub fn put(kind: Kind, mesh: &str, name: &str, labels: &[(&str, &str)], spec: Value) -> WriteOp {
     let spec = (kind.descriptor().canonical)(spec).unwrap();
     let labels: Labels = labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-    Op::Put(Put {
+    WriteOp::Put(PutOp {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels,
         spec,
         status: None,
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
 /// An in-memory zone control plane that tests connect to as a proxy would.
 pub struct TestZone {
     pub store: MemoryStore,
-    pub observed: Observed,
+    pub observed: ObservedTier,
     pub key: SigningKey,
     pub address: SocketAddr,
-    pub tasks: Tasks,
+    pub tasks: TaskGroup,
     pub metrics: XdsMetrics,
-    pub worlds: watch::Receiver<Arc<World>>,
-    pub connections: Connections,
+    pub worlds: watch::Receiver<Arc<ZoneSnapshot>>,
+    pub connections: ProxyRegistry,
     /// Hosts of the control planes that share the zone.
     pub nodes: Arc<Mutex<Vec<String>>>,
-    reachability: Reachability,
-    events: Recorder,
-    happened: Mutex<mpsc::Receiver<Report>>,
+    reachability: IngressReachability,
+    events: EventRecorder,
+    happened: Mutex<mpsc::Receiver<NewEvent>>,
 }
 
 pub const MESH: &str = "default";
@@ -128,19 +128,19 @@ impl TestZone {
     }
 
     /// Starts the zone with `zone_acks` standing in for the other zones.
-    pub async fn beside(zone_acks: Option<Arc<dyn OtherZones>>) -> Self {
+    pub async fn beside(zone_acks: Option<Arc<dyn ZoneAckSource>>) -> Self {
         let zone: ZoneName = "west".parse().unwrap();
-        let (tasks, store, observed) = (Tasks::new(), MemoryStore::new(), Observed::default());
+        let (tasks, store, observed) = (TaskGroup::new(), MemoryStore::new(), ObservedTier::default());
         let key = SigningKey::generate().unwrap();
         let secret = serde_json::to_value(Secret::of(key.private_pem().as_bytes())).unwrap();
         store.put(vec![
             put(Kind::Mesh, "", MESH, &[], json!({})),
             put(Kind::Secret, MESH, "dataplane-token-signing-key-default-1", &[], secret),
         ]);
-        let propose: Arc<dyn Propose> = Arc::new(store.clone());
-        let (worlds, world_views) = watch::channel(Arc::new(World::empty(zone.clone())));
-        let (connections, reachability) = (Connections::default(), Reachability::default());
-        let reconciler = Reconciler {
+        let propose: Arc<dyn ChangesetProposer> = Arc::new(store.clone());
+        let (worlds, world_views) = watch::channel(Arc::new(ZoneSnapshot::empty(zone.clone())));
+        let (connections, reachability) = (ProxyRegistry::default(), IngressReachability::default());
+        let reconciler = ZoneReconciler {
             zone: zone.clone(),
             views: store.subscribe(),
             connections: connections.clone(),
@@ -154,15 +154,15 @@ impl TestZone {
             other_zones: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
-        let registrar = Registrar::new(zone.clone(), store.subscribe(), propose);
+        let registrar = DataplaneRegistrar::new(zone.clone(), store.subscribe(), propose);
         let metrics = XdsMetrics::default();
-        let (events, happened) = Recorder::in_zone("west");
-        let drain = Drain {
+        let (events, happened) = EventRecorder::in_zone("west");
+        let drain = DrainHandler {
             registrar: registrar.clone(),
             connections: connections.clone(),
             zone_acks,
         };
-        let callable = Names {
+        let callable = LongPollHandler {
             registrar: registrar.clone(),
             connections: connections.clone(),
         };
@@ -171,12 +171,12 @@ impl TestZone {
             registrar: registrar.clone(),
             worlds: world_views.clone(),
             connections: connections.clone(),
-            insights: Insights::new(zone.clone(), "test", observed.clone(), store.subscribe()),
-            generator: Arc::new(Encoder::default()),
+            insights: InsightRecorder::new(zone.clone(), "test", observed.clone(), store.subscribe()),
+            generator: Arc::new(ProxyConfigEncoder::default()),
             metrics: metrics.clone(),
-            stages: Stages::new(1024),
+            stages: PropagationLog::new(1024),
             events: events.clone(),
-            traffic: Traffic::new(zone, &Default::default(), None),
+            traffic: TrafficCollector::new(zone, &Default::default(), None),
             tasks: tasks.clone(),
             require_token: true,
         };
@@ -184,14 +184,14 @@ impl TestZone {
         let address = listener.local_addr().unwrap();
         let nodes: Arc<Mutex<Vec<String>>> = Arc::default();
         let hosts = nodes.clone();
-        let app = tonic::service::Routes::new(ursa_zone_xds::server::Server::new(ads))
+        let app = tonic::service::Routes::new(ursa_zone_xds::server::AdsGrpcService::new(ads))
             .into_axum_router()
             .merge(drain::router(drain))
             .merge(names::router(callable))
-            .merge(bootstrap::router(Bootstrap {
+            .merge(bootstrap::router(BootstrapHandler {
                 worlds: world_views.clone(),
                 counts_calls: true,
-                generator: Arc::new(Encoder::default()),
+                generator: Arc::new(ProxyConfigEncoder::default()),
                 registrar,
                 refusals: connections.refusals().clone(),
                 events: events.clone(),
@@ -202,7 +202,7 @@ impl TestZone {
             }));
         let serving = tasks.clone();
         tasks.spawn("server", OnExit::Ignore, move |cancel| {
-            ursa_runtime::serve::http(listener, app, ursa_runtime::serve::Limits::default(), serving, cancel)
+            ursa_runtime::serve::http(listener, app, ursa_runtime::serve::ListenerLimits::default(), serving, cancel)
         });
         Self {
             store,
@@ -222,7 +222,7 @@ impl TestZone {
 
     /// Starts probing the ingresses of other zones, as the real control plane does.
     pub fn probe_ingresses(&self) {
-        let prober = Prober {
+        let prober = IngressProber {
             worlds: self.worlds.clone(),
             connections: self.connections.clone(),
             reachability: self.reachability.clone(),
@@ -233,7 +233,7 @@ impl TestZone {
     }
 
     /// Returns the events since the last call.
-    pub fn happened(&self) -> Vec<Report> {
+    pub fn happened(&self) -> Vec<NewEvent> {
         let mut happened = self.happened.lock();
         std::iter::from_fn(|| happened.try_recv().ok()).collect()
     }
@@ -307,7 +307,7 @@ impl TestZone {
     }
 
     /// Waits until a view of the store satisfies `f`.
-    pub async fn wait(&self, what: &str, f: impl Fn(&View) -> bool) {
+    pub async fn wait(&self, what: &str, f: impl Fn(&StoreView) -> bool) {
         let mut views = self.store.subscribe();
         wait::within(what, views.wait_for(|v| f(v))).await.unwrap();
     }

@@ -7,7 +7,7 @@ use super::*;
 use crate::support::COMPANY;
 
 /// Builds a MeshIdentity that originates in this zone. The operator provides its CA in two Secrets.
-fn own_identity(with: &Value) -> Op {
+fn own_identity(with: &Value) -> WriteOp {
     let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let mut bundled = json!({"ca": {"certificate": secret("mesh-ca"), "privateKey": secret("mesh-ca-key")}});
     for (key, value) in with.as_object().unwrap() {
@@ -21,7 +21,7 @@ fn own_identity(with: &Value) -> Op {
     )
 }
 
-fn secret(name: &str, content: &[u8]) -> Op {
+fn secret(name: &str, content: &[u8]) -> WriteOp {
     put(
         Kind::Secret,
         name,
@@ -77,7 +77,7 @@ fn provided_intermediate_ca_issues_once_its_secrets_exist() {
     assert_eq!(trust["status"]["origin"]["kri"], "kri_mid_default_west__own_");
 
     let proxy = ProxyId::new("default", "backend-1");
-    let mut issuer = Issuer::default();
+    let mut issuer = CertificateIssuer::default();
     issuer.update(&z.world, [&proxy].into_iter(), OffsetDateTime::now_utc(), &mut z.problems);
     let svid = &issuer.svids()[&proxy];
     assert_eq!(svid.spiffe_id, "spiffe://default.west.mesh.local/workload/backend");
@@ -178,9 +178,9 @@ fn stored_status_without_messages_is_rewritten() {
     z.apply(vec![identity(json!({}))]);
     z.settle(Timestamp(5));
     const NAME: &str = "identity-fx89fx8cww447z7x";
-    let Op::Put(mut old) = identity(json!({})) else { panic!() };
+    let WriteOp::Put(mut old) = identity(json!({})) else { panic!() };
     old.status = Some(json!({"conditions": [{"type": "Ready", "status": "True", "reason": "Ready"}]}));
-    z.apply(vec![Op::Put(old)]);
+    z.apply(vec![WriteOp::Put(old)]);
     z.settle(Timestamp(6));
     assert_eq!(ready(&z, NAME).0, "True");
 }
@@ -201,7 +201,7 @@ fn proxy_switches_ca_only_after_all_proxies_trust_it() {
     );
     z.settle(Timestamp(5));
     let proxy = ProxyId::new("default", "backend-1");
-    let mut issuer = Issuer::default();
+    let mut issuer = CertificateIssuer::default();
     let t0 = OffsetDateTime::now_utc();
     let mut at = |z: &mut Zone, seconds: i64| {
         issuer.update(&z.world, [&proxy].into_iter(), t0 + Duration::seconds(seconds), &mut z.problems);
@@ -213,7 +213,7 @@ fn proxy_switches_ca_only_after_all_proxies_trust_it() {
     let (first, _) = at(&mut z, 0);
 
     // The key is deleted. No new certificate is issued, and existing ones stay.
-    z.apply(vec![Op::delete(key(Kind::Secret, "mesh-ca-key"))]);
+    z.apply(vec![WriteOp::delete(key(Kind::Secret, "mesh-ca-key"))]);
     z.settle(Timestamp(6));
     assert!(Arc::ptr_eq(&first, &at(&mut z, 20).0));
 
@@ -243,12 +243,12 @@ fn proxy_switches_ca_only_after_all_proxies_trust_it() {
 fn upgrade_alone_does_not_activate_a_stored_spire_identity() {
     let stored = |timeout: &str| {
         let spec = json!({"provider": {"type": "Spire", "spire": {"agent": {"timeout": timeout}}}});
-        let Op::Put(mut stored) = put(Kind::MeshIdentity, "spire", spec, &[]) else {
+        let WriteOp::Put(mut stored) = put(Kind::MeshIdentity, "spire", spec, &[]) else {
             unreachable!()
         };
         let message = "the provider Spire does not exist here; the provider Bundled does";
         stored.status = Some(json!({"conditions": [{"type": "Ready", "status": "False", "reason": "Failure", "message": message}]}));
-        vec![Op::Put(stored)]
+        vec![WriteOp::Put(stored)]
     };
     let mut z = Zone::new();
     z.apply(stored("1s"));

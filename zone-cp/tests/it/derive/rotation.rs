@@ -1,8 +1,8 @@
 //! Tests what a zone does during a CA rotation, and the warning when half of a CA's lifetime has passed.
 
 use ursa_model::kind::secret::Secret;
-use ursa_pki::Bundle;
-use ursa_zone_cp::aging::Aging;
+use ursa_pki::TrustBundle;
+use ursa_zone_cp::aging::CertExpiryWarnings;
 
 use super::*;
 
@@ -35,7 +35,7 @@ impl Zone {
             .bytes()
             .unwrap();
         Some(
-            Bundle::parse(&String::from_utf8(pem).unwrap()).unwrap().certificates()[0]
+            TrustBundle::parse(&String::from_utf8(pem).unwrap()).unwrap().certificates()[0]
                 .fingerprint()
                 .to_string(),
         )
@@ -44,7 +44,7 @@ impl Zone {
     fn trusts(&self, roots: &[&String]) -> bool {
         let bundles = self.world.mesh("default").unwrap().trusted.bundles.values();
         let trusted: Vec<String> = bundles
-            .flat_map(Bundle::certificates)
+            .flat_map(TrustBundle::certificates)
             .map(|root| root.fingerprint().to_string())
             .collect();
         trusted.len() == roots.len() && roots.iter().all(|root| trusted.contains(root))
@@ -100,7 +100,7 @@ fn abort_drops_an_unused_ca_and_keeps_a_used_one() {
 
 #[test]
 fn aging_ca_warns_daily_from_half_its_lifetime() {
-    let (z, mut aging) = (zone(), Aging::default());
+    let (z, mut aging) = (zone(), CertExpiryWarnings::default());
     let mut after = |hours| aging.due_warnings(&z.world, OffsetDateTime::now_utc() + Duration::hours(hours));
     let year = 365 * 24;
     assert!(after(4 * year).is_empty());

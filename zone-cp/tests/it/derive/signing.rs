@@ -11,11 +11,11 @@ use futures::future::BoxFuture;
 use ursa_state::GlobalRevision;
 use ursa_test_kit::patience;
 use ursa_zone_cp::{
-    aging::Aging,
-    dp::zone_acks::{OtherZones, Others},
-    signing::Signing,
+    aging::CertExpiryWarnings,
+    dp::zone_acks::{OtherZoneAcks, ZoneAckSource},
+    signing::CaSigningJobs,
 };
-use ursa_zone_world::authority::Authority;
+use ursa_zone_world::authority::CaState;
 
 use super::*;
 
@@ -52,10 +52,10 @@ struct Global {
     east_has_them: AtomicBool,
 }
 
-impl OtherZones for Global {
-    fn have(&self, _: GlobalRevision, _: std::time::Duration) -> BoxFuture<'_, Others> {
+impl ZoneAckSource for Global {
+    fn have(&self, _: GlobalRevision, _: std::time::Duration) -> BoxFuture<'_, OtherZoneAcks> {
         let confirmed = self.east_has_them.load(SeqCst);
-        Box::pin(std::future::ready(Others {
+        Box::pin(std::future::ready(OtherZoneAcks {
             confirmed,
             behind: Vec::from_iter((!confirmed).then(|| "east".to_owned())),
             reason: None,
@@ -65,7 +65,7 @@ impl OtherZones for Global {
 
 struct Bed {
     zone: Zone,
-    signing: Signing,
+    signing: CaSigningJobs,
     signer: Arc<Signer>,
     global: Arc<Global>,
     root: String,
@@ -78,7 +78,7 @@ impl Bed {
         std::fs::write(dir.path().join("ca.ext"), "basicConstraints=critical,CA:TRUE\n").unwrap();
         let signer = Arc::new(Signer::default());
         let (state, global) = (signer.clone(), Arc::new(Global::default()));
-        let signing = Signing::new(Arc::new(move |_, request, lifetime| {
+        let signing = CaSigningJobs::new(Arc::new(move |_, request, lifetime| {
             state.requests.fetch_add(1, SeqCst);
             if state.changes_root.swap(false, SeqCst) {
                 new_root(dir.path(), "next");
@@ -158,7 +158,7 @@ impl Bed {
     fn ca(&self) -> Option<String> {
         let mesh = self.zone.world.mesh("default")?;
         match mesh.authority(&mesh.identities[0]) {
-            Authority::Ready(ca) => Some(ca.fingerprint().to_string()),
+            CaState::Ready(ca) => Some(ca.fingerprint().to_string()),
             _ => None,
         }
     }
@@ -168,7 +168,7 @@ impl Bed {
     }
 
     fn warnings(&self, days: i64) -> usize {
-        Aging::default()
+        CertExpiryWarnings::default()
             .due_warnings(&self.zone.world, OffsetDateTime::now_utc() + Duration::days(days))
             .len()
     }

@@ -7,9 +7,9 @@ use std::{
 
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
-use ursa_questions::{in_effect::ZoneProxies, question, survey::Survey};
+use ursa_questions::{in_effect::ZonePropagation, question, survey::ZoneReplies};
 use ursa_test_kit::at_rest::{self, ControlPlane, Ending};
-use ursa_zone_cp::inspection::Inspection;
+use ursa_zone_cp::inspection::ProxyInspector;
 
 use crate::common::MemoryStore;
 
@@ -22,7 +22,7 @@ pub struct ZoneEnding {
 }
 
 #[derive(Clone)]
-pub(super) struct RunningPlane(pub(super) Inspection, pub(super) MemoryStore);
+pub(super) struct RunningPlane(pub(super) ProxyInspector, pub(super) MemoryStore);
 
 impl ZoneEnding {
     /// Makes the assertions, with the Envoy in `work_dir` if there is one. Then it calls `clean_up`, and tells it whether the test has failed.
@@ -38,7 +38,8 @@ impl ZoneEnding {
 impl ControlPlane for RunningPlane {
     fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
         Box::pin(async {
-            let Survey { zones, missing } = Survey::<ZoneProxies>::ask(&self.0, question::InEffect { change: None, wait_ms: 0 }).await;
+            let ZoneReplies { zones, missing } =
+                ZoneReplies::<ZonePropagation>::ask(&self.0, question::InEffectQuery { change: None, wait_ms: 0 }).await;
             match &zones[..] {
                 [zone] if zone.lagging_count == 0 => Ok(self.1.view().revision()),
                 _ => Err(format!("{zones:?} {missing:?}")),

@@ -17,44 +17,44 @@ use tokio_util::sync::CancellationToken;
 use ursa_model::{Kind, ZoneName, kind::secret::Secret};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proxy::{
-    Admin, ProxyConfig, ProxySpec, Supervisor,
+    EnvoyAdminClient, EnvoySupervisor, ProxyConfig, ProxySpec,
     admin::AdminAddress,
-    control_plane::{BootstrapRequest, Client, NamesFeed, Retry},
+    control_plane::{BootstrapRequest, ControlPlaneClient, DnsTableWatcher, RetrySchedule},
     envoy::KillSwitch,
     mesh_metric,
-    metrics::Metrics,
-    readiness::Phase,
+    metrics::SupervisorMetrics,
+    readiness::SupervisorPhase,
     supervisor,
 };
 use ursa_runtime::{
-    OnExit, Readiness, Secret as Hidden, Stages, Tasks, diagnostics, serve,
-    tls::{self, ServerTls, Versions},
+    OnExit, PropagationLog, Readiness, RedactedValue, TaskGroup, diagnostics, serve,
+    tls::{self, ServerTls, TlsVersions},
 };
-use ursa_state::Observed;
-use ursa_sync::quotas::Quotas;
+use ursa_state::ObservedTier;
+use ursa_sync::quotas::QuotaGrantor;
 use ursa_zone_cp::{
-    connections::Connections,
+    connections::ProxyRegistry,
     dp::{
-        ads::{AdsServer, Registrar},
-        bootstrap::{self, Bootstrap},
-        drain::{self, Drain},
+        ads::{AdsServer, DataplaneRegistrar},
+        bootstrap::{self, BootstrapHandler},
+        drain::{self, DrainHandler},
         hds::HdsServer,
-        insight::Insights,
-        load::LoadServer,
-        names::{self, Names},
-        questions::{self, AdminRequestBroker, Questions},
-        traffic::{self as reports, Reports},
+        insight::InsightRecorder,
+        load::LoadReportServer,
+        names::{self, LongPollHandler},
+        questions::{self, AdminQueryHandler, AdminRequestBroker},
+        traffic::{self as reports, TrafficReportHandler},
     },
-    ingresses::Reachability,
-    inspection::Inspection,
+    ingresses::IngressReachability,
+    inspection::ProxyInspector,
     metrics::XdsMetrics,
     quotas::RateLimiter,
-    reconcile::Reconciler,
-    to_store::Propose,
-    traffic::Traffic as Counted,
+    reconcile::ZoneReconciler,
+    to_store::ChangesetProposer,
+    traffic::TrafficCollector,
 };
-use ursa_zone_envoy::Encoder;
-use ursa_zone_world::world::World;
+use ursa_zone_envoy::ProxyConfigEncoder;
+use ursa_zone_world::world::ZoneSnapshot;
 use ursa_zone_xds::{hds::HealthDiscoveryServiceServer, rate_limits::RateLimitServiceServer};
 
 use crate::common::{MESH, MemoryStore, put};
@@ -74,7 +74,7 @@ const ZONE: &str = "west";
 pub struct Life {
     pub dir: TempDir,
     pub store: MemoryStore,
-    pub observed: Observed,
+    pub observed: ObservedTier,
     key: SigningKey,
     tls: ServerTls,
     envoy: PathBuf,
@@ -83,17 +83,17 @@ pub struct Life {
     host: String,
     pub address: SocketAddr,
     /// The mock global control plane that counts the zone's rate limits.
-    quotas: Option<Arc<dyn Quotas>>,
+    quotas: Option<Arc<dyn QuotaGrantor>>,
     pub plane: Option<Plane>,
     pub end: Arc<ZoneEnding>,
 }
 
 /// A running control plane.
 pub struct Plane {
-    pub tasks: Tasks,
-    pub connections: Connections,
+    pub tasks: TaskGroup,
+    pub connections: ProxyRegistry,
     pub metrics: XdsMetrics,
-    pub inspection: Inspection,
+    pub inspection: ProxyInspector,
     /// The router that handles `POST /traffic`.
     pub reports: Router,
 }
@@ -106,12 +106,12 @@ impl Life {
     }
 
     /// Starts a zone that shares its rate limits through `quotas`.
-    pub async fn start_with_quotas(envoy: PathBuf, quotas: Arc<dyn Quotas>) -> Self {
+    pub async fn start_with_quotas(envoy: PathBuf, quotas: Arc<dyn QuotaGrantor>) -> Self {
         Self::start_as(envoy, "24h", None, Some(quotas)).await
     }
 
     /// Starts a zone. `named` optionally gives the host name of the control plane and the IP address on which the control plane listens.
-    pub async fn start_as(envoy: PathBuf, expiry: &str, named: Option<(&str, IpAddr)>, quotas: Option<Arc<dyn Quotas>>) -> Self {
+    pub async fn start_as(envoy: PathBuf, expiry: &str, named: Option<(&str, IpAddr)>, quotas: Option<Arc<dyn QuotaGrantor>>) -> Self {
         tls::install_provider();
         let subnet = network::next_subnet();
         let dir = tempfile::Builder::new().prefix("ursa-life-").tempdir().unwrap();
@@ -137,7 +137,7 @@ impl Life {
         let mut life = Self {
             dir,
             store,
-            observed: Observed::default(),
+            observed: ObservedTier::default(),
             key,
             tls,
             envoy,
@@ -155,15 +155,15 @@ impl Life {
     /// Starts the control plane, on what is in the store.
     pub async fn start_plane(&mut self) {
         let zone: ZoneName = ZONE.parse().unwrap();
-        let tasks = Tasks::new();
-        let propose: Arc<dyn Propose> = Arc::new(self.store.clone());
-        let (worlds, world_views) = watch::channel(Arc::new(World::empty(zone.clone())));
-        let connections = Connections::default();
-        let reconciler = Reconciler {
+        let tasks = TaskGroup::new();
+        let propose: Arc<dyn ChangesetProposer> = Arc::new(self.store.clone());
+        let (worlds, world_views) = watch::channel(Arc::new(ZoneSnapshot::empty(zone.clone())));
+        let connections = ProxyRegistry::default();
+        let reconciler = ZoneReconciler {
             zone: zone.clone(),
             views: self.store.subscribe(),
             connections: connections.clone(),
-            reachability: Reachability::default(),
+            reachability: IngressReachability::default(),
             store: propose.clone(),
             worlds,
             observed: self.observed.clone(),
@@ -173,9 +173,9 @@ impl Life {
             other_zones: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
-        let registrar = Registrar::new(zone.clone(), self.store.subscribe(), propose);
+        let registrar = DataplaneRegistrar::new(zone.clone(), self.store.subscribe(), propose);
         let metrics = XdsMetrics::default();
-        let drain = Drain {
+        let drain = DrainHandler {
             registrar: registrar.clone(),
             connections: connections.clone(),
             zone_acks: None,
@@ -185,11 +185,11 @@ impl Life {
             connections: connections.clone(),
             tasks: tasks.clone(),
         };
-        let callable = Names {
+        let callable = LongPollHandler {
             registrar: registrar.clone(),
             connections: connections.clone(),
         };
-        let questions = Questions {
+        let questions = AdminQueryHandler {
             registrar: registrar.clone(),
             connections: connections.clone(),
             desk: AdminRequestBroker::default(),
@@ -197,16 +197,16 @@ impl Life {
         let limiter = RateLimiter::new(registrar.clone(), self.quotas.clone());
         let taking = limiter.clone();
         tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
-        let traffic = Counted::new(zone.clone(), &Default::default(), None);
-        let inspection = Inspection::new(
+        let traffic = TrafficCollector::new(zone.clone(), &Default::default(), None);
+        let inspection = ProxyInspector::new(
             world_views.clone(),
             self.store.subscribe(),
             connections.clone(),
             questions.desk.clone(),
             traffic.clone(),
-            Arc::new(Encoder::default()),
+            Arc::new(ProxyConfigEncoder::default()),
         );
-        let reports = Reports {
+        let reports = TrafficReportHandler {
             registrar: registrar.clone(),
             connections: connections.clone(),
             worlds: world_views.clone(),
@@ -217,28 +217,28 @@ impl Life {
             registrar: registrar.clone(),
             worlds: world_views.clone(),
             connections: connections.clone(),
-            insights: Insights::new(zone.clone(), "test", self.observed.clone(), self.store.subscribe()),
-            generator: Arc::new(Encoder::default()),
+            insights: InsightRecorder::new(zone.clone(), "test", self.observed.clone(), self.store.subscribe()),
+            generator: Arc::new(ProxyConfigEncoder::default()),
             metrics: metrics.clone(),
-            stages: Stages::new(1024),
+            stages: PropagationLog::new(1024),
             events: Default::default(),
             traffic,
             tasks: tasks.clone(),
             require_token: true,
         };
-        let app: Router = tonic::service::Routes::new(ursa_zone_xds::server::Server::new(ads))
+        let app: Router = tonic::service::Routes::new(ursa_zone_xds::server::AdsGrpcService::new(ads))
             .add_service(HealthDiscoveryServiceServer::new(hds))
             .add_service(RateLimitServiceServer::new(limiter))
-            .add_service(LoadServer::service(reports.clone(), tasks.clone()))
+            .add_service(LoadReportServer::service(reports.clone(), tasks.clone()))
             .into_axum_router()
             .merge(reports::router(reports.clone()))
             .merge(drain::router(drain))
             .merge(names::router(callable))
             .merge(questions::router(questions))
-            .merge(bootstrap::router(Bootstrap {
+            .merge(bootstrap::router(BootstrapHandler {
                 worlds: world_views,
                 counts_calls: true,
-                generator: Arc::new(Encoder::default()),
+                generator: Arc::new(ProxyConfigEncoder::default()),
                 registrar,
                 refusals: connections.refusals().clone(),
                 events: Default::default(),
@@ -248,10 +248,10 @@ impl Life {
                 nodes: Arc::new(Vec::new),
             }));
         let listener = TcpListener::bind(self.address).await.unwrap();
-        let config = self.tls.server_config_for(&["h2", "http/1.1"], Versions::Tls12AndTls13);
+        let config = self.tls.server_config_for(&["h2", "http/1.1"], TlsVersions::Tls12AndTls13);
         let owner = tasks.clone();
         tasks.spawn("server", OnExit::Ignore, move |cancel| {
-            serve::https(listener, config, app, serve::Limits::default(), owner, cancel)
+            serve::https(listener, config, app, serve::ListenerLimits::default(), owner, cancel)
         });
         *self.end.plane.lock() = Some(RunningPlane(inspection.clone(), self.store.clone()));
         self.plane = Some(Plane {
@@ -271,12 +271,12 @@ impl Life {
         assert_eq!(plane.tasks.panics(), 0);
     }
 
-    pub fn connections(&self) -> &Connections {
+    pub fn connections(&self) -> &ProxyRegistry {
         &self.plane.as_ref().unwrap().connections
     }
 
     /// Waits for a condition on the store.
-    pub async fn wait(&self, what: &str, f: impl Fn(&ursa_state::View) -> bool) {
+    pub async fn wait(&self, what: &str, f: impl Fn(&ursa_state::StoreView) -> bool) {
         let mut views = self.store.subscribe();
         wait::within(what, views.wait_for(|v| f(v))).await.unwrap();
     }
@@ -350,7 +350,7 @@ impl Life {
             .unwrap();
         Stock {
             child,
-            admin: Admin::new(AdminAddress::Unix(dir.path().join("kuma-envoy-admin.sock"))),
+            admin: EnvoyAdminClient::new(AdminAddress::Unix(dir.path().join("kuma-envoy-admin.sock"))),
             dir,
             end: self.end.clone(),
         }
@@ -367,14 +367,20 @@ impl Life {
         successes.sum::<u64>() >= 3
     }
 
-    fn client(&self) -> Client {
-        let retry = Retry {
+    fn client(&self) -> ControlPlaneClient {
+        let retry = RetrySchedule {
             backoff: Duration::from_millis(200),
             max_duration: patience::deadline(),
         };
         let url = format!("https://{}:{}", self.host, self.address.port());
         let ca = self.tls.ca_pem().as_bytes();
-        Client::new(vec![url.parse().unwrap()], ca, retry, Metrics::default().bootstrap_retries).unwrap()
+        ControlPlaneClient::new(
+            vec![url.parse().unwrap()],
+            ca,
+            retry,
+            SupervisorMetrics::default().bootstrap_retries,
+        )
+        .unwrap()
     }
 
     pub fn dataplane(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Value {
@@ -415,10 +421,10 @@ impl Life {
     }
 
     async fn sidecar(&self, spec: ProxySpec, token: String) -> Sidecar {
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let work_dir = tempfile::Builder::new().prefix("ursa-dp-").tempdir().unwrap();
-        let (phase, phases) = watch::channel(Phase::Starting);
-        let (readiness, switch, metrics) = (Readiness::new(), KillSwitch::default(), Metrics::default());
+        let (phase, phases) = watch::channel(SupervisorPhase::Starting);
+        let (readiness, switch, metrics) = (Readiness::new(), KillSwitch::default(), SupervisorMetrics::default());
         let mut config = ProxyConfig::default();
         config.drain.time = Duration::from_secs(20);
         config.drain.quiet = Duration::from_millis(300);
@@ -426,11 +432,11 @@ impl Life {
         let client = self.client();
         let cancel = CancellationToken::new();
         let name = spec.name.clone();
-        let token = ursa_proxy::token::Token::new(Some(Hidden::new(token)));
+        let token = ursa_proxy::token::DataplaneToken::new(Some(RedactedValue::new(token)));
         mesh_metric::start(mesh_metric::MetricsContext {
             tasks: tasks.clone(),
             registry: diagnostics::new_registry(),
-            feed: NamesFeed::new(client.clone(), MESH, &name, token.clone()),
+            feed: DnsTableWatcher::new(client.clone(), MESH, &name, token.clone()),
             phases: phases.clone(),
             folder: work_dir.path().to_owned(),
             sockets: Default::default(),
@@ -438,7 +444,7 @@ impl Life {
         });
         let questions = ursa_proxy::control_plane::AdminRelay::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
         tasks.spawn("questions", OnExit::Ignore, |cancel| questions.answer(phases, cancel));
-        let supervisor = Supervisor {
+        let supervisor = EnvoySupervisor {
             config,
             spec,
             client,
@@ -459,7 +465,7 @@ impl Life {
         let running = tokio::spawn(supervisor.run(cancel.clone()));
         let sidecar = Sidecar {
             name,
-            admin: Admin::new(AdminAddress::Unix(work_dir.path().join("kuma-envoy-admin.sock"))),
+            admin: EnvoyAdminClient::new(AdminAddress::Unix(work_dir.path().join("kuma-envoy-admin.sock"))),
             cancel,
             running: Some(running),
             switch,
@@ -490,11 +496,11 @@ pub const INBOUND: u16 = 8080;
 /// A running sidecar; its Envoy is killed when this is dropped.
 pub struct Sidecar {
     pub name: String,
-    pub admin: Admin,
+    pub admin: EnvoyAdminClient,
     cancel: CancellationToken,
     running: Option<JoinHandle<Result<(), supervisor::Error>>>,
     switch: KillSwitch,
-    tasks: Tasks,
+    tasks: TaskGroup,
     dir: Option<TempDir>,
     end: Arc<ZoneEnding>,
 }
@@ -539,7 +545,7 @@ impl Drop for Sidecar {
 /// An Envoy that runs as under an unmodified kuma-dp, without Ursa's sidecar process. It is killed when dropped.
 pub struct Stock {
     child: std::process::Child,
-    pub admin: Admin,
+    pub admin: EnvoyAdminClient,
     dir: TempDir,
     end: Arc<ZoneEnding>,
 }

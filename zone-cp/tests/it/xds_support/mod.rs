@@ -12,14 +12,14 @@ use proptest::prelude::*;
 use prost::Message as _;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, ErrorDetail};
 use ursa_zone_xds::{
-    machine::{Action, Event, Machine, Report},
-    response::Response,
-    server::Response as _,
-    snapshot::{Common, Name, ProxySnapshot, Resources, XdsResource, XdsType},
+    machine::{AdsAction, AdsEvent, AdsReport, AdsStateMachine},
+    response::AdsResponse,
+    server::LazyResponse as _,
+    snapshot::{ProxySnapshot, SharedXdsResources, XdsName, XdsResource, XdsResourceSet, XdsType},
 };
 
 /// Converts a response of the state machine into the protobuf message that a client receives.
-pub fn message(response: &Response) -> DeltaDiscoveryResponse {
+pub fn message(response: &AdsResponse) -> DeltaDiscoveryResponse {
     let mut message = response.head().clone();
     for resource in (0..).map_while(|at| response.resource(at)) {
         message.merge(resource).unwrap();
@@ -85,12 +85,12 @@ pub fn snapshot(config: &Config, revision: u64) -> Arc<ProxySnapshot> {
 }
 
 /// Builds resources in which the even-numbered ones are shared with other clients. Shared sets with equal content are the same `Arc`.
-fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)>) -> Resources {
-    type Named = BTreeMap<Name, XdsResource>;
+fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)>) -> XdsResourceSet {
+    type Named = BTreeMap<XdsName, XdsResource>;
     type Content = (XdsType, Vec<(Arc<str>, Arc<str>)>);
-    static KNOWN: Mutex<BTreeMap<Content, Arc<Common>>> = Mutex::new(BTreeMap::new());
+    static KNOWN: Mutex<BTreeMap<Content, Arc<SharedXdsResources>>> = Mutex::new(BTreeMap::new());
     let named = all.map(|(name, resource)| (name.into(), resource));
-    let (common, own): (Named, Named) = named.partition(|(name, _): &(Name, _)| name.ends_with(['0', '2', '4', '6', '8']));
+    let (common, own): (Named, Named) = named.partition(|(name, _): &(XdsName, _)| name.ends_with(['0', '2', '4', '6', '8']));
     let versions = common.iter().map(|(name, resource)| (name.clone(), resource.version.clone()));
     let content = (kind, versions.collect());
     let common = KNOWN
@@ -99,7 +99,7 @@ fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)
         .entry(content)
         .or_insert_with(|| Arc::new(common.into()))
         .clone();
-    Resources::new(own, common)
+    XdsResourceSet::new(own, common)
 }
 
 /// How the model of Envoy reacts to a response that contains an invalid resource.
@@ -283,24 +283,26 @@ impl Envoy {
 }
 
 pub struct Link {
-    pub machine: Machine,
+    pub machine: AdsStateMachine,
     pub envoy: Envoy,
     pub unanswered: BTreeMap<XdsType, usize>,
     pub settled: Option<u64>,
 }
 
 impl Link {
-    pub fn feed(&mut self, event: Event) -> Result<(), TestCaseError> {
+    pub fn feed(&mut self, event: AdsEvent) -> Result<(), TestCaseError> {
         for action in self.machine.handle(event) {
             match action {
-                Action::Send { kind, response, .. } => {
+                AdsAction::Send { kind, response, .. } => {
                     *self.unanswered.entry(kind).or_default() += 1;
                     prop_assert!(self.unanswered[&kind] <= 1, "two unanswered responses of {kind:?}");
                     self.envoy.inbox.push_back(message(&response));
                 }
-                Action::Report(Report::Acked(kind) | Report::Nacked { kind, .. }) => *self.unanswered.entry(kind).or_default() -= 1,
-                Action::Report(Report::Settled { zone_revision, .. }) => self.settled = Some(zone_revision),
-                Action::Close(status) => prop_assert!(false, "closed: {status}"),
+                AdsAction::Report(AdsReport::Acked(kind) | AdsReport::Nacked { kind, .. }) => {
+                    *self.unanswered.entry(kind).or_default() -= 1
+                }
+                AdsAction::Report(AdsReport::Settled { zone_revision, .. }) => self.settled = Some(zone_revision),
+                AdsAction::Close(status) => prop_assert!(false, "closed: {status}"),
             }
         }
         Ok(())
@@ -308,7 +310,7 @@ impl Link {
 
     pub fn feed_next(&mut self) -> Result<(), TestCaseError> {
         match self.envoy.outbox.pop_front() {
-            Some(request) => self.feed(Event::Request(request)),
+            Some(request) => self.feed(AdsEvent::Request(request)),
             None => Ok(()),
         }
     }

@@ -6,8 +6,8 @@
 
 use std::net::IpAddr;
 
-use super::Directory;
-use crate::ranges::Range;
+use super::VipDirectory;
+use crate::ranges::CidrRange;
 
 /// Maximum number of cluster IPs that are sent to sidecars individually. With more IPs, CIDR ranges are sent instead. The benefit is that a
 /// new Service inside a range needs no sidecar update. The cost is that the first call to a non-mesh Service inside a range also waits for
@@ -19,25 +19,25 @@ const WIDEST: u32 = 12;
 /// The prefix length of the widest range of IPv6 cluster IPs that is covered as one: a subnet.
 const WIDEST_IPV6: u32 = 64;
 
-impl Directory {
+impl VipDirectory {
     /// Returns ranges that hold the cluster IPs and Pod addresses of all destinations.
-    pub(crate) fn cluster_ranges(&self) -> Vec<Range> {
+    pub(crate) fn cluster_ranges(&self) -> Vec<CidrRange> {
         let is_cluster_ip = |address: &IpAddr| !self.virtual_ips.contains(*address) && !self.is_of_pod(*address);
         let (ipv4, ipv6): (Vec<_>, Vec<_>) = self.addresses().filter(is_cluster_ip).partition(IpAddr::is_ipv4);
-        let pods = self.pods.iter().copied().map(Range::only).collect();
+        let pods = self.pods.iter().copied().map(CidrRange::only).collect();
         [cover(&ipv4, WIDEST), cover(&ipv6, WIDEST_IPV6), pods].concat()
     }
 }
 
 /// Returns CIDR ranges that cover the sorted cluster IPs of one family. Each range is as small as possible, so it lies within the cluster's
 /// Service range.
-fn cover(addresses: &[IpAddr], widest: u32) -> Vec<Range> {
-    let groups = addresses.chunk_by(|a, b| addresses.len() > MAX_LISTED && Range::around(*a, widest).contains(*b));
+fn cover(addresses: &[IpAddr], widest: u32) -> Vec<CidrRange> {
+    let groups = addresses.chunk_by(|a, b| addresses.len() > MAX_LISTED && CidrRange::around(*a, widest).contains(*b));
     let range = |group: &[IpAddr]| {
         let (first, last) = (*group.first()?, *group.last()?);
         (widest..=128)
             .rev()
-            .map(|bits| Range::around(first, bits))
+            .map(|bits| CidrRange::around(first, bits))
             .find(|range| range.contains(last))
     };
     groups.filter_map(range).collect()

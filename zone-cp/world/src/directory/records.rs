@@ -10,7 +10,7 @@ const TTL: u32 = 30;
 
 /// The hostnames and addresses that a sidecar's DNS resolver serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Records {
+pub struct DnsRecords {
     /// Hash of the content.
     pub version: Arc<str>,
     /// The records, sorted by hostname and without duplicates.
@@ -19,7 +19,7 @@ pub struct Records {
     pub is_partial: bool,
 }
 
-impl Records {
+impl DnsRecords {
     /// Creates the table. `all` must be sorted by hostname.
     pub fn new(all: impl Iterator<Item = (Arc<str>, Ipv4Addr)>, is_partial: bool) -> Self {
         let all: Vec<_> = all.collect();

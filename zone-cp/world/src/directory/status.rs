@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, Resource, labels};
-use ursa_policy::{Destination, Destinations};
+use ursa_policy::{DestinationIndex, ServiceDestination};
 
-use super::{BUILT_IN, Directory};
+use super::{BUILT_IN, VipDirectory};
 
-impl Directory {
+impl VipDirectory {
     /// Returns the stored status of a destination, extended by its virtual IP, hostnames, hostname
     /// generator errors and member services.
-    pub fn status(&self, resource: &Resource, destinations: &Destinations) -> Option<Value> {
+    pub fn status(&self, resource: &Resource, destinations: &DestinationIndex) -> Option<Value> {
         let address = self.address(&Kri::of(resource)?)?;
         // Include the empty objects, because Kuma's Go code writes nested structs even if they are empty.
         let mut status = resource.status_value().unwrap_or_else(|| match resource.kind() {
@@ -25,7 +25,10 @@ impl Directory {
             fields.insert("vips".into(), all.iter().map(|address| json!({"ip": address})).collect());
         }
         if resource.kind() == Kind::MeshMultiZoneService {
-            let members = destinations.get(&Kri::of(resource)?).map(Destination::members).unwrap_or_default();
+            let members = destinations
+                .get(&Kri::of(resource)?)
+                .map(ServiceDestination::members)
+                .unwrap_or_default();
             let named = |member: &Resource| {
                 let label = |key| member.label(key).unwrap_or_default();
                 json!({"name": member.name(), "namespace": label(labels::K8S_NAMESPACE), "zone": label(labels::ZONE), "mesh": member.mesh()})

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use ursa_model::{Labels, ResourceKey, labels};
-use ursa_policy::Destinations;
+use ursa_policy::DestinationIndex;
 
 use super::*;
 
@@ -24,22 +24,22 @@ fn service(name: &str, created: u64) -> Arc<Resource> {
     resource(Kind::MeshService, "default", name, created, &labels, json!({}))
 }
 
-fn generator(name: &str, created: u64, selects: &str, template: &str) -> Arc<Parsed<HostnameGenerator>> {
+fn generator(name: &str, created: u64, selects: &str, template: &str) -> Arc<ParsedResource<HostnameGenerator>> {
     let spec = json!({"selector": {selects: {"matchLabels": {}}}, "template": template});
     let labels = [(labels::ORIGIN, "zone")];
     let resource = resource(Kind::HostnameGenerator, "", name, created, &labels, spec);
-    Arc::new(Parsed::parse(resource).unwrap())
+    Arc::new(ParsedResource::parse(resource).unwrap())
 }
 
-fn directory(generators: Vec<Arc<Parsed<HostnameGenerator>>>) -> Directory {
-    Directory::default().next("east", ordered(generators), std::iter::empty())
+fn directory(generators: Vec<Arc<ParsedResource<HostnameGenerator>>>) -> VipDirectory {
+    VipDirectory::default().next("east", ordered(generators), std::iter::empty())
 }
 
 fn kri(resource: &Resource) -> Kri {
     Kri::of(resource).unwrap()
 }
 
-fn names(directory: &Directory) -> BTreeMap<String, Ipv4Addr> {
+fn names(directory: &VipDirectory) -> BTreeMap<String, Ipv4Addr> {
     let all = directory.all();
     all.all.iter().map(|(name, address)| (name.to_string(), *address)).collect()
 }
@@ -49,7 +49,7 @@ fn colliding() -> (String, String) {
     let mut homes = BTreeMap::new();
     for n in 0.. {
         let name = format!("service-{n}");
-        if let Some(other) = homes.insert(Directory::default().free_virtual_ip(&kri(&service(&name, 0))), name.clone()) {
+        if let Some(other) = homes.insert(VipDirectory::default().free_virtual_ip(&kri(&service(&name, 0))), name.clone()) {
             return (other, name);
         }
     }
@@ -63,7 +63,7 @@ fn virtual_ip_is_stable_while_its_service_exists() {
     let mut directory = directory(Vec::new());
     directory.change(None, Some(&older));
     directory.change(None, Some(&younger));
-    let address = |directory: &Directory, of: &Resource| directory.address(&kri(of)).map(u32::from);
+    let address = |directory: &VipDirectory, of: &Resource| directory.address(&kri(of)).map(u32::from);
     let (first, second) = (address(&directory, &older).unwrap(), address(&directory, &younger).unwrap());
     assert_eq!(second, first + 1);
     assert_eq!(first >> 24, 241);
@@ -103,7 +103,7 @@ fn contested_hostname_goes_to_the_first_service_and_later_the_other() {
         "the service lost its name"
     );
     assert_eq!(names(&directory)["backend.mesh.local"].octets()[0], 243);
-    let status = directory.status(&own, &Destinations::default()).unwrap();
+    let status = directory.status(&own, &DestinationIndex::default()).unwrap();
     assert_eq!(status.get("addresses"), None, "{status}");
     let reasons: Vec<&Value> = status["hostnameGenerators"]
         .as_array()
@@ -112,7 +112,7 @@ fn contested_hostname_goes_to_the_first_service_and_later_the_other() {
         .map(|g| &g["conditions"][0]["reason"])
         .collect();
     assert_eq!(reasons, ["Collision", "TemplateError"], "{status}");
-    let status = directory.status(&multi, &Destinations::default()).unwrap();
+    let status = directory.status(&multi, &DestinationIndex::default()).unwrap();
     assert_eq!(status["addresses"][0]["hostname"], "backend.mesh.local");
     assert_eq!(directory.change(Some(&multi), None), ["backend".to_owned()].into());
     assert_eq!(names(&directory)["backend.mesh.local"].octets()[0], 241);
@@ -138,7 +138,7 @@ proptest! {
                 directory.release(&kri(before));
             }
         }
-        let mut fresh = Directory::default().next("east", ordered(generators), std::iter::empty());
+        let mut fresh = VipDirectory::default().next("east", ordered(generators), std::iter::empty());
         for resource in there.values().rev() {
             fresh.change(None, Some(resource));
         }

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use ursa_model::{kind::function::Cloud, url::HttpsUrl};
+use ursa_model::{kind::function::CloudProvider, url::HttpsUrl};
 
 use crate::external_sources::SecretText;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Credentials {
+pub enum CloudCredentials {
     Aws {
         key_id: String,
         key: SecretText,
@@ -86,32 +86,34 @@ fn of_lines(text: &str) -> Vec<(String, String)> {
         .unwrap_or_default()
 }
 
-impl Credentials {
+impl CloudCredentials {
     /// Parses the credentials for a cloud.
     ///
     /// # Errors
     /// The text has the wrong format. The error describes the expected one.
-    pub(super) fn parse(cloud: &Cloud, text: &str) -> Result<Self, &'static str> {
+    pub(super) fn parse(cloud: &CloudProvider, text: &str) -> Result<Self, &'static str> {
         let fields = Fields::of(text);
         match cloud {
-            Cloud::Aws { .. } => aws(&fields)
+            CloudProvider::Aws { .. } => aws(&fields)
                 .ok_or("the output of `aws iam create-access-key`, or a credentials file with one profile or with the profile default"),
-            Cloud::Google { .. } => google(&fields).ok_or("the key file of a service account, in JSON"),
-            Cloud::Azure { .. } => azure(&fields).ok_or("the output of `az ad sp create-for-rbac`, with appId, password and tenant"),
+            CloudProvider::Google { .. } => google(&fields).ok_or("the key file of a service account, in JSON"),
+            CloudProvider::Azure { .. } => {
+                azure(&fields).ok_or("the output of `az ad sp create-for-rbac`, with appId, password and tenant")
+            }
         }
     }
 }
 
-fn aws(fields: &Fields) -> Option<Credentials> {
-    Some(Credentials::Aws {
+fn aws(fields: &Fields) -> Option<CloudCredentials> {
+    Some(CloudCredentials::Aws {
         key_id: fields.word(&["awsaccesskeyid", "accesskeyid"])?.to_owned(),
         key: SecretText::new(fields.word(&["awssecretaccesskey", "secretaccesskey"])?),
         session_token: fields.word(&["awssessiontoken", "sessiontoken"]).map(SecretText::new),
     })
 }
 
-fn google(fields: &Fields) -> Option<Credentials> {
-    Some(Credentials::Google(ServiceAccount {
+fn google(fields: &Fields) -> Option<CloudCredentials> {
+    Some(CloudCredentials::Google(ServiceAccount {
         email: fields.word(&["clientemail"])?.to_owned(),
         key_id: fields.word(&["privatekeyid"]).map(str::to_owned),
         key_pem: SecretText::new(fields.get(&["privatekey"])?),
@@ -119,14 +121,14 @@ fn google(fields: &Fields) -> Option<Credentials> {
     }))
 }
 
-fn azure(fields: &Fields) -> Option<Credentials> {
+fn azure(fields: &Fields) -> Option<CloudCredentials> {
     // Restrict the characters of the tenant, because it becomes part of a URL path.
     let is_name = |tenant: &&str| {
         tenant
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
     };
-    Some(Credentials::Azure {
+    Some(CloudCredentials::Azure {
         tenant: fields.get(&["tenant", "tenantid", "azuretenantid"]).filter(is_name)?.to_owned(),
         client_id: fields.word(&["appid", "clientid", "azureclientid"])?.to_owned(),
         client_secret: SecretText::new(fields.word(&["password", "clientsecret", "azureclientsecret"])?),
@@ -139,11 +141,11 @@ mod tests {
 
     #[test]
     fn key_of_aws_is_read_in_the_forms_that_its_tools_write() {
-        let cloud = Cloud::Aws {
+        let cloud = CloudProvider::Aws {
             region: String::new(),
             service: String::new(),
         };
-        let key = Credentials::Aws {
+        let key = CloudCredentials::Aws {
             key_id: "ID".into(),
             key: SecretText::new("a/b="),
             session_token: None,
@@ -154,11 +156,11 @@ mod tests {
             "# a comment\n[egress]\naws_access_key_id=ID\naws_secret_access_key=a/b=\naws_session_token=",
             "export AWS_ACCESS_KEY_ID=\"ID\"\nexport AWS_SECRET_ACCESS_KEY='a/b='",
         ] {
-            assert_eq!(Credentials::parse(&cloud, text).as_ref(), Ok(&key), "{text}");
+            assert_eq!(CloudCredentials::parse(&cloud, text).as_ref(), Ok(&key), "{text}");
         }
         let profile = |name| format!("[{name}]\naws_access_key_id=ID\naws_secret_access_key=a\n");
         for text in [profile("a") + &profile("b"), "aws_access_key_id=ID".into(), "[]".into()] {
-            assert!(Credentials::parse(&cloud, &text).is_err(), "{text}");
+            assert!(CloudCredentials::parse(&cloud, &text).is_err(), "{text}");
         }
         assert!(!format!("{key:?}").contains("a/b="));
     }

@@ -4,20 +4,20 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey,
+    Kind, Labels, Resource, ResourceKey, ResourceOrigin,
     kind::{
         dataplane::Dataplane,
-        mesh::OfflineZones,
+        mesh::OfflineZonesMode,
         mesh_external_service::{EGRESS_ZONE, MeshExternalService},
         mesh_identity::MeshIdentity,
         mesh_zone_address::{EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, EGRESS_WORKLOADS, MeshZoneAddress},
     },
     labels,
 };
-use ursa_policy::{Parsed, identity::selecting};
+use ursa_policy::{ParsedResource, identity::selecting};
 
-use super::MeshWorld;
-use crate::{identity, phase::Phase};
+use super::MeshSnapshot;
+use crate::{identity, phase::ProxyPhase};
 
 /// The labels of an egress Pod that are part of its SPIFFE ID, each paired with the MeshZoneAddress label that publishes it.
 const POD_LABELS: [(&str, &str); 2] = [
@@ -27,24 +27,28 @@ const POD_LABELS: [(&str, &str); 2] = [
 
 /// This zone's egress proxies and their SPIFFE IDs.
 #[derive(Clone, Debug, Default)]
-pub struct Egresses {
+pub struct ZoneEgresses {
     /// The egress proxies, sorted by name.
-    pub proxies: Vec<Arc<Parsed<Dataplane>>>,
+    pub proxies: Vec<Arc<ParsedResource<Dataplane>>>,
     /// The SPIFFE IDs that the egresses may have, sorted. Sidecars reject an egress with any other ID.
     pub spiffe_ids: Vec<String>,
 }
 
 /// Whether a proxy is a zone egress: it has an egress listener and the label `kuma.io/listener-zoneegress`. An egress can read all traffic
 /// to external services. A proxy that sends its own Dataplane therefore gets this label only if the proxy's token allows it.
-pub fn is_egress(dataplane: &Parsed<Dataplane>) -> bool {
+pub fn is_egress(dataplane: &ParsedResource<Dataplane>) -> bool {
     dataplane.spec.zone_listeners().1 && dataplane.resource.label(labels::LISTENER_ZONE_EGRESS) == Some("enabled")
 }
 
-impl Egresses {
+impl ZoneEgresses {
     /// Returns the egresses after a proxy was created, changed or deleted. Returns `None` if the proxy is an egress neither before nor
     /// after the change.
-    pub(super) fn change(&self, before: Option<&Arc<Parsed<Dataplane>>>, after: Option<&Arc<Parsed<Dataplane>>>) -> Option<Self> {
-        let is_one = |proxy: &&Arc<Parsed<Dataplane>>| is_egress(proxy);
+    pub(super) fn change(
+        &self,
+        before: Option<&Arc<ParsedResource<Dataplane>>>,
+        after: Option<&Arc<ParsedResource<Dataplane>>>,
+    ) -> Option<Self> {
+        let is_one = |proxy: &&Arc<ParsedResource<Dataplane>>| is_egress(proxy);
         let (before, after) = (before.filter(is_one), after.filter(is_one));
         let name = before.or(after)?.resource.name();
         let others = self.proxies.iter().filter(|proxy| proxy.resource.name() != name);
@@ -60,7 +64,10 @@ impl Egresses {
     /// Returns no labels if the workload names do not fit into a label value. On Kubernetes, only
     /// the first Pod's namespace and ServiceAccount are published.
     pub fn labels(&self) -> Labels {
-        let serving = self.proxies.iter().filter(|proxy| Phase::of(&proxy.resource) == Phase::Serving);
+        let serving = self
+            .proxies
+            .iter()
+            .filter(|proxy| ProxyPhase::of(&proxy.resource) == ProxyPhase::Serving);
         let all: BTreeSet<&str> = serving.clone().filter_map(|proxy| proxy.resource.label(labels::WORKLOAD)).collect();
         let workloads = all.into_iter().collect::<Vec<_>>().join(".");
         if workloads.is_empty() || !labels::is_label_value(&workloads) {
@@ -77,8 +84,8 @@ impl Egresses {
     }
 
     /// Returns a copy with the SPIFFE IDs that these identities give the egresses.
-    pub(super) fn identified(&self, zone: &str, identities: &[Arc<Parsed<MeshIdentity>>]) -> Self {
-        let ids_of = |proxy: &Arc<Parsed<Dataplane>>| -> Vec<String> {
+    pub(super) fn identified(&self, zone: &str, identities: &[Arc<ParsedResource<MeshIdentity>>]) -> Self {
+        let ids_of = |proxy: &Arc<ParsedResource<Dataplane>>| -> Vec<String> {
             let all = selecting(identities, proxy).into_iter();
             all.filter_map(|i| identity::spiffe_id(i, zone, proxy).ok())
                 .map(|id| id.to_string())
@@ -94,7 +101,7 @@ impl Egresses {
 
 /// Returns the name of the zone whose egress must carry all calls to this external service. Returns `None` if the service is not pinned to
 /// a zone, or is pinned to the local zone.
-pub fn egress_zone<'a>(mesh: &MeshWorld, service: &'a Parsed<MeshExternalService>) -> Option<&'a str> {
+pub fn egress_zone<'a>(mesh: &MeshSnapshot, service: &'a ParsedResource<MeshExternalService>) -> Option<&'a str> {
     service.resource.label(EGRESS_ZONE).filter(|zone| **zone != *mesh.zone)
 }
 
@@ -103,7 +110,7 @@ pub fn egress_zone<'a>(mesh: &MeshWorld, service: &'a Parsed<MeshExternalService
 ///
 /// # Errors
 /// Returns the reason why the egresses cannot be called.
-pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, String> {
+pub fn ids_of_other_zone(mesh: &MeshSnapshot, zone: &str) -> Result<Vec<String>, String> {
     let addresses: Vec<_> = mesh
         .addresses
         .iter()
@@ -121,11 +128,11 @@ pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, St
     if workloads.is_empty() {
         return Err(format!("it is called through zone {zone} alone, which has no egress"));
     }
-    let is_silent = |address: &&Arc<Parsed<MeshZoneAddress>>| {
+    let is_silent = |address: &&Arc<ParsedResource<MeshZoneAddress>>| {
         let sockets = mesh.ingress_sockets(&address.spec.address, address.spec.port);
         !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.is_silent(zone, socket))
     };
-    if mesh.offline != OfflineZones::Keep && addresses.iter().all(is_silent) {
+    if mesh.offline != OfflineZonesMode::Keep && addresses.iter().all(is_silent) {
         return Err(format!("it is called through zone {zone} alone, none of whose ingresses answers"));
     }
     let ids: BTreeSet<String> = workloads
@@ -140,13 +147,13 @@ pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, St
 
 /// Returns the SPIFFE IDs that the mesh's identities give an egress of another zone. `address` is
 /// that zone's MeshZoneAddress.
-fn ids_of(mesh: &MeshWorld, zone: &str, address: &Resource, workload: &str) -> Vec<String> {
+fn ids_of(mesh: &MeshSnapshot, zone: &str, address: &Resource, workload: &str) -> Vec<String> {
     let Ok(key) = ResourceKey::new(Kind::Dataplane, &mesh.mesh, workload) else {
         return Vec::new();
     };
     let all = [
         (labels::MESH, mesh.mesh.as_ref()),
-        (labels::ORIGIN, Origin::Zone.as_str()),
+        (labels::ORIGIN, ResourceOrigin::Zone.as_str()),
         (labels::ZONE, zone),
         (labels::WORKLOAD, workload),
         (labels::LISTENER_ZONE_EGRESS, "enabled"),
@@ -164,7 +171,7 @@ fn ids_of(mesh: &MeshWorld, zone: &str, address: &Resource, workload: &str) -> V
             .collect(),
         serde_json::Value::Null,
     );
-    let egress = Parsed {
+    let egress = ParsedResource {
         resource: Arc::new(resource),
         spec: Dataplane::default(),
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::changes::{Changes, Topic};
+use crate::changes::{DependencyTopic, MeshChanges};
 
 /// Number of changes that are remembered.
 const LENGTH: u64 = 256;
@@ -21,9 +21,9 @@ struct Entry {
 }
 
 impl EndpointLog {
-    pub(super) fn push(&mut self, before: Arc<()>, changes: &Changes) {
+    pub(super) fn push(&mut self, before: Arc<()>, changes: &MeshChanges) {
         let services = changes.topics.iter().filter_map(|topic| match topic {
-            Topic::Behind(service) => Some(service.clone()),
+            DependencyTopic::Behind(service) => Some(service.clone()),
             _ => None,
         });
         let (number, services) = (self.0.last().map_or(LENGTH, |(last, _)| last + 1), services.collect());
@@ -53,12 +53,12 @@ mod tests {
     fn evicted_or_foreign_log_marker_gives_no_changes_list() {
         let (mut log, markers) = (EndpointLog::default(), Vec::from_iter((0..300).map(|_| Arc::new(()))));
         for (number, marker) in markers.iter().enumerate() {
-            let topics = [Topic::AnyEndpoint, Topic::Behind(number.to_string().into())].into();
+            let topics = [DependencyTopic::AnyEndpoint, DependencyTopic::Behind(number.to_string().into())].into();
             log.push(
                 marker.clone(),
-                &Changes {
+                &MeshChanges {
                     topics,
-                    ..Changes::default()
+                    ..MeshChanges::default()
                 },
             );
         }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use ursa_model::{
     Kind, ResourceKey,
-    kind::{mesh_gateway::MeshGateway, mesh_jwt::Conf},
+    kind::{mesh_gateway::MeshGateway, mesh_jwt::JwtConf},
 };
-use ursa_pki::{server::ServerCertificate, trust::Bundle};
-use ursa_policy::Policies;
-use ursa_state::View;
+use ursa_pki::{server::ServerCertificate, trust::TrustBundle};
+use ursa_policy::PolicyIndex;
+use ursa_state::StoreView;
 
 use crate::{authority, external_sources::SecretText};
 
@@ -48,7 +48,7 @@ impl std::fmt::Debug for SecretBytes {
 }
 
 impl GatewaySecrets {
-    pub(super) fn next(&self, mesh: &str, policies: &Policies, view: &View) -> Self {
+    pub(super) fn next(&self, mesh: &str, policies: &PolicyIndex, view: &StoreView) -> Self {
         let mut next = Self::default();
         let gateways = policies.of(Kind::MeshGateway).iter();
         for (key, gateway) in gateways.filter_map(|policy| Some((&policy.resource.key, policy.resource.spec::<MeshGateway>().ok()?))) {
@@ -59,12 +59,12 @@ impl GatewaySecrets {
             }
         }
         let rules = policies.of(Kind::MeshJWT).iter().flat_map(|policy| &policy.rules);
-        for conf in rules.filter_map(|rule| Conf::deserialize(rule.conf.as_ref()).ok()) {
+        for conf in rules.filter_map(|rule| JwtConf::deserialize(rule.conf.as_ref()).ok()) {
             for name in conf.logins().filter_map(|(_, login)| login.client_secret.secret_name()) {
                 next.client_secrets.insert(name.to_owned(), client_secret(name, mesh, view));
             }
             for name in conf.logins().filter_map(|(_, login)| login.ca_cert.as_ref()?.secret_name()) {
-                let parse = |pem: String| Bundle::parse(&pem).map_err(|why| format!("Secret {name}: {why}"));
+                let parse = |pem: String| TrustBundle::parse(&pem).map_err(|why| format!("Secret {name}: {why}"));
                 let bundle = authority::secret_text(name, mesh, view).and_then(parse);
                 next.authorities.insert(name.to_owned(), bundle.map(|bundle| bundle.to_pem()));
             }
@@ -72,7 +72,7 @@ impl GatewaySecrets {
         next
     }
 
-    fn read_certificate(&self, name: &str, gateway: &ResourceKey, view: &View) -> Certificate {
+    fn read_certificate(&self, name: &str, gateway: &ResourceKey, view: &StoreView) -> Certificate {
         let source = authority::secret(name, gateway.mesh(), view).map(SecretBytes);
         let (known, gateway) = (self.certificates.get(name), gateway.clone());
         if let Some(known) = known.filter(|known| known.source == source) {
@@ -137,7 +137,7 @@ fn found<'a, T>(name: &str, read: Option<&'a Result<T, String>>) -> Result<&'a T
 
 /// Reads an OpenID Connect client secret, which must not contain white space. This rule rejects PEM private keys. That matters because the
 /// value is sent to a server that the policy's author chooses.
-fn client_secret(name: &str, mesh: &str, view: &View) -> Result<SecretText, String> {
+fn client_secret(name: &str, mesh: &str, view: &StoreView) -> Result<SecretText, String> {
     let text = authority::secret_text(name, mesh, view)?;
     match (1..=MAX_CLIENT_SECRET).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
         true => Ok(SecretText::new(&text)),

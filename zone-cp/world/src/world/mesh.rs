@@ -1,5 +1,5 @@
-//! The resources that the proxies of one mesh depend on, parsed and indexed. Unchanged parts are reused from one `World` snapshot to the
-//! next. The code applies each new [`View`], and reports the [`Changes`] that affect proxies.
+//! The resources that the proxies of one mesh depend on, parsed and indexed. Unchanged parts are reused from one `ZoneSnapshot` to the
+//! next. The code applies each new [`StoreView`], and reports the [`MeshChanges`] that affect proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,86 +9,86 @@ use std::{
 
 use rpds::RedBlackTreeMapSync;
 use ursa_model::{
-    Kind, Resource, ResourceKey, Spec,
+    Kind, Resource, ResourceKey, ResourceSpec,
     kind::{
-        ALL, common::TargetKind, dataplane::Dataplane, mesh::OfflineZones, mesh_external_service::MeshExternalService,
+        ALL, common::TargetKind, dataplane::Dataplane, mesh::OfflineZonesMode, mesh_external_service::MeshExternalService,
         mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService, mesh_open_telemetry_backend::MeshOpenTelemetryBackend,
         mesh_service::MeshService, mesh_trust::MeshTrust, mesh_zone_address::MeshZoneAddress,
     },
     labels,
 };
-use ursa_policy::{Destinations, Parsed, Policies, Policy, SharedRules};
-use ursa_state::View;
+use ursa_policy::{DestinationIndex, ParsedPolicy, ParsedResource, PolicyIndex, SharedRules};
+use ursa_state::StoreView;
 
 use super::{
-    Egresses, EndpointLog, GatewaySecrets, Inputs, Materials, Permitted, Relays, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone,
-    material,
+    EndpointLog, GatewaySecrets, PermittedTargets, RelayIndex, SecretsByService, ServiceMembership, SnapshotInputs, VersionStamp,
+    VersionStamps, ZoneEgresses, egress_zone, ids_of_other_zone, material,
 };
 use crate::{
-    addresses::{Distances, Names, UnreachableIngresses},
-    authority::{Authority, AuthorityInputs, ResolvedAuthority},
-    changes::{Changes, Topic},
-    directory::{Directory, Generators},
-    drains::Drains,
+    addresses::{DistanceByZone, ResolvedNames, UnreachableIngresses},
+    authority::{AuthorityInputs, CaState, ResolvedAuthority},
+    changes::{DependencyTopic, MeshChanges},
+    directory::{HostnameGenerators, VipDirectory},
+    drains::ZoneDrains,
     external_sources::{ExternalData, IdTokens, KeySets},
-    pods::Pods,
-    ranges::Range,
-    trusted::Trusted,
+    pods::PodIndex,
+    ranges::CidrRange,
+    trusted::MeshTrustRoots,
 };
 
 mod destinations;
 
 /// Resources by name. A copy is cheap, and so is a change of one of them.
-pub type ByName<T> = RedBlackTreeMapSync<Arc<str>, Arc<Parsed<T>>>;
+pub type ResourcesByName<T> = RedBlackTreeMapSync<Arc<str>, Arc<ParsedResource<T>>>;
 /// Resources in key order.
-pub type List<T> = Arc<[Arc<Parsed<T>>]>;
+pub type SortedResources<T> = Arc<[Arc<ParsedResource<T>>]>;
 
 /// Everything that the proxies of one mesh depend on. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct MeshWorld {
+pub struct MeshSnapshot {
     pub mesh: Arc<str>,
     /// This zone.
     pub zone: Arc<str>,
     /// This zone's proxies, zone proxies included.
-    pub dataplanes: ByName<Dataplane>,
+    pub dataplanes: ResourcesByName<Dataplane>,
     /// The MeshServices of all zones, as they are stored.
-    pub services: ByName<MeshService>,
-    pub multi_zone_services: List<MeshMultiZoneService>,
-    pub external_services: ByName<MeshExternalService>,
+    pub services: ResourcesByName<MeshService>,
+    pub multi_zone_services: SortedResources<MeshMultiZoneService>,
+    pub external_services: ResourcesByName<MeshExternalService>,
     /// The TLS material of the external services.
-    pub materials: Arc<Materials>,
+    pub materials: Arc<SecretsByService>,
     /// The names of this zone's ingresses.
     pub ingresses: Arc<BTreeSet<Arc<str>>>,
     /// This zone's egresses, through which external services are reached.
-    pub egresses: Arc<Egresses>,
+    pub egresses: Arc<ZoneEgresses>,
     /// The ingress addresses of all zones. Changes are detected by pointer comparison. The `Arc` is therefore also replaced when an
     /// unchanged address maps to different sockets, for example after a DNS change.
-    pub addresses: List<MeshZoneAddress>,
-    pub relays: Arc<Relays>,
+    pub addresses: SortedResources<MeshZoneAddress>,
+    pub relays: Arc<RelayIndex>,
     /// The mesh's identities. An identity gets a new `Arc` when its CA changes, so that pointer
     /// comparisons detect the change.
-    pub identities: List<MeshIdentity>,
+    pub identities: SortedResources<MeshIdentity>,
     /// The state of each identity's CA in this zone.
     pub authorities: BTreeMap<ResourceKey, ResolvedAuthority>,
-    pub trusts: List<MeshTrust>,
+    pub trusts: SortedResources<MeshTrust>,
     /// The OpenTelemetry collectors that receive logs and traces.
-    pub collectors: List<MeshOpenTelemetryBackend>,
-    pub policies: Policies,
+    pub collectors: SortedResources<MeshOpenTelemetryBackend>,
+    pub policies: PolicyIndex,
     /// An index of the services of all kinds. An entry is replaced only if the service changed in a way that affects proxy configuration.
-    pub destinations: Destinations,
+    pub destinations: DestinationIndex,
     /// An index of the proxies by workload (label `kuma.io/workload`).
-    pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
+    pub by_workload: RedBlackTreeMapSync<Arc<str>, SortedResources<Dataplane>>,
     /// The proxies that each service selects.
-    pub selection: Selection,
+    pub selection: ServiceMembership,
     /// The hostname of each proxy whose address is not an IP address, by proxy name.
     pub hostnames: RedBlackTreeMapSync<String, String>,
     /// The CA certificates of all `trusts`, merged by trust domain.
-    pub trusted: Arc<Trusted>,
+    pub trusted: Arc<MeshTrustRoots>,
     /// The virtual IPs and hostnames of the destinations.
-    pub directory: Directory,
+    pub directory: VipDirectory,
     /// The ranges that hold the cluster IPs and Pod addresses of the destinations.
-    pub cluster_ranges: Arc<[Range]>,
-    pub pods: Pods,
+    pub cluster_ranges: Arc<[CidrRange]>,
+    pub pods: PodIndex,
     /// Whether sidecars get their destinations on demand.
     pub is_on_demand: bool,
     /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
@@ -99,17 +99,17 @@ pub struct MeshWorld {
     pub binds_labels: bool,
     /// An index from caller SPIFFE IDs to the services that MeshTrafficPermissions allow them to call. Empty unless sidecars get their
     /// destinations on demand.
-    pub permitted: Arc<Permitted>,
-    pub generators: Generators,
+    pub permitted: Arc<PermittedTargets>,
+    pub generators: HostnameGenerators,
     /// The resolved IP addresses of DNS names.
-    pub names: Arc<Names>,
+    pub names: Arc<ResolvedNames>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<UnreachableIngresses>,
-    pub distances: Arc<Distances>,
+    pub distances: Arc<DistanceByZone>,
     /// How services behind unreachable ingresses are treated.
-    pub offline: OfflineZones,
+    pub offline: OfflineZonesMode,
     /// The drained zones. Some or all calls to these zones are moved to other zones.
-    pub drains: Arc<Drains>,
+    pub drains: Arc<ZoneDrains>,
     pub given: Arc<ExternalData>,
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,
@@ -123,7 +123,7 @@ pub struct MeshWorld {
     /// Changes of proxies and policies are detected separately.
     pub surroundings_as_of: Arc<()>,
     /// One change marker for each topic (a part of the mesh that configurations depend on). A marker is replaced when its topic changes.
-    pub stamps: Stamps,
+    pub stamps: VersionStamps,
     /// Parse errors by resource kind, for the kinds that are kept as one list and updated as a whole.
     pub unread: BTreeMap<Kind, Vec<String>>,
     /// Parse errors by resource key, for the kinds that are updated one resource at a time.
@@ -136,7 +136,7 @@ pub(super) type Touched = BTreeMap<Kind, BTreeSet<Arc<str>>>;
 pub(super) static NOTHING: Touched = Touched::new();
 
 /// A resource before and after a change.
-type Change<T> = (Option<Arc<Parsed<T>>>, Option<Arc<Parsed<T>>>);
+type Change<T> = (Option<Arc<ParsedResource<T>>>, Option<Arc<ParsedResource<T>>>);
 
 /// Whether resources of this kind may have changed.
 fn is_touched(kind: Kind, touched: Option<&Touched>) -> bool {
@@ -144,7 +144,13 @@ fn is_touched(kind: Kind, touched: Option<&Touched>) -> bool {
 }
 
 /// Parses the resources of one kind in a mesh. Unchanged resources are reused from `old`.
-fn list<T: Spec>(view: &View, kind: Kind, mesh: &str, old: &[Arc<Parsed<T>>], unread: &mut Vec<String>) -> List<T> {
+fn list<T: ResourceSpec>(
+    view: &StoreView,
+    kind: Kind,
+    mesh: &str,
+    old: &[Arc<ParsedResource<T>>],
+    unread: &mut Vec<String>,
+) -> SortedResources<T> {
     let known = |resource: &Arc<Resource>| {
         let at = old.binary_search_by(|p| p.resource.key.cmp(&resource.key)).ok()?;
         old.get(at).filter(|known| Arc::ptr_eq(&known.resource, resource)).cloned()
@@ -156,26 +162,26 @@ fn list<T: Spec>(view: &View, kind: Kind, mesh: &str, old: &[Arc<Parsed<T>>], un
     all.collect()
 }
 
-fn parse<T: Spec>(resource: &Arc<Resource>) -> Result<Arc<Parsed<T>>, String> {
-    match Parsed::parse(resource.clone()) {
+fn parse<T: ResourceSpec>(resource: &Arc<Resource>) -> Result<Arc<ParsedResource<T>>, String> {
+    match ParsedResource::parse(resource.clone()) {
         Ok(parsed) => Ok(Arc::new(parsed)),
         Err(err) => Err(format!("{} is left out: {err}", resource.key)),
     }
 }
 
-fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
+fn same_list<T>(a: &[Arc<ParsedResource<T>>], b: &[Arc<ParsedResource<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
 /// Returns the workload whose proxies a policy selects, if it selects exactly one.
-fn workload_of(policy: &Policy) -> Option<&str> {
+fn workload_of(policy: &ParsedPolicy) -> Option<&str> {
     let target = policy.target.as_ref().filter(|target| target.kind == TargetKind::Dataplane)?;
     target.labels.as_ref()?.get(labels::WORKLOAD).map(String::as_str)
 }
 
-impl MeshWorld {
+impl MeshSnapshot {
     /// Whether the mesh was built with these inputs and generators.
-    pub(super) fn has_inputs(&self, inputs: &Inputs, generators: &Generators) -> bool {
+    pub(super) fn has_inputs(&self, inputs: &SnapshotInputs, generators: &HostnameGenerators) -> bool {
         Arc::ptr_eq(&self.names, &inputs.names)
             && Arc::ptr_eq(&self.silent, &inputs.silent)
             && Arc::ptr_eq(&self.distances, &inputs.distances)
@@ -186,12 +192,18 @@ impl MeshWorld {
     }
 
     /// Updates the mesh to `view`. `touched` lists the changed resources. If it is `None`, all resources are compared.
-    pub(super) fn follow(&mut self, inputs: &Inputs, generators: &Generators, view: &View, touched: Option<&Touched>) -> Changes {
-        let mut changes = Changes::default();
+    pub(super) fn follow(
+        &mut self,
+        inputs: &SnapshotInputs,
+        generators: &HostnameGenerators,
+        view: &StoreView,
+        touched: Option<&Touched>,
+    ) -> MeshChanges {
+        let mut changes = MeshChanges::default();
         let is_touched = |kind| is_touched(kind, touched);
         if !Arc::ptr_eq(&self.names, &inputs.names) {
             self.names = inputs.names.clone();
-            changes.topics.insert(Topic::Everything);
+            changes.topics.insert(DependencyTopic::Everything);
         }
         if !Arc::ptr_eq(&self.silent, &inputs.silent) {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
@@ -205,17 +217,17 @@ impl MeshWorld {
                     .iter()
                     .any(has_changed)
                 {
-                    changes.topics.insert(Topic::Ingresses(zone.into()));
+                    changes.topics.insert(DependencyTopic::Ingresses(zone.into()));
                 }
             }
         }
         if std::mem::replace(&mut self.distances, inputs.distances.clone()) != inputs.distances {
-            changes.topics.insert(Topic::Everything);
+            changes.topics.insert(DependencyTopic::Everything);
         }
         for (before, after) in self.update(view, Kind::Dataplane, touched, |mesh| &mut mesh.dataplanes) {
             if let Some(egresses) = self.egresses.change(before.as_ref(), after.as_ref()) {
                 self.egresses = Arc::new(egresses);
-                changes.topics.insert(Topic::Egresses);
+                changes.topics.insert(DependencyTopic::Egresses);
             }
             self.follow_tunnel_ingress(before.as_ref(), after.as_ref(), &mut changes);
             self.pods.change(before.as_ref(), after.as_ref(), &mut changes);
@@ -228,7 +240,7 @@ impl MeshWorld {
             let next = material::all(&self.external_services, view);
             if next != *self.materials {
                 self.materials = Arc::new(next);
-                changes.topics.insert(Topic::AnyDestination);
+                changes.topics.insert(DependencyTopic::AnyDestination);
             }
         }
         if is_touched(Kind::MeshZoneAddress) {
@@ -236,14 +248,14 @@ impl MeshWorld {
             if !same_list(&next, &self.addresses) {
                 self.relays = Arc::new(self.relays.with_addresses(&self.zone, &next));
                 self.addresses = next;
-                changes.topics.insert(Topic::Everything);
+                changes.topics.insert(DependencyTopic::Everything);
             }
         }
         if is_touched(Kind::MeshOpenTelemetryBackend) {
             let next = self.list(view, Kind::MeshOpenTelemetryBackend, &self.collectors.clone());
             if !same_list(&next, &self.collectors) {
                 self.collectors = next;
-                changes.topics.insert(Topic::Everything);
+                changes.topics.insert(DependencyTopic::Everything);
             }
         }
         if !Arc::ptr_eq(&self.generators, generators) {
@@ -251,17 +263,17 @@ impl MeshWorld {
             self.directory = self
                 .directory
                 .next(&self.zone.clone(), generators.clone(), self.destinations.iter());
-            changes.topics.insert(Topic::Everything);
+            changes.topics.insert(DependencyTopic::Everything);
         }
         self.follow_policies(view, touched, &mut changes);
         if !Arc::ptr_eq(&self.key_sets, &inputs.key_sets) {
             self.key_sets = inputs.key_sets.clone();
             if !self.policies.of(Kind::MeshJWT).is_empty() {
-                changes.topics.insert(Topic::Everything);
+                changes.topics.insert(DependencyTopic::Everything);
             }
         }
         if std::mem::replace(&mut self.id_tokens, inputs.id_tokens.clone()) != inputs.id_tokens {
-            changes.topics.insert(Topic::IdTokens);
+            changes.topics.insert(DependencyTopic::IdTokens);
         }
         if [Kind::MeshGateway, Kind::MeshJWT, Kind::Secret].into_iter().any(is_touched) {
             let next = self.gateway_secrets.next(&self.mesh, &self.policies, view);
@@ -272,46 +284,48 @@ impl MeshWorld {
                     .of(Kind::MeshGateway)
                     .iter()
                     .filter_map(|gateway| workload_of(gateway));
-                changes.topics.extend(workloads.map(|workload| Topic::Policies(workload.into())));
+                changes
+                    .topics
+                    .extend(workloads.map(|workload| DependencyTopic::Policies(workload.into())));
             }
         }
         let of_identities = [Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];
         if of_identities.into_iter().any(is_touched) || !Arc::ptr_eq(&self.given, &inputs.given) {
             self.follow_identities(inputs, view, &mut changes);
         }
-        if changes.identities || changes.topics.contains(&Topic::Egresses) {
+        if changes.identities || changes.topics.contains(&DependencyTopic::Egresses) {
             self.egresses = Arc::new(self.egresses.identified(&self.zone.clone(), &self.identities));
         }
         changes
     }
 
     /// Renews the change markers (`stamps`, `as_of`, `surroundings_as_of`) that these changes affect.
-    pub(super) fn differs(&mut self, changes: &Changes) {
+    pub(super) fn differs(&mut self, changes: &MeshChanges) {
         self.stamps.follow(changes);
         if !changes.topics.is_empty() {
             self.endpoint_log.push(std::mem::take(&mut self.as_of), changes);
         }
-        if !changes.topics.iter().all(Topic::is_of_proxies) {
+        if !changes.topics.iter().all(DependencyTopic::is_of_proxies) {
             self.surroundings_as_of = Arc::default();
         }
     }
 
     /// Returns the marker for the current version of one part of the mesh. Compare two markers to learn whether that part has changed.
-    pub fn stamp(&self, topic: &Topic) -> Stamp {
+    pub fn stamp(&self, topic: &DependencyTopic) -> VersionStamp {
         self.stamps.get(topic)
     }
 
     /// Returns the changes for the deletion of the whole mesh.
-    pub(super) fn gone(&self) -> Changes {
-        let dataplanes = self.dataplanes.keys().cloned().map(Topic::Dataplane);
-        Changes {
-            topics: dataplanes.chain([Topic::Everything]).collect(),
+    pub(super) fn gone(&self) -> MeshChanges {
+        let dataplanes = self.dataplanes.keys().cloned().map(DependencyTopic::Dataplane);
+        MeshChanges {
+            topics: dataplanes.chain([DependencyTopic::Everything]).collect(),
             services: self.by_workload.keys().chain(self.services.keys()).cloned().collect(),
             identities: true,
         }
     }
 
-    fn list<T: Spec>(&mut self, view: &View, kind: Kind, old: &[Arc<Parsed<T>>]) -> List<T> {
+    fn list<T: ResourceSpec>(&mut self, view: &StoreView, kind: Kind, old: &[Arc<ParsedResource<T>>]) -> SortedResources<T> {
         let mut unread = Vec::new();
         let next = list(view, kind, &self.mesh, old, &mut unread);
         self.note_unread(kind, unread);
@@ -327,12 +341,12 @@ impl MeshWorld {
     }
 
     /// Updates the resources of one kind, and returns those that changed.
-    fn update<T: Spec>(
+    fn update<T: ResourceSpec>(
         &mut self,
-        view: &View,
+        view: &StoreView,
         kind: Kind,
         touched: Option<&Touched>,
-        of: impl Fn(&mut Self) -> &mut ByName<T>,
+        of: impl Fn(&mut Self) -> &mut ResourcesByName<T>,
     ) -> Vec<Change<T>> {
         let mesh = self.mesh.clone();
         let names: Vec<Arc<str>> = match touched {
@@ -370,12 +384,17 @@ impl MeshWorld {
     }
 
     /// Indexes a Dataplane by its workload and its services, and records the topics that its change affects.
-    fn index(&mut self, before: &Option<Arc<Parsed<Dataplane>>>, after: &Option<Arc<Parsed<Dataplane>>>, changes: &mut Changes) {
+    fn index(
+        &mut self,
+        before: &Option<Arc<ParsedResource<Dataplane>>>,
+        after: &Option<Arc<ParsedResource<Dataplane>>>,
+        changes: &mut MeshChanges,
+    ) {
         let both = || before.iter().chain(after);
         let Some(name) = both().next().map(|dataplane| dataplane.resource.name().to_owned()) else {
             return;
         };
-        changes.topics.insert(Topic::Dataplane(name.as_str().into()));
+        changes.topics.insert(DependencyTopic::Dataplane(name.as_str().into()));
         let is_ingress = after.as_ref().is_some_and(|dataplane| dataplane.spec.zone_listeners().0);
         if is_ingress != self.ingresses.contains(name.as_str()) {
             let ingresses = Arc::make_mut(&mut self.ingresses);
@@ -387,8 +406,8 @@ impl MeshWorld {
         let takes_traffic = both().any(|d| d.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
         let services = self.selection.change_proxy(before.as_ref(), after.as_ref());
         if takes_traffic {
-            changes.topics.insert(Topic::AnyEndpoint);
-            changes.topics.extend(services.iter().cloned().map(Topic::Behind));
+            changes.topics.insert(DependencyTopic::AnyEndpoint);
+            changes.topics.extend(services.iter().cloned().map(DependencyTopic::Behind));
         }
         changes.services.extend(services);
         let address = after.as_ref().map(|dataplane| &dataplane.spec.networking.address);
@@ -400,7 +419,7 @@ impl MeshWorld {
         for workload in workloads {
             let mut proxies = self.by_workload.get(&workload).map(|all| all.to_vec()).unwrap_or_default();
             let place = proxies.binary_search_by(|d| d.resource.name().cmp(&name));
-            let is_of_it = |d: &&Arc<Parsed<Dataplane>>| d.resource.label(labels::WORKLOAD) == Some(&workload);
+            let is_of_it = |d: &&Arc<ParsedResource<Dataplane>>| d.resource.label(labels::WORKLOAD) == Some(&workload);
             match (place, after.as_ref().filter(is_of_it)) {
                 (Ok(at), Some(after)) => proxies[at] = after.clone(),
                 (Err(at), Some(after)) => proxies.insert(at, after.clone()),
@@ -416,7 +435,7 @@ impl MeshWorld {
         }
     }
 
-    fn follow_policies(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
+    fn follow_policies(&mut self, view: &StoreView, touched: Option<&Touched>, changes: &mut MeshChanges) {
         for kind in ALL.iter().copied().filter(|kind| kind.descriptor().policy.is_some()) {
             let names = touched.map(|touched| touched.get(&kind));
             if names == Some(None) {
@@ -433,7 +452,7 @@ impl MeshWorld {
             self.rules = Arc::default();
             let topics = names.flatten().and_then(|names| {
                 let both = |name: &Arc<str>| {
-                    let of = |policies: &Policies| {
+                    let of = |policies: &PolicyIndex| {
                         let all = policies.of(kind);
                         let at = all.binary_search_by(|policy| policy.resource.name().cmp(name)).ok()?;
                         all.get(at).cloned()
@@ -442,19 +461,19 @@ impl MeshWorld {
                 };
                 let changed = names.iter().flat_map(both).flatten();
                 changed
-                    .map(|policy| Some(Topic::Policies(workload_of(&policy)?.into())))
+                    .map(|policy| Some(DependencyTopic::Policies(workload_of(&policy)?.into())))
                     .collect::<Option<Vec<_>>>()
             });
-            changes.topics.extend(topics.unwrap_or_else(|| vec![Topic::Everything]));
+            changes.topics.extend(topics.unwrap_or_else(|| vec![DependencyTopic::Everything]));
         }
     }
 
-    fn follow_identities(&mut self, inputs: &Inputs, view: &View, changes: &mut Changes) {
+    fn follow_identities(&mut self, inputs: &SnapshotInputs, view: &StoreView, changes: &mut MeshChanges) {
         self.given = inputs.given.clone();
         let trusts = self.list(view, Kind::MeshTrust, &self.trusts.clone());
         let mut changed = !same_list(&trusts, &self.trusts);
         if changed {
-            self.trusted = Arc::new(Trusted::of(&trusts));
+            self.trusted = Arc::new(MeshTrustRoots::of(&trusts));
             self.trusts = trusts;
         }
         let mut identities = self.list(view, Kind::MeshIdentity, &self.identities.clone()).to_vec();
@@ -470,7 +489,7 @@ impl MeshWorld {
             let was = self.authorities.get(&identity.resource.key);
             let next = ResolvedAuthority::next(identity, &around, was);
             if was.is_some_and(|was| !was.authority.same(&next.authority)) {
-                *identity = Arc::new(Parsed::clone(identity));
+                *identity = Arc::new(ParsedResource::clone(identity));
             }
             authorities.insert(identity.resource.key.clone(), next);
         }
@@ -481,14 +500,14 @@ impl MeshWorld {
         }
         if changed {
             changes.identities = true;
-            changes.topics.insert(Topic::Everything);
+            changes.topics.insert(DependencyTopic::Everything);
         }
     }
 
     /// The certificate authority of an identity of this mesh.
-    pub fn authority(&self, identity: &Parsed<MeshIdentity>) -> &Authority {
+    pub fn authority(&self, identity: &ParsedResource<MeshIdentity>) -> &CaState {
         let known = self.authorities.get(&identity.resource.key);
-        known.map_or(&Authority::NotNeeded, |known| &known.authority)
+        known.map_or(&CaState::NotNeeded, |known| &known.authority)
     }
 
     /// Returns the CA certificates of each trust domain: the PEM texts from all MeshTrusts of that domain, without duplicates.

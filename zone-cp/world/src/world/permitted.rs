@@ -9,22 +9,22 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 use ursa_model::{Kind, Kri, labels};
-use ursa_policy::{Destinations, Policies, Policy};
+use ursa_policy::{DestinationIndex, ParsedPolicy, PolicyIndex};
 
-use crate::changes::Topic;
+use crate::changes::DependencyTopic;
 
 /// The services that a permission may apply to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
+pub struct PermissionTarget {
     pub name: String,
     namespace: Option<String>,
     zone: Option<String>,
 }
 
-impl Target {
+impl PermissionTarget {
     /// Returns the KRIs of the matching services. A MeshMultiZoneService matches by name only,
     /// because it has no namespace or zone.
-    pub fn services<'a>(&'a self, destinations: &'a Destinations) -> impl Iterator<Item = Kri> + 'a {
+    pub fn services<'a>(&'a self, destinations: &'a DestinationIndex) -> impl Iterator<Item = Kri> + 'a {
         let fits = |wanted: &Option<String>, found: &String| wanted.as_ref().is_none_or(|wanted| wanted == found);
         let named = destinations
             .named(&self.name)
@@ -36,11 +36,11 @@ impl Target {
 
 /// The targets of permissions, by the SPIFFE IDs that they allow.
 #[derive(Debug, Default)]
-pub struct Permitted(HashMap<String, BTreeSet<Target>>);
+pub struct PermittedTargets(HashMap<String, BTreeSet<PermissionTarget>>);
 
-impl Permitted {
-    pub(super) fn new(policies: &Policies) -> Self {
-        let mut all: HashMap<String, BTreeSet<Target>> = HashMap::new();
+impl PermittedTargets {
+    pub(super) fn new(policies: &PolicyIndex) -> Self {
+        let mut all: HashMap<String, BTreeSet<PermissionTarget>> = HashMap::new();
         for policy in policies.of(Kind::MeshTrafficPermission) {
             let targets = targets(policy);
             for id in allowed(policy).filter(|_| !targets.is_empty()) {
@@ -51,19 +51,19 @@ impl Permitted {
     }
 
     /// Returns the targets of the permissions that name this SPIFFE ID in full.
-    pub fn of(&self, spiffe_id: &str) -> impl Iterator<Item = &Target> {
+    pub fn of(&self, spiffe_id: &str) -> impl Iterator<Item = &PermissionTarget> {
         self.0.get(spiffe_id).into_iter().flatten()
     }
 
     /// Returns a change topic for each caller SPIFFE ID whose permitted services differ between `self` and `other`.
-    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Topic> + 'a {
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = DependencyTopic> + 'a {
         let ids = self.0.keys().chain(other.0.keys());
         let changed = ids.filter(|id| self.0.get(*id) != other.0.get(*id));
-        changed.map(|id| Topic::Permitted(id.as_str().into()))
+        changed.map(|id| DependencyTopic::Permitted(id.as_str().into()))
     }
 }
 
-fn allowed(policy: &Policy) -> impl Iterator<Item = &str> {
+fn allowed(policy: &ParsedPolicy) -> impl Iterator<Item = &str> {
     let lists = policy
         .rules
         .iter()
@@ -72,14 +72,14 @@ fn allowed(policy: &Policy) -> impl Iterator<Item = &str> {
     callers.filter_map(|caller| caller.pointer("/spiffeID/value")?.as_str())
 }
 
-fn targets(policy: &Policy) -> Vec<Target> {
+fn targets(policy: &ParsedPolicy) -> Vec<PermissionTarget> {
     let Some(selected) = policy.target.as_ref().and_then(|target| target.labels.as_ref()) else {
         return Vec::new();
     };
     // A policy in an application's namespace selects only the proxies in that namespace.
     let is_of_application = policy.resource.label(labels::POLICY_ROLE).is_some_and(|role| role != "system");
     let home = policy.resource.label(labels::K8S_NAMESPACE).filter(|_| is_of_application);
-    let target = |name: &String| Target {
+    let target = |name: &String| PermissionTarget {
         name: name.clone(),
         namespace: selected.get(labels::K8S_NAMESPACE).cloned().or_else(|| home.map(str::to_owned)),
         zone: selected.get(labels::ZONE).cloned(),

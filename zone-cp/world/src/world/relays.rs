@@ -14,14 +14,14 @@ use ursa_model::{
     },
     relay::{self, RELAY, THROUGH_PROXY, TUNNELS},
 };
-use ursa_policy::{Parsed, identity::selecting};
+use ursa_policy::{ParsedResource, identity::selecting};
 
-use super::MeshWorld;
+use super::MeshSnapshot;
 use crate::{
-    addresses::Socket,
-    changes::{Changes, Topic},
+    addresses::IpAndPort,
+    changes::{DependencyTopic, MeshChanges},
     identity,
-    phase::Phase,
+    phase::ProxyPhase,
 };
 
 /// The port range for an ingress that reaches other zones through an HTTP proxy. The ingress listens on one of these ports for each remote
@@ -30,18 +30,18 @@ pub const FORWARD_PORTS: std::ops::Range<u16> = 10_100..11_000;
 
 /// An index of the zones that are reachable only through a relay (hidden zones), and of this zone's ingresses that carry relay tunnels.
 #[derive(Clone, Debug, Default)]
-pub struct Relays {
+pub struct RelayIndex {
     /// Maps each zone that is reachable only through a relay to the name of its relay zone. It lists only zones that have published an
     /// address.
     by_zone: BTreeMap<String, String>,
     /// This zone's ingresses that support tunnels, by name.
-    pub ingresses: BTreeMap<String, Arc<Parsed<Dataplane>>>,
+    pub ingresses: BTreeMap<String, Arc<ParsedResource<Dataplane>>>,
     /// For each ingress address of another zone, the local port on which this zone's ingresses accept calls for that address. Empty unless
     /// this zone's ingresses use an HTTP proxy.
     pub forward_ports: BTreeMap<(String, u32), u16>,
 }
 
-impl Relays {
+impl RelayIndex {
     /// Returns the name of the relay zone through which `zone` is called, or `None` if `zone` is called directly.
     pub fn relay_of(&self, zone: &str) -> Option<&str> {
         self.by_zone.get(zone).map(String::as_str)
@@ -57,20 +57,20 @@ impl Relays {
     /// different relays, the ingress whose name sorts first decides.
     pub fn own_relay(&self) -> Option<&str> {
         let all = self.ingresses.values();
-        all.filter(|ingress| Phase::of(&ingress.resource) != Phase::Starting)
+        all.filter(|ingress| ProxyPhase::of(&ingress.resource) != ProxyPhase::Starting)
             .find_map(|ingress| ingress.resource.label(RELAY))
     }
 
     /// Returns this zone's serving ingresses that forward calls to other zones through an HTTP proxy.
-    pub fn forwarders(&self) -> impl Iterator<Item = &Arc<Parsed<Dataplane>>> {
+    pub fn forwarders(&self) -> impl Iterator<Item = &Arc<ParsedResource<Dataplane>>> {
         let all = self.ingresses.values();
-        all.filter(|ingress| uses_proxy(ingress) && Phase::of(&ingress.resource) == Phase::Serving)
+        all.filter(|ingress| uses_proxy(ingress) && ProxyPhase::of(&ingress.resource) == ProxyPhase::Serving)
     }
 
     /// Applies the creation, change or deletion of a proxy. Returns `None` if the proxy supports tunnels neither before nor after the
     /// change.
-    fn change(&self, before: Option<&Arc<Parsed<Dataplane>>>, after: Option<&Arc<Parsed<Dataplane>>>) -> Option<Self> {
-        let carries = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.label(TUNNELS).is_some() && proxy.spec.zone_listeners().0;
+    fn change(&self, before: Option<&Arc<ParsedResource<Dataplane>>>, after: Option<&Arc<ParsedResource<Dataplane>>>) -> Option<Self> {
+        let carries = |proxy: &&Arc<ParsedResource<Dataplane>>| proxy.resource.label(TUNNELS).is_some() && proxy.spec.zone_listeners().0;
         let after = after.filter(carries);
         let name = before.filter(carries).or(after)?.resource.name();
         let mut next = self.clone();
@@ -83,8 +83,9 @@ impl Relays {
 
     /// Returns a copy whose relays and forwarding ports are recomputed from `addresses`, the MeshZoneAddresses of all zones. `zone` is the
     /// name of the local zone.
-    pub(super) fn with_addresses(&self, zone: &str, addresses: &[Arc<Parsed<MeshZoneAddress>>]) -> Self {
-        let relay = |address: &Arc<Parsed<MeshZoneAddress>>| Some((address.resource.zone()?.into(), address.resource.label(RELAY)?.into()));
+    pub(super) fn with_addresses(&self, zone: &str, addresses: &[Arc<ParsedResource<MeshZoneAddress>>]) -> Self {
+        let relay =
+            |address: &Arc<ParsedResource<MeshZoneAddress>>| Some((address.resource.zone()?.into(), address.resource.label(RELAY)?.into()));
         let has_proxy = self.ingresses.values().any(|ingress| uses_proxy(ingress));
         let remote = addresses
             .iter()
@@ -98,7 +99,7 @@ impl Relays {
 }
 
 /// Whether an ingress reaches other zones through an HTTP proxy.
-pub fn uses_proxy(ingress: &Parsed<Dataplane>) -> bool {
+pub fn uses_proxy(ingress: &ParsedResource<Dataplane>) -> bool {
     ingress.resource.label(TUNNELS) == Some(THROUGH_PROXY)
 }
 
@@ -117,25 +118,25 @@ fn assign_ports(addresses: BTreeSet<(String, u32)>) -> BTreeMap<(String, u32), u
     addresses.into_iter().filter_map(assign).collect()
 }
 
-impl MeshWorld {
-    /// Applies the creation, change or deletion of a proxy to [`MeshWorld::relays`].
+impl MeshSnapshot {
+    /// Applies the creation, change or deletion of a proxy to [`MeshSnapshot::relays`].
     pub(super) fn follow_tunnel_ingress(
         &mut self,
-        before: Option<&Arc<Parsed<Dataplane>>>,
-        after: Option<&Arc<Parsed<Dataplane>>>,
-        changes: &mut Changes,
+        before: Option<&Arc<ParsedResource<Dataplane>>>,
+        after: Option<&Arc<ParsedResource<Dataplane>>>,
+        changes: &mut MeshChanges,
     ) {
         let Some(relays) = self.relays.change(before, after) else { return };
         self.relays = Arc::new(relays.with_addresses(&self.zone, &self.addresses));
-        changes.topics.insert(Topic::Ingresses(self.zone.clone()));
+        changes.topics.insert(DependencyTopic::Ingresses(self.zone.clone()));
         if before.into_iter().chain(after).any(|ingress| uses_proxy(ingress)) {
             self.addresses = self.addresses.iter().cloned().collect();
-            changes.topics.insert(Topic::Everything);
+            changes.topics.insert(DependencyTopic::Everything);
         }
     }
 
     /// Returns the socket at which an ingress of this zone takes calls.
-    pub fn ingress_listener(&self, ingress: &Parsed<Dataplane>) -> Option<Socket> {
+    pub fn ingress_listener(&self, ingress: &ParsedResource<Dataplane>) -> Option<IpAndPort> {
         let networking = &ingress.spec.networking;
         let listener = networking.listeners.iter().find(|one| one.kind == ListenerType::ZoneIngress)?;
         let address = Some(&listener.address).filter(|address| !address.is_empty());

@@ -11,13 +11,13 @@ use ursa_model::{
     kind::{dataplane::Dataplane, mesh_service::MeshService},
     labels,
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 
-use super::{ByName, List};
+use super::{ResourcesByName, SortedResources};
 use crate::services::{is_local, selects};
 
-type Proxy = Arc<Parsed<Dataplane>>;
-type Service = Arc<Parsed<MeshService>>;
+type Proxy = Arc<ParsedResource<Dataplane>>;
+type Service = Arc<ParsedResource<MeshService>>;
 
 /// The group of proxies to which a service's selector is limited: one workload, one namespace, or all proxies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +40,7 @@ impl Scope {
     }
 
     /// Returns the scopes that a proxy belongs to, other than [`Scope::All`].
-    fn of_proxy(proxy: &Parsed<Dataplane>) -> impl Iterator<Item = Self> + use<> {
+    fn of_proxy(proxy: &ParsedResource<Dataplane>) -> impl Iterator<Item = Self> + use<> {
         let label = |key| proxy.resource.label(key).map(Arc::from);
         let both = [
             label(labels::WORKLOAD).map(Self::Workload),
@@ -61,22 +61,22 @@ fn within<T>(all: &Scoped<T>, scope: Scope) -> impl Iterator<Item = (&Arc<str>, 
 
 /// The proxies behind each service of this zone. A copy is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Selection {
+pub struct ServiceMembership {
     services: Scoped<Service>,
     proxies: Scoped<Proxy>,
     /// The selected proxies, by service name.
-    behind: HashTrieMapSync<Arc<str>, List<Dataplane>>,
+    behind: HashTrieMapSync<Arc<str>, SortedResources<Dataplane>>,
 }
 
-impl Selection {
+impl ServiceMembership {
     /// Returns the proxies that a service selects, sorted by name, or `None` for a service of
     /// another zone. The list gets a new `Arc` whenever one of the proxies changes.
-    pub fn behind(&self, service: &str) -> Option<&List<Dataplane>> {
+    pub fn behind(&self, service: &str) -> Option<&SortedResources<Dataplane>> {
         self.behind.get(service)
     }
 
     /// The names of the services that select a proxy.
-    pub fn services_of<'a>(&'a self, proxy: &'a Parsed<Dataplane>) -> impl Iterator<Item = &'a Arc<str>> {
+    pub fn services_of<'a>(&'a self, proxy: &'a ParsedResource<Dataplane>) -> impl Iterator<Item = &'a Arc<str>> {
         let near = Scope::of_proxy(proxy)
             .chain([Scope::All])
             .flat_map(|scope| within(&self.services, scope));
@@ -113,7 +113,7 @@ impl Selection {
     }
 
     /// Applies the creation, change or deletion of a service. `all` has the proxies of the mesh.
-    pub(super) fn change_service(&mut self, before: Option<&Service>, after: Option<&Service>, all: &ByName<Dataplane>) {
+    pub(super) fn change_service(&mut self, before: Option<&Service>, after: Option<&Service>, all: &ResourcesByName<Dataplane>) {
         let [before, after] = [before, after].map(|service| service.filter(|service| is_local(&service.resource)));
         if before.map(|service| &service.spec.selector) == after.map(|service| &service.spec.selector) {
             return;

@@ -5,12 +5,12 @@
 //! subscription is served and every response is accepted. Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>,
 //! "Resource warming".
 
-use super::Machine;
-use crate::snapshot::{Name, ProxySnapshot, XdsType};
+use super::AdsStateMachine;
+use crate::snapshot::{ProxySnapshot, XdsName, XdsType};
 
 /// The reason why a client does not run its newest snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Pending {
+pub enum PendingReason {
     /// There is no snapshot yet.
     Snapshot,
     /// The client has neither accepted nor rejected a response of this type.
@@ -20,41 +20,41 @@ pub enum Pending {
     /// The client has not subscribed to this type.
     Subscription(XdsType),
     /// Listeners and routes are held back, because the client has not asked for these endpoints.
-    Endpoints(Name),
+    Endpoints(XdsName),
     /// A listener is warming, because it has asked for these routes, which the snapshot does not have.
-    Routes(Name),
+    Routes(XdsName),
 }
 
-impl Machine {
+impl AdsStateMachine {
     /// Returns a number that grows with each snapshot that changes a resource.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
     /// Returns what keeps the client from running its newest snapshot, or `None` if it runs all of it.
-    pub fn pending(&self) -> Option<Pending> {
+    pub fn pending(&self) -> Option<PendingReason> {
         let Some(snapshot) = &self.snapshot else {
-            return Some(Pending::Snapshot);
+            return Some(PendingReason::Snapshot);
         };
         if let Some((kind, _)) = self.types.iter().find(|(_, state)| state.in_flight.is_some()) {
-            return Some(Pending::Answer(*kind));
+            return Some(PendingReason::Answer(*kind));
         }
         if self.refuses() || self.runs_fallback() {
-            return Some(Pending::Refusal);
+            return Some(PendingReason::Refusal);
         }
         let mut wildcards = [XdsType::Cluster, XdsType::Listener].into_iter();
         if let Some(kind) = wildcards.find(|kind| !self.types[kind].subscribed) {
-            return Some(Pending::Subscription(kind));
+            return Some(PendingReason::Subscription(kind));
         }
         if !self.runs_all() {
             let unasked = self.types[&XdsType::Endpoint].untold(snapshot.of(XdsType::Endpoint)).next();
             return Some(
                 unasked
                     .cloned()
-                    .map_or(Pending::Subscription(XdsType::Endpoint), Pending::Endpoints),
+                    .map_or(PendingReason::Subscription(XdsType::Endpoint), PendingReason::Endpoints),
             );
         }
-        self.absent_routes(snapshot).cloned().map(Pending::Routes)
+        self.absent_routes(snapshot).cloned().map(PendingReason::Routes)
     }
 
     /// Whether the client will run the newest snapshot as soon as it accepts the endpoints that it was sent. The tables of an ingress may be
@@ -90,7 +90,7 @@ impl Machine {
 
     /// Returns the name of routes that the client waits for in vain. Envoy ignores the answer that they do not exist, and keeps their
     /// listener warming. Source: Envoy, `RdsRouteConfigSubscription::onConfigUpdate` in `source/common/rds/rds_route_config_subscription.cc`.
-    fn absent_routes(&self, snapshot: &ProxySnapshot) -> Option<&Name> {
+    fn absent_routes(&self, snapshot: &ProxySnapshot) -> Option<&XdsName> {
         let routes = &self.types[&XdsType::Route];
         let mut names = routes.known.differing().map(|(name, _)| name);
         names.find(|name| routes.known.get(name) == Some(None) && !snapshot.of(XdsType::Route).contains_key(name))

@@ -6,14 +6,14 @@ use std::{
     sync::Arc,
 };
 
-use super::super::{relative::Relative, response::Sent};
-use crate::snapshot::{Batch, Changes, Name, Resources, XdsType};
+use super::super::{relative::Relative, response::SentVersions};
+use crate::snapshot::{SharedResourceDiff, XdsName, XdsResourceBatch, XdsResourceSet, XdsType};
 
 /// A response that the client has not yet ACKed or NACKed.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) nonce: String,
-    pub(super) sent: Arc<Sent>,
+    pub(super) sent: Arc<SentVersions>,
 }
 
 /// The subscriptions, known versions and rejections of one resource type on one stream.
@@ -27,17 +27,17 @@ pub(super) struct TypeState {
     /// told that the resource does not exist, or if a NACK left its version unknown.
     pub(super) known: Relative<Option<Arc<str>>>,
     /// Changes to the resources that many proxies share, which have not been applied to this client's `known` map yet.
-    ahead: Arc<Changes>,
+    ahead: Arc<SharedResourceDiff>,
     /// By resource name, the version that the client rejected while it was the only resource in a response.
-    pub(super) refused: BTreeMap<Name, Arc<str>>,
+    pub(super) refused: BTreeMap<XdsName, Arc<str>>,
     /// The rejected listeners whose only problem is a socket in use.
-    pub(super) unbound: BTreeSet<Name>,
+    pub(super) unbound: BTreeSet<XdsName>,
     /// The resources of a NACKed response, with their versions. It is not known which of them the client rejected, so they are resent in
     /// smaller groups to find out.
-    pub(super) suspects: BTreeMap<Name, Arc<str>>,
+    pub(super) suspects: BTreeMap<XdsName, Arc<str>>,
     /// The names in `suspects`, split into groups that are each resent in one response. A name that has since been removed from `suspects`
     /// is skipped.
-    parts: VecDeque<Vec<Name>>,
+    parts: VecDeque<Vec<XdsName>>,
     /// Whether the last response resent resources of a NACKed response. If so, the next response carries new resources first, so that
     /// resent and new resources take turns.
     probed: bool,
@@ -45,11 +45,11 @@ pub(super) struct TypeState {
     /// Whether a response is due even if it is empty. A starting Envoy waits for the first response to a wildcard subscription.
     pub(super) owes_answer: bool,
     /// Endpoints to send again, because their cluster changed.
-    pub(super) again: BTreeSet<Name>,
+    pub(super) again: BTreeSet<XdsName>,
     /// The clusters that changed before the first request for endpoints. Only that request says which endpoints a reconnected client has.
-    pub(super) changed_early: Vec<Name>,
+    pub(super) changed_early: Vec<XdsName>,
     /// A batch of changed clusters whose endpoints must all be sent again.
-    pub(super) again_with: Arc<Batch>,
+    pub(super) again_with: Arc<XdsResourceBatch>,
     /// Whether the client is known to have all resources of this type. While it is `true`, the search for missing resources is skipped. Set
     /// it to `false` on any event that may leave the client without a resource of this type.
     pub(super) has_all: bool,
@@ -63,8 +63,8 @@ impl TypeState {
     /// The resources of a NACKed response are resent in smaller groups. The resources that the error message does not name form the first
     /// group. Each resource that the message names is then sent in its own response. If the message names none or all of the resources,
     /// they are split into two halves. The groups always shrink, so the search ends.
-    pub(super) fn refuse(&mut self, kind: XdsType, sent: &Sent, message: &str) {
-        let resources: Vec<(Name, Arc<str>)> = sent.iter().filter_map(|(n, v)| Some((n.clone(), v?.clone()))).collect();
+    pub(super) fn refuse(&mut self, kind: XdsType, sent: &SentVersions, message: &str) {
+        let resources: Vec<(XdsName, Arc<str>)> = sent.iter().filter_map(|(n, v)| Some((n.clone(), v?.clone()))).collect();
         for (name, _) in &resources {
             // After a NACK, the client's version of the resource is unknown: it may have the new version, an older version, or none.
             self.known.insert(name.clone(), None);
@@ -110,7 +110,7 @@ impl TypeState {
 
     /// Compares the client's state with the resources of a new snapshot. Changes to the resources that many proxies share are saved in
     /// `ahead`, so that they can be sent later as one batch.
-    pub(super) fn compare(&mut self, available: &Resources) {
+    pub(super) fn compare(&mut self, available: &XdsResourceSet) {
         let common = available.common();
         self.ahead = common.since(self.known.common());
         if self.ahead.is_empty() {
@@ -132,14 +132,14 @@ impl TypeState {
     }
 
     /// Whether a response awaits its ACK, and nothing is left to send after it.
-    pub(super) fn is_idle_after_answer(&self, available: &Resources) -> bool {
+    pub(super) fn is_idle_after_answer(&self, available: &XdsResourceSet) -> bool {
         self.in_flight.is_some() && self.again_with.is_empty() && self.lacking(available).next().is_none()
     }
 
     /// Returns the next resources to send as one batch, which is built once for all proxies that need it. The batch holds either all
     /// changed shared resources, or the endpoints of all changed shared clusters. Returns an empty batch if this client cannot use the
     /// whole batch. The caller then checks each resource separately.
-    pub(super) fn batch(&mut self, available: &Resources) -> Arc<Batch> {
+    pub(super) fn batch(&mut self, available: &XdsResourceSet) -> Arc<XdsResourceBatch> {
         let (ahead, clusters) = (mem::take(&mut self.ahead), mem::take(&mut self.again_with));
         let common = available.common();
         if !ahead.newer.is_empty() && ahead.gone.is_empty() && self.lacks_all(&ahead.newer, available) {
@@ -163,7 +163,7 @@ impl TypeState {
     }
 
     /// Whether the whole batch can be sent to this client.
-    fn lacks_all(&self, batch: &Batch, available: &Resources) -> bool {
+    fn lacks_all(&self, batch: &XdsResourceBatch, available: &XdsResourceSet) -> bool {
         let known = self.known.differing().map(|(name, _)| name);
         let asked = self.names.differing().map(|(name, _)| name).filter(|_| !self.wildcard);
         let mut special = known.chain(asked).chain(available.own().keys());
@@ -171,7 +171,7 @@ impl TypeState {
     }
 
     /// Marks the endpoints of these clusters to be sent again. Clusters whose endpoints the client has not received before are skipped.
-    pub(super) fn send_again<'a>(&mut self, clusters: impl Iterator<Item = &'a Name>) {
+    pub(super) fn send_again<'a>(&mut self, clusters: impl Iterator<Item = &'a XdsName>) {
         if !self.subscribed {
             return self.changed_early.extend(clusters.cloned());
         }
@@ -193,13 +193,13 @@ impl TypeState {
 
     /// Picks the resource names for the next response from `missing`. The returned `bool` is `true` if these resources belong to a NACKed
     /// response, and are resent to find the invalid one.
-    pub(super) fn next_part(&mut self, missing: Vec<Name>, newest: &Resources) -> (Vec<Name>, bool) {
+    pub(super) fn next_part(&mut self, missing: Vec<XdsName>, newest: &XdsResourceSet) -> (Vec<XdsName>, bool) {
         if self.suspects.is_empty() {
             return (missing, false);
         }
         // Separate the resources that are unchanged since their response was NACKed from all others. Only the unchanged ones stay in the
         // search for the invalid resource.
-        let (current, new): (BTreeSet<Name>, BTreeSet<Name>) = missing.into_iter().partition(|name| {
+        let (current, new): (BTreeSet<XdsName>, BTreeSet<XdsName>) = missing.into_iter().partition(|name| {
             self.suspects
                 .get(name)
                 .is_some_and(|v| newest.get(name).is_some_and(|r| r.version == *v))
@@ -221,16 +221,16 @@ impl TypeState {
     }
 
     /// Returns the names of the resources that the client has, but that are no longer in `available`.
-    pub(super) fn gone(&self, available: &Resources) -> Vec<Name> {
+    pub(super) fn gone(&self, available: &XdsResourceSet) -> Vec<XdsName> {
         // Check only the names at which `known` differs from the shared resources, and the shared resources that were just removed. Every
         // other name in `known` is a shared resource that still exists.
         let names = self.known.differing().map(|(name, _)| name).chain(&self.ahead.gone);
         let held = names.filter(|name| self.known.contains(name) && !available.contains_key(name));
-        held.collect::<BTreeSet<&Name>>().into_iter().cloned().collect()
+        held.collect::<BTreeSet<&XdsName>>().into_iter().cloned().collect()
     }
 
     /// Yields the names that the client has not been sent yet, possibly with duplicates.
-    pub(super) fn untold<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
+    pub(super) fn untold<'a>(&'a self, available: &'a XdsResourceSet) -> impl Iterator<Item = &'a XdsName> {
         let common = self.known.differing().map(|(name, _)| name).chain(&self.ahead.came);
         let names = common.chain(available.own().keys());
         names.filter(|name| !self.known.contains(name) && available.contains_key(name))
@@ -239,17 +239,17 @@ impl TypeState {
     /// Returns the sorted names of the resources whose newest version the client lacks and has not rejected. Removed resources are not
     /// included. For types that are subscribed by name, the client unsubscribes from them itself. For wildcard types, removals are sent in
     /// a separate step.
-    pub(super) fn missing(&self, available: &Resources) -> Vec<Name> {
-        let names: BTreeSet<&Name> = self.lacking(available).collect();
+    pub(super) fn missing(&self, available: &XdsResourceSet) -> Vec<XdsName> {
+        let names: BTreeSet<&XdsName> = self.lacking(available).collect();
         names.into_iter().cloned().collect()
     }
 
     /// Yields the names that [`Self::missing`] returns, in any order and with duplicates.
-    pub(super) fn lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
+    pub(super) fn lacking<'a>(&'a self, available: &'a XdsResourceSet) -> impl Iterator<Item = &'a XdsName> {
         (!self.has_all).then(|| self.find_lacking(available)).into_iter().flatten()
     }
 
-    fn find_lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
+    fn find_lacking<'a>(&'a self, available: &'a XdsResourceSet) -> impl Iterator<Item = &'a XdsName> {
         // Check only the resources that changed, that are specific to this client, or for which the client's state differs from the shared
         // resources. The client has subscribed to all other resources and already has them.
         let known = self.known.differing().map(|(name, _)| name).chain(self.ahead.newer.names());

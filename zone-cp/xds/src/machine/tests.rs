@@ -1,7 +1,7 @@
 //! Tests what a stream keeps in memory and shares with others. `tests/it/xds_machine.rs` tests the protocol.
 
 use super::*;
-use crate::snapshot::{Batch, Resources, XdsResource};
+use crate::snapshot::{XdsResource, XdsResourceBatch, XdsResourceSet};
 
 /// Builds a snapshot with a hundred resources of each type, all shared with other clients.
 fn snapshot(versions: [&str; 6]) -> Arc<ProxySnapshot> {
@@ -11,8 +11,8 @@ fn snapshot(versions: [&str; 6]) -> Arc<ProxySnapshot> {
 fn of_versions(versions: [&str; 6]) -> ProxySnapshot {
     let resources = |(kind, version): (XdsType, &str)| {
         let resource = |n: i32| XdsResource::new(kind, &n.to_string(), version.into(), Vec::new());
-        let common: BTreeMap<Name, XdsResource> = (0..100).map(|n| (n.to_string().into(), resource(n))).collect();
-        (kind, Resources::new(BTreeMap::new(), Arc::new(common.into())))
+        let common: BTreeMap<XdsName, XdsResource> = (0..100).map(|n| (n.to_string().into(), resource(n))).collect();
+        (kind, XdsResourceSet::new(BTreeMap::new(), Arc::new(common.into())))
     };
     ProxySnapshot {
         resources: XdsType::ALL.into_iter().zip(versions).map(resources).collect(),
@@ -21,8 +21,8 @@ fn of_versions(versions: [&str; 6]) -> ProxySnapshot {
 }
 
 /// Builds a request for the first `names` resources of a type, or for all if `names` is 0.
-fn ask(kind: XdsType, names: usize) -> Event {
-    Event::Request(DeltaDiscoveryRequest {
+fn ask(kind: XdsType, names: usize) -> AdsEvent {
+    AdsEvent::Request(DeltaDiscoveryRequest {
         type_url: kind.type_url().into(),
         resource_names_subscribe: (0..names).map(|n| n.to_string()).collect(),
         ..DeltaDiscoveryRequest::default()
@@ -30,8 +30,8 @@ fn ask(kind: XdsType, names: usize) -> Event {
 }
 
 /// Builds the event for the client's ACK of a response.
-fn answer(kind: XdsType, response: &Response) -> Event {
-    Event::Request(DeltaDiscoveryRequest {
+fn answer(kind: XdsType, response: &AdsResponse) -> AdsEvent {
+    AdsEvent::Request(DeltaDiscoveryRequest {
         type_url: kind.type_url().into(),
         response_nonce: response.head.nonce.clone(),
         ..DeltaDiscoveryRequest::default()
@@ -39,11 +39,11 @@ fn answer(kind: XdsType, response: &Response) -> Event {
 }
 
 /// Acknowledges every response, and returns the shared batches that the responses contained.
-fn accept(machine: &mut Machine, event: Event) -> Vec<(XdsType, Arc<Batch>)> {
+fn accept(machine: &mut AdsStateMachine, event: AdsEvent) -> Vec<(XdsType, Arc<XdsResourceBatch>)> {
     let (mut events, mut batches) = (vec![event], Vec::new());
     while let Some(event) = events.pop() {
         for action in machine.handle(event) {
-            let Action::Send { kind, response, .. } = action else { continue };
+            let AdsAction::Send { kind, response, .. } = action else { continue };
             assert!(response.sent.others.is_empty(), "there is nothing else to send");
             batches.push((kind, response.sent.batch.clone()));
             events.push(answer(kind, &response));
@@ -54,9 +54,9 @@ fn accept(machine: &mut Machine, event: Event) -> Vec<(XdsType, Arc<Batch>)> {
 
 #[test]
 fn machine_tracks_no_names_that_the_client_never_requested() {
-    let mut machine = Machine::new();
+    let mut machine = AdsStateMachine::new();
     machine.handle(ask(XdsType::Cluster, 0));
-    machine.handle(Event::Snapshot(snapshot(["1"; 6])));
+    machine.handle(AdsEvent::Snapshot(snapshot(["1"; 6])));
     machine.handle(ask(XdsType::Endpoint, 98));
     machine.handle(ask(XdsType::Listener, 0));
     let kept = |kind| machine.types[&kind].names.differing().count();
@@ -67,12 +67,12 @@ fn machine_tracks_no_names_that_the_client_never_requested() {
 fn clients_share_one_computed_change_list() {
     let (first, second) = (snapshot(["1"; 6]), snapshot(["1", "2", "1", "1", "1", "1"]));
     let [one, other] = [(); 2].map(|()| {
-        let mut machine = Machine::new();
-        let mut batches = accept(&mut machine, Event::Snapshot(first.clone()));
+        let mut machine = AdsStateMachine::new();
+        let mut batches = accept(&mut machine, AdsEvent::Snapshot(first.clone()));
         for (kind, names) in [(XdsType::Cluster, 0), (XdsType::Endpoint, 100), (XdsType::Listener, 0)] {
             batches.extend(accept(&mut machine, ask(kind, names)));
         }
-        batches.extend(accept(&mut machine, Event::Snapshot(second.clone())));
+        batches.extend(accept(&mut machine, AdsEvent::Snapshot(second.clone())));
         batches
     });
     let sent: Vec<(XdsType, usize)> = one.iter().map(|(kind, batch)| (*kind, batch.len())).collect();
@@ -90,22 +90,22 @@ fn client_specific_endpoints_are_resent_after_their_cluster() {
         let mut snapshot = of_versions(["1", of_clusters, "1", "1", "1", "1"]);
         let own = XdsResource::new(XdsType::Endpoint, "7", "own".into(), Vec::new());
         let others = snapshot.of(XdsType::Endpoint).iter().filter(|(name, _)| &***name != "7");
-        let others: BTreeMap<Name, XdsResource> = others.map(|(name, resource)| (name.clone(), resource.clone())).collect();
-        let endpoints = Resources::new([("7".into(), own)].into(), Arc::new(others.into()));
+        let others: BTreeMap<XdsName, XdsResource> = others.map(|(name, resource)| (name.clone(), resource.clone())).collect();
+        let endpoints = XdsResourceSet::new([("7".into(), own)].into(), Arc::new(others.into()));
         snapshot.resources.insert(XdsType::Endpoint, endpoints);
         Arc::new(snapshot)
     });
-    let mut machine = Machine::new();
+    let mut machine = AdsStateMachine::new();
     let mut sent = Vec::new();
     let mut events = vec![
-        Event::Snapshot(second),
+        AdsEvent::Snapshot(second),
         ask(XdsType::Endpoint, 100),
         ask(XdsType::Cluster, 0),
-        Event::Snapshot(first),
+        AdsEvent::Snapshot(first),
     ];
     while let Some(event) = events.pop() {
         for action in machine.handle(event) {
-            let Action::Send { kind, response, .. } = action else { continue };
+            let AdsAction::Send { kind, response, .. } = action else { continue };
             sent.push((kind, response.sent.iter().count()));
             events.push(answer(kind, &response));
         }
@@ -117,9 +117,9 @@ fn client_specific_endpoints_are_resent_after_their_cluster() {
 }
 
 /// Returns the only response that an event causes.
-fn response(machine: &mut Machine, event: Event) -> Box<Response> {
+fn response(machine: &mut AdsStateMachine, event: AdsEvent) -> Box<AdsResponse> {
     let responses = machine.handle(event).into_iter().filter_map(|action| match action {
-        Action::Send { response, .. } => Some(response),
+        AdsAction::Send { response, .. } => Some(response),
         _ => None,
     });
     let [only] = <[_; 1]>::try_from(Vec::from_iter(responses)).unwrap();
@@ -128,50 +128,50 @@ fn response(machine: &mut Machine, event: Event) -> Box<Response> {
 
 #[test]
 fn client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
-    let mut machine = Machine::new();
-    assert_eq!(machine.pending(), Some(Pending::Snapshot));
-    machine.handle(Event::Snapshot(snapshot(["1"; 6])));
+    let mut machine = AdsStateMachine::new();
+    assert_eq!(machine.pending(), Some(PendingReason::Snapshot));
+    machine.handle(AdsEvent::Snapshot(snapshot(["1"; 6])));
     accept(&mut machine, ask(XdsType::Cluster, 0));
-    assert_eq!(machine.pending(), Some(Pending::Subscription(XdsType::Listener)));
+    assert_eq!(machine.pending(), Some(PendingReason::Subscription(XdsType::Listener)));
     machine.handle(ask(XdsType::Listener, 0));
-    assert!(matches!(machine.pending(), Some(Pending::Endpoints(_))));
+    assert!(matches!(machine.pending(), Some(PendingReason::Endpoints(_))));
     accept(&mut machine, ask(XdsType::Endpoint, 100));
     assert_eq!(machine.pending(), None);
 
     let routes = response(&mut machine, ask(XdsType::Route, 101));
-    assert_eq!(machine.pending(), Some(Pending::Answer(XdsType::Route)));
+    assert_eq!(machine.pending(), Some(PendingReason::Answer(XdsType::Route)));
     machine.handle(answer(XdsType::Route, &routes));
-    assert_eq!(machine.pending(), Some(Pending::Routes("100".into())));
-    machine.handle(Event::Request(DeltaDiscoveryRequest {
+    assert_eq!(machine.pending(), Some(PendingReason::Routes("100".into())));
+    machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
         type_url: XdsType::Route.type_url().into(),
         resource_names_unsubscribe: vec!["100".to_owned()],
         ..DeltaDiscoveryRequest::default()
     }));
     assert_eq!(machine.pending(), None);
 
-    machine.handle(Event::Snapshot(snapshot(["1"; 6])));
+    machine.handle(AdsEvent::Snapshot(snapshot(["1"; 6])));
     assert_eq!((machine.changes(), machine.pending()), (1, None), "nothing has changed");
-    let endpoints = response(&mut machine, Event::Snapshot(snapshot(["1", "1", "2", "1", "1", "1"])));
+    let endpoints = response(&mut machine, AdsEvent::Snapshot(snapshot(["1", "1", "2", "1", "1", "1"])));
     assert!(machine.changes() == 2 && machine.awaits_only_endpoints());
-    machine.handle(Event::Snapshot(snapshot(["1", "1", "3", "2", "1", "1"])));
+    machine.handle(AdsEvent::Snapshot(snapshot(["1", "1", "3", "2", "1", "1"])));
     response(&mut machine, answer(XdsType::Endpoint, &endpoints));
     assert!(!machine.awaits_only_endpoints(), "the listeners are still due");
 }
 
 #[test]
 fn ingress_of_25_000_http_ports_gets_its_filters_and_a_larger_one_is_refused() {
-    let refusal = |machine: &mut Machine, event| match machine.handle(event).pop()? {
-        Action::Close(status) => Some(status.code()),
-        Action::Send { .. } | Action::Report(_) => None,
+    let refusal = |machine: &mut AdsStateMachine, event| match machine.handle(event).pop()? {
+        AdsAction::Close(status) => Some(status.code()),
+        AdsAction::Send { .. } | AdsAction::Report(_) => None,
     };
     let one_more = |length| {
-        Event::Request(DeltaDiscoveryRequest {
+        AdsEvent::Request(DeltaDiscoveryRequest {
             type_url: XdsType::Filter.type_url().into(),
             resource_names_subscribe: vec!["a".repeat(length)],
             ..DeltaDiscoveryRequest::default()
         })
     };
-    let machine = &mut Machine::new();
+    let machine = &mut AdsStateMachine::new();
     assert_eq!(refusal(machine, ask(XdsType::Filter, 4 * 25_000 - 1)), None);
     assert_eq!(refusal(machine, one_more(513)), Some(tonic::Code::InvalidArgument));
     assert_eq!(refusal(machine, one_more(512)), None);

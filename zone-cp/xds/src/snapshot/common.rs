@@ -8,38 +8,38 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{Name, XdsResource};
+use super::{XdsName, XdsResource};
 
 /// A set of resources that many proxies share. It caches its differences from an earlier set.
 #[derive(Debug, Default)]
-pub struct Common {
-    resources: BTreeMap<Name, XdsResource>,
+pub struct SharedXdsResources {
+    resources: BTreeMap<XdsName, XdsResource>,
     /// A cache that holds the argument and the result of the last call to [`Self::since`].
-    changes: Mutex<Option<(Weak<Self>, Arc<Changes>)>>,
+    changes: Mutex<Option<(Weak<Self>, Arc<SharedResourceDiff>)>>,
     /// A cache that holds the argument and the result of the last call to [`Self::among`].
-    named: Mutex<Option<(Weak<Batch>, Arc<Batch>)>>,
+    named: Mutex<Option<(Weak<XdsResourceBatch>, Arc<XdsResourceBatch>)>>,
 }
 
 /// The differences between two sets of shared resources.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub struct SharedResourceDiff {
     /// The resources that are new or have a new version.
-    pub newer: Arc<Batch>,
+    pub newer: Arc<XdsResourceBatch>,
     /// Names of the new resources.
-    pub came: Vec<Name>,
+    pub came: Vec<XdsName>,
     /// Names of the removed resources.
-    pub gone: Vec<Name>,
+    pub gone: Vec<XdsName>,
 }
 
 /// A list of xDS resources, sorted by name. It is built once and shared by all proxies that are sent these resources.
 #[derive(Debug, Default)]
-pub struct Batch(Vec<(Name, XdsResource)>);
+pub struct XdsResourceBatch(Vec<(XdsName, XdsResource)>);
 
-impl Common {
+impl SharedXdsResources {
     /// Returns the changes from `earlier` to this set.
-    pub fn since(&self, earlier: &Arc<Self>) -> Arc<Changes> {
-        static NOTHING: LazyLock<Arc<Common>> = LazyLock::new(Arc::default);
-        static UNCHANGED: LazyLock<Arc<Changes>> = LazyLock::new(Arc::default);
+    pub fn since(&self, earlier: &Arc<Self>) -> Arc<SharedResourceDiff> {
+        static NOTHING: LazyLock<Arc<SharedXdsResources>> = LazyLock::new(Arc::default);
+        static UNCHANGED: LazyLock<Arc<SharedResourceDiff>> = LazyLock::new(Arc::default);
         if std::ptr::eq(self, earlier.as_ref()) || (self.is_empty() && earlier.is_empty()) {
             return UNCHANGED.clone();
         }
@@ -55,7 +55,7 @@ impl Common {
         changes
     }
 
-    fn compare(&self, earlier: &Self) -> Changes {
+    fn compare(&self, earlier: &Self) -> SharedResourceDiff {
         let (mut newer, mut came, mut gone) = (Vec::new(), Vec::new(), Vec::new());
         // Both maps are sorted by name, so one pass compares them.
         let mut earlier = earlier.iter().peekable();
@@ -72,15 +72,15 @@ impl Common {
             }
         }
         gone.extend(earlier.map(|(name, _)| name.clone()));
-        Changes {
-            newer: Arc::new(Batch(newer)),
+        SharedResourceDiff {
+            newer: Arc::new(XdsResourceBatch(newer)),
             came,
             gone,
         }
     }
 
     /// Returns the resources whose names also occur in `others`.
-    pub fn among(&self, others: &Arc<Batch>) -> Arc<Batch> {
+    pub fn among(&self, others: &Arc<XdsResourceBatch>) -> Arc<XdsResourceBatch> {
         let mut last = self.named.lock();
         if let Some((named, batch)) = last.as_ref()
             && std::ptr::eq(named.as_ptr(), Arc::as_ptr(others))
@@ -88,22 +88,24 @@ impl Common {
             return batch.clone();
         }
         let named = self.iter().filter(|(name, _)| others.contains(name));
-        let batch = Arc::new(Batch(named.map(|(name, resource)| (name.clone(), resource.clone())).collect()));
+        let batch = Arc::new(XdsResourceBatch(
+            named.map(|(name, resource)| (name.clone(), resource.clone())).collect(),
+        ));
         *last = Some((Arc::downgrade(others), batch.clone()));
         batch
     }
 }
 
-impl Deref for Common {
-    type Target = BTreeMap<Name, XdsResource>;
+impl Deref for SharedXdsResources {
+    type Target = BTreeMap<XdsName, XdsResource>;
 
     fn deref(&self) -> &Self::Target {
         &self.resources
     }
 }
 
-impl From<BTreeMap<Name, XdsResource>> for Common {
-    fn from(resources: BTreeMap<Name, XdsResource>) -> Self {
+impl From<BTreeMap<XdsName, XdsResource>> for SharedXdsResources {
+    fn from(resources: BTreeMap<XdsName, XdsResource>) -> Self {
         Self {
             resources,
             ..Self::default()
@@ -111,24 +113,24 @@ impl From<BTreeMap<Name, XdsResource>> for Common {
     }
 }
 
-impl Changes {
+impl SharedResourceDiff {
     pub fn is_empty(&self) -> bool {
         self.newer.is_empty() && self.gone.is_empty()
     }
 }
 
-impl Batch {
+impl XdsResourceBatch {
     pub fn contains(&self, name: &str) -> bool {
         self.0.binary_search_by(|(other, _)| (**other).cmp(name)).is_ok()
     }
 
-    pub fn names(&self) -> impl Iterator<Item = &Name> {
+    pub fn names(&self) -> impl Iterator<Item = &XdsName> {
         self.0.iter().map(|(name, _)| name)
     }
 }
 
-impl Deref for Batch {
-    type Target = [(Name, XdsResource)];
+impl Deref for XdsResourceBatch {
+    type Target = [(XdsName, XdsResource)];
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -140,7 +142,7 @@ mod tests {
     use super::*;
     use crate::snapshot::XdsType;
 
-    fn common(versions: &[(&str, &str)]) -> Arc<Common> {
+    fn common(versions: &[(&str, &str)]) -> Arc<SharedXdsResources> {
         let resource = |(name, version): &(&str, &str)| {
             let resource = XdsResource::new(XdsType::Cluster, name, (*version).into(), Vec::new());
             ((*name).into(), resource)
@@ -148,7 +150,7 @@ mod tests {
         Arc::new(versions.iter().map(resource).collect::<BTreeMap<_, _>>().into())
     }
 
-    fn names(batch: &Batch) -> Vec<&str> {
+    fn names(batch: &XdsResourceBatch) -> Vec<&str> {
         batch.names().map(|name| &**name).collect()
     }
 

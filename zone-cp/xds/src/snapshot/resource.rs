@@ -9,27 +9,27 @@ use ursa_proto::{
     discovery::{DeltaDiscoveryResponse, Resource},
 };
 
-use super::{Name, XdsType};
+use super::{XdsName, XdsType};
 use crate::names::CLOSED;
 
 /// One encoded xDS resource with its name and version. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq)]
-pub struct XdsResource(Arc<Encoded>);
+pub struct XdsResource(Arc<EncodedXdsContent>);
 
 impl Deref for XdsResource {
-    type Target = Encoded;
+    type Target = EncodedXdsContent;
 
-    fn deref(&self) -> &Encoded {
+    fn deref(&self) -> &EncodedXdsContent {
         &self.0
     }
 }
 
 /// The content of an [`XdsResource`].
 #[derive(PartialEq, Eq)]
-pub struct Encoded {
-    pub name: Name,
+pub struct EncodedXdsContent {
+    pub name: XdsName,
     /// Hash of Ursa's own description of the resource (not of the encoded protobuf), as 16 hexadecimal digits. The version of a
-    /// guard goes on with its [`crate::admission::Admission`].
+    /// guard goes on with its [`crate::admission::AdmittedCallers`].
     pub version: Arc<str>,
     /// The encoded protobuf message inside the `Any`. It is a slice of `as_sent`.
     pub bytes: Bytes,
@@ -73,7 +73,7 @@ impl XdsResource {
         // Find where the resource's inner message ends in `as_sent`. Protobuf encodes fields in the order of their numbers, so only the
         // name field follows that message.
         let end = as_sent.len() - name_length;
-        Self(Arc::new(Encoded {
+        Self(Arc::new(EncodedXdsContent {
             name: name.into(),
             version,
             bytes: as_sent.slice(end - length..end),
@@ -112,7 +112,7 @@ impl fmt::Debug for XdsResource {
     }
 }
 
-impl fmt::Debug for Encoded {
+impl fmt::Debug for EncodedXdsContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Do not print the bytes: they may hold a private key.
         write!(f, "XdsResource({}, {} bytes)", self.version, self.bytes.len())

@@ -3,27 +3,27 @@
 
 use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
-use super::{Common, Name, XdsResource};
+use super::{SharedXdsResources, XdsName, XdsResource};
 use crate::names::is_guard;
 
-/// Number of own resources that [`Resources::compact`] leaves alone.
+/// Number of own resources that [`XdsResourceSet::compact`] leaves alone.
 const FEW: usize = 64;
 
 /// A proxy's resources of one type: its own and the shared ones. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Resources {
+pub struct XdsResourceSet {
     /// The proxy's own resources. They override shared ones of the same name.
-    own: Arc<BTreeMap<Name, XdsResource>>,
-    common: Arc<Common>,
+    own: Arc<BTreeMap<XdsName, XdsResource>>,
+    common: Arc<SharedXdsResources>,
 }
 
-impl Resources {
+impl XdsResourceSet {
     /// Combines a proxy's own resources with shared ones.
-    pub fn new(own: BTreeMap<Name, XdsResource>, common: Arc<Common>) -> Self {
+    pub fn new(own: BTreeMap<XdsName, XdsResource>, common: Arc<SharedXdsResources>) -> Self {
         Self { own: own.into(), common }
     }
 
-    pub fn insert(&mut self, name: impl Into<Name>, resource: XdsResource) {
+    pub fn insert(&mut self, name: impl Into<XdsName>, resource: XdsResource) {
         Arc::make_mut(&mut self.own).insert(name.into(), resource);
     }
 
@@ -47,12 +47,12 @@ impl Resources {
     }
 
     /// Yields the proxy's own resources, then the shared ones.
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &XdsResource)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&XdsName, &XdsResource)> {
         let others = self.common.iter().filter(|(name, _)| !self.own.contains_key(*name));
         self.own.iter().chain(others)
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &Name> {
+    pub fn keys(&self) -> impl Iterator<Item = &XdsName> {
         self.iter().map(|(name, _)| name)
     }
 
@@ -74,22 +74,22 @@ impl Resources {
             let is_kept = |now: &XdsResource| earlier.get(&now.name).is_some_and(|was| was.version == now.version);
             return self.len() == earlier.len() && self.values().all(is_kept);
         }
-        let same = |(a, b): ((&Name, &XdsResource), (&Name, &XdsResource))| a.0 == b.0 && a.1.version == b.1.version;
+        let same = |(a, b): ((&XdsName, &XdsResource), (&XdsName, &XdsResource))| a.0 == b.0 && a.1.version == b.1.version;
         let same_own =
             Arc::ptr_eq(&self.own, &earlier.own) || (self.own.len() == earlier.own.len() && self.own.iter().zip(&*earlier.own).all(same));
         same_own && self.common.since(&earlier.common).is_empty()
     }
 
-    pub(crate) fn own(&self) -> &BTreeMap<Name, XdsResource> {
+    pub(crate) fn own(&self) -> &BTreeMap<XdsName, XdsResource> {
         &self.own
     }
 
-    pub(crate) fn common(&self) -> &Arc<Common> {
+    pub(crate) fn common(&self) -> &Arc<SharedXdsResources> {
         &self.common
     }
 }
 
-impl<N: Into<Name>> FromIterator<(N, XdsResource)> for Resources {
+impl<N: Into<XdsName>> FromIterator<(N, XdsResource)> for XdsResourceSet {
     fn from_iter<I: IntoIterator<Item = (N, XdsResource)>>(all: I) -> Self {
         Self::new(
             all.into_iter().map(|(name, resource)| (name.into(), resource)).collect(),
@@ -99,7 +99,7 @@ impl<N: Into<Name>> FromIterator<(N, XdsResource)> for Resources {
 }
 
 /// Panics if the resource does not exist.
-impl<N: AsRef<str> + ?Sized> Index<&N> for Resources {
+impl<N: AsRef<str> + ?Sized> Index<&N> for XdsResourceSet {
     type Output = XdsResource;
 
     fn index(&self, name: &N) -> &XdsResource {

@@ -8,13 +8,13 @@ use sha2::{Digest, Sha256};
 
 /// The metrics settings or the tunnel settings for the Ursa process that runs next to an Envoy, with their version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Settings {
+pub struct SidecarSettings {
     /// Hash of the content. Empty if there are no settings.
     pub version: Arc<str>,
     content: Value,
 }
 
-impl Settings {
+impl SidecarSettings {
     pub fn new(content: Value) -> Self {
         let hash = Sha256::digest(content.to_string());
         Self {
@@ -48,6 +48,6 @@ mod tests {
     #[test]
     fn default_settings_serialize_with_empty_values() {
         let told = json!({"version": "", "observability": {"metrics": {}}});
-        assert_eq!(Settings::default().json(), told);
+        assert_eq!(SidecarSettings::default().json(), told);
     }
 }

@@ -2,7 +2,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
-use ursa_migrate::{File, Migration, Options};
+use ursa_migrate::{ManifestFile, MigrationOptions, MigrationResult};
 
 pub const SERVICE: &str = "kuma.io/service";
 const NAMESPACE: &str = "k8s.kuma.io/namespace";
@@ -15,14 +15,14 @@ pub const SERVICES: [&str; 7] = ["api", "api-admin", "cart", "db", "edge", "feed
 /// The number of services that permissions name.
 const NAMED: usize = 6;
 
-pub fn convert(documents: &[Value]) -> Migration {
+pub fn convert(documents: &[Value]) -> MigrationResult {
     let text = Vec::from_iter(documents.iter().map(Value::to_string)).join("\n---\n");
     ursa_migrate::convert(
-        &[File {
+        &[ManifestFile {
             path: "kuma.yaml".into(),
             text,
         }],
-        &Options::default(),
+        &MigrationOptions::default(),
     )
 }
 

@@ -1,6 +1,6 @@
 //! Tests the changes of a lock for a namespace with the Services `store`, `orders` and `hook`.
 use serde_json::json;
-use ursa_traffic::Callee;
+use ursa_traffic::CalledServicePort;
 
 use super::*;
 
@@ -9,29 +9,29 @@ const SHOP: Scope<'static> = Scope {
     namespace: "shop",
 };
 
-fn port(scope: Scope<'_>, name: &str) -> Suggestion {
+fn port(scope: Scope<'_>, name: &str) -> PolicySuggestion {
     let mut resource = scope.permissive("m", "outside");
     resource["name"] = json!(name);
-    Suggestion {
+    PolicySuggestion {
         resource,
         notes: vec![format!("{name}:web: calls")],
     }
 }
 
-fn caller(scope: Scope<'_>, id: &str) -> Suggestion {
+fn caller(scope: Scope<'_>, id: &str) -> PolicySuggestion {
     let mut resource = unlocked::permission_beside(&port(scope, "seen").resource, &[id.to_owned()].into());
     resource["labels"] = json!({});
-    Suggestion {
+    PolicySuggestion {
         resource,
         notes: vec![id.to_owned()],
     }
 }
 
-fn callee(name: &str) -> Callee {
-    Callee {
+fn callee(name: &str) -> CalledServicePort {
+    CalledServicePort {
         name: name.to_owned(),
         port: "web".to_owned(),
-        ..Callee::default()
+        ..CalledServicePort::default()
     }
 }
 
@@ -59,8 +59,8 @@ fn entry(service: &str, source: &str) -> Entry {
 #[derive(Default)]
 struct Case {
     stored: Vec<Value>,
-    items: Vec<Suggestion>,
-    outside: Vec<Suggestion>,
+    items: Vec<PolicySuggestion>,
+    outside: Vec<PolicySuggestion>,
     ports: Vec<SurveyedPort>,
     inventory: Inventory,
     is_strict: bool,
@@ -93,11 +93,11 @@ impl Case {
             workloads: ["store", "worker"].map(str::to_owned).into(),
             callers: ["store".to_owned()].into(),
         };
-        let seen = Suggestions {
+        let seen = PolicySuggestions {
             items: self.items,
             outside: Some(vec![port(SHOP, "store"), port(SHOP, "orders")]),
             namespaces: Some(vec![survey]),
-            ..Suggestions::default()
+            ..PolicySuggestions::default()
         };
         let mut changes = Changes::default();
         changes.add(&Facts {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use serde_json::{Map, Value};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use ursa_model::{envoy, kind};
-use ursa_state::events::Reason;
+use ursa_state::events::EventReason;
 
 /// The words of the messages of Ursa, Envoy and the operating system, in lower case. A test says when the list needs more.
 pub(super) const WORDS: &str = include_str!("words.txt");
@@ -42,7 +42,7 @@ impl Filter {
             choice.values().for_each(|value| add(value.name()));
         }
         kind::ALL.iter().for_each(|kind| add(kind.name()));
-        Reason::ALL.iter().for_each(|reason| add(reason.name()));
+        EventReason::ALL.iter().for_each(|reason| add(reason.name()));
         Self {
             words,
             names: COMMON.map(str::to_owned).into(),

@@ -7,7 +7,7 @@ use prost_reflect::Kind as FieldKind;
 use serde_json::json;
 use ursa_model::{
     envoy::descriptors,
-    kind::{ALL, Encoding},
+    kind::{ALL, SpecEncoding},
 };
 
 use super::*;
@@ -53,7 +53,7 @@ fn every_kind(secret: &mut dyn FnMut(&str) -> String) -> Value {
     for kind in ALL {
         let mut spec = planted(&kind.schema(), "spec", secret);
         spec["addedLater"] = json!({"name": secret("spec.addedLater.name")});
-        let mut resource = if kind.descriptor().encoding == Encoding::Json {
+        let mut resource = if kind.descriptor().encoding == SpecEncoding::Json {
             json!({"spec": spec})
         } else {
             spec

@@ -6,11 +6,11 @@
 use serde_json::{Value, from_value};
 use ursa_model::{
     Kind,
-    kind::access_role::{Access, Rule},
+    kind::access_role::{AccessRoleRule, AccessVerb},
 };
 
 use self::Outcome::{Harmless, Refused, Warned};
-use super::Widenings;
+use super::ScopeWidenings;
 
 /// Maximum number of empty fields that are reported for one row of the table.
 const MAX_REPORTED: usize = 20;
@@ -58,16 +58,18 @@ const CONDITION: &str = "rules/*/when/*/targetRef";
 
 const OF_ROLES: &[LimitingField] = &[
     row("rules/*", "types", "all kinds but the protected ones", |_, rule| {
-        refused_for(rule, Rule::writes)
+        refused_for(rule, AccessRoleRule::writes)
     }),
     row("rules/*", "names", "all names", |_, rule| {
         refused_for(rule, |rule| rule.access.iter().any(|access| access.is_about_resources()))
     }),
     row("rules/*", "mesh", "every mesh, like '*'", |_, rule| {
-        refused_for(rule, Rule::can_name_mesh)
+        refused_for(rule, AccessRoleRule::can_name_mesh)
     }),
     row("rules/*", "when", "no condition", |_, rule| {
-        refused_for(rule, |rule| rule.writes() || rule.access.contains(&Access::GenerateDataplaneToken))
+        refused_for(rule, |rule| {
+            rule.writes() || rule.access.contains(&AccessVerb::GenerateDataplaneToken)
+        })
     }),
     row("rules/*/when/*", "targetRef", "all proxies", |_, _| Refused),
     row("rules/*/when/*", "to", "all destinations", |_, _| Refused),
@@ -138,7 +140,7 @@ const OF_PATCHES: &[LimitingField] = &[row("default/appendModifications/*/*", "m
 
 /// Finds the empty fields that widen a right or a scope. `written` is a valid spec as the user wrote it, and `at` is its path in the
 /// document.
-pub fn empty_fields(kind: Kind, written: &Value, at: &str) -> Widenings {
+pub fn empty_fields(kind: Kind, written: &Value, at: &str) -> ScopeWidenings {
     let own = match kind {
         Kind::AccessRole => OF_ROLES,
         Kind::MeshTrafficPermission => OF_PERMISSIONS,
@@ -156,7 +158,7 @@ pub fn empty_fields(kind: Kind, written: &Value, at: &str) -> Widenings {
         path: at.to_owned(),
         pointer: String::new(),
     };
-    let mut found = Widenings::default();
+    let mut found = ScopeWidenings::default();
     for row in shared.iter().chain(own) {
         let mut room = MAX_REPORTED;
         for object in document.select(row.object) {
@@ -232,8 +234,11 @@ fn when(condition: bool, outcome: Outcome) -> Outcome {
 }
 
 /// Refuses an empty field of a role's rule if the field `limits` that rule.
-fn refused_for(rule: &Value, limits: fn(&Rule) -> bool) -> Outcome {
-    when(from_value::<Rule>(rule.clone()).ok().is_none_or(|rule| limits(&rule)), Refused)
+fn refused_for(rule: &Value, limits: fn(&AccessRoleRule) -> bool) -> Outcome {
+    when(
+        from_value::<AccessRoleRule>(rule.clone()).ok().is_none_or(|rule| limits(&rule)),
+        Refused,
+    )
 }
 
 fn refused_unless_mesh(_: Kind, target: &Value) -> Outcome {

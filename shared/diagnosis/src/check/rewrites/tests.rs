@@ -2,38 +2,40 @@
 
 use serde_json::json;
 use ursa_model::Labels;
-use ursa_state::{Catalog, Changeset, Command, Expect, ObservedView, Op, Put, RequestId, Role, State};
+use ursa_state::{
+    Changeset, ControlPlaneRole, ObservedView, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
+};
 
 use super::*;
 
 const NOW: u64 = 1_800_000_000_000;
 
-fn put(kind: Kind, name: &str, label: u64, status: u64) -> Op {
-    Op::Put(Put {
+fn put(kind: Kind, name: &str, label: u64, status: u64) -> WriteOp {
+    WriteOp::Put(PutOp {
         key: ResourceKey::new(kind, "default", name).unwrap(),
         labels: Labels::from([("version".to_owned(), label.to_string())]),
         spec: json!({}),
         status: Some(json!({"count": status})),
         owner: None,
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     })
 }
 
 /// Makes `count` writes, one every `pause` milliseconds, which end `ago` milliseconds before the check. Returns the zone's findings.
-fn found(actor: &str, count: u64, pause: u64, ago: u64, ops: impl Fn(u64) -> Vec<Op>) -> Vec<String> {
-    let mut state = State::default();
+fn found(actor: &str, count: u64, pause: u64, ago: u64, ops: impl Fn(u64) -> Vec<WriteOp>) -> Vec<String> {
+    let mut state = StoreState::default();
     for number in 1..=count {
         let at = Timestamp(NOW - ago - (count - number) * pause);
         let mut set = Changeset::atomic(RequestId(number.into()), at, ops(number));
         set.actor = actor.to_owned();
-        assert_eq!(state.apply(number, &Command::Change(set)).rejected, None);
+        assert_eq!(state.apply(number, &StoreCommand::Change(set)).rejected, None);
     }
-    let catalog = Catalog {
-        role: Role::Zone,
+    let catalog = ResourceCatalog {
+        role: ControlPlaneRole::Zone,
         durable: state.view().clone(),
         observed: ObservedView::default(),
     };
-    let findings = findings(&Evidence::new(catalog, Some("east"), None, Timestamp(NOW)));
+    let findings = findings(&IncidentEvidence::new(catalog, Some("east"), None, Timestamp(NOW)));
     findings.into_iter().map(|finding| finding.message).collect()
 }
 

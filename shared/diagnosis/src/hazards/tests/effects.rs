@@ -73,7 +73,7 @@ fn check_names_a_denial_that_selects_no_proxy_unless_its_service_is_scaled_to_ze
     ] {
         let spec = of_workload(workload, json!({list: [{"spiffeID": {"type": "Exact", "value": FRONTEND}}]}));
         none(&write(&mut mesh, Kind::MeshTrafficPermission, "a", Labels::new(), spec));
-        let survey = Survey::new(&mesh.catalog(), "default");
+        let survey = MeshCheckCache::new(&mesh.catalog(), "default");
         let stored = &survey.list(Kind::MeshTrafficPermission)[0];
         assert_eq!(survey.selected_by(stored).unwrap().len(), proxies);
         assert_eq!(

@@ -5,7 +5,7 @@ use super::*;
 /// Returns a mesh whose service `web` has this many instances.
 fn mesh_with_web(instances: u32) -> Mesh {
     let mut mesh = mesh(&[]);
-    mesh.apply(Op::Put(Put {
+    mesh.apply(WriteOp::Put(PutOp {
         key: ResourceKey::new(Kind::MeshService, "default", "web").unwrap(),
         labels: labels("east", &[("kuma.io/display-name", "web")]),
         spec: json!({"ports": [{"port": 80, "appProtocol": "http"}]}),

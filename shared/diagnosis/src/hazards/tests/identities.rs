@@ -45,7 +45,7 @@ fn write_that_removes_identities_gets_a_warning() {
     let mesh = mesh(&[]);
     let key = |name: &str| ResourceKey::new(Kind::MeshIdentity, "default", name).unwrap();
     let put = |name: &str, selector: &[(&str, &str)]| {
-        Op::Put(Put {
+        WriteOp::Put(PutOp {
             key: key(name),
             labels: Labels::new(),
             spec: identity(selector, None),
@@ -54,8 +54,8 @@ fn write_that_removes_identities_gets_a_warning() {
             expect: Default::default(),
         })
     };
-    let told = |ops: &[Op]| lines(of_changes(ops, &mesh.catalog()));
-    let delete = Op::delete(key("identity"));
+    let told = |ops: &[WriteOp]| lines(of_changes(ops, &mesh.catalog()));
+    let delete = WriteOp::delete(key("identity"));
     one(
         &told(std::slice::from_ref(&delete)),
         &["leaves mesh default without a MeshIdentity", "`ursactl rollback`"],
@@ -65,7 +65,7 @@ fn write_that_removes_identities_gets_a_warning() {
         &["without a MeshIdentity: frontend in east. They"],
     );
     none(&told(&[put("next", &[]), delete.clone()]));
-    none(&told(&[delete, Op::delete(ResourceKey::mesh_itself("default").unwrap())]));
+    none(&told(&[delete, WriteOp::delete(ResourceKey::mesh_itself("default").unwrap())]));
 }
 
 #[test]

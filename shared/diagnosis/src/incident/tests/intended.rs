@@ -3,14 +3,18 @@
 use ursa_model::kind::mesh_traffic_permission::DENY_IN_ALL_ZONES;
 
 use super::*;
-use crate::{Verdict, check, recovery::Recovery};
+use crate::{CheckStatus, check, recovery::AlarmRecoveryEvidence};
 
 const PERMISSION: Type = Type::MeshTrafficPermission;
 const REPORT: &str = "spiffe://default.east.mesh.local/workload/report";
 const REFUSALS: [Reason; 3] = [DENIED, Reason::GrpcStatus(7), Reason::Closed];
 
-fn kind_of(reason: Reason) -> Kind {
-    if reason.is_refusal() { Kind::Refused } else { Kind::Failed }
+fn kind_of(reason: Reason) -> AlarmKind {
+    if reason.is_refusal() {
+        AlarmKind::Refused
+    } else {
+        AlarmKind::Failed
+    }
 }
 
 /// A mesh in which `report` may call `backend` too.
@@ -27,7 +31,7 @@ fn denying(entry: Value) -> Value {
 }
 
 /// Lets the calls of one more caller end with `reason`.
-fn add_caller(mesh: &Mesh, evidence: &mut Evidence, workload: &str, reason: Reason) {
+fn add_caller(mesh: &Mesh, evidence: &mut IncidentEvidence, workload: &str, reason: Reason) {
     let mut degraded = findings(&mut outage(mesh, 0, kind_of(reason), reason)).edges.remove(0);
     degraded.edge.from.workload = workload.to_owned();
     let findings = findings(evidence);
@@ -36,11 +40,15 @@ fn add_caller(mesh: &Mesh, evidence: &mut Evidence, workload: &str, reason: Reas
     findings.edges.push(degraded);
 }
 
-fn pages(evidence: &Evidence) -> bool {
+fn pages(evidence: &IncidentEvidence) -> bool {
     let alarms = of(evidence).alarms;
     assert_eq!(alarms.len(), 1, "{alarms:#?}");
-    assert_eq!(alarms[0].blame == Blame::Denial, !alarms[0].alarm.certain, "{alarms:#?}");
-    check::of_incident(&alarms[0]).verdict == Verdict::Failed
+    assert_eq!(
+        alarms[0].blame == IncidentCauseKind::Denial,
+        !alarms[0].alarm.certain,
+        "{alarms:#?}"
+    );
+    check::of_incident(&alarms[0]).verdict == CheckStatus::Failed
 }
 
 #[test]
@@ -117,7 +125,7 @@ fn denial_neither_hides_nor_explains_the_outage_of_another_caller() {
         let [alarm, notice] = &of(&evidence).alarms[..] else {
             panic!("{:#?}", of(&evidence));
         };
-        assert!(alarm.is_acute() && notice.blame == Blame::Denial, "{alarm:#?}");
+        assert!(alarm.is_acute() && notice.blame == IncidentCauseKind::Denial, "{alarm:#?}");
         assert_eq!(Vec::from_iter(alarm.alarm.callers.iter().map(ToString::to_string)), ["report"]);
         assert!(!alarm.advice.contains("shut") && alarm.alarm.others.is_empty(), "{alarm:#?}");
         assert_eq!(alarm.advice.contains("MeshTrafficPermission report`"), removes_allow, "{alarm:#?}");
@@ -130,7 +138,7 @@ fn denial_is_known_without_the_proxies_of_the_caller_or_of_the_service() {
     let mut spec = permission("deny", "spiffe://default.east.mesh.local/workload/gone");
     spec["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "backend"}, "sectionName": "http"});
     mesh.store(PERMISSION, "shut", Labels::new(), spec);
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Closed);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, Reason::Closed);
     findings(&mut evidence).edges[0].edge.from.workload = "gone".to_owned();
     assert!(pages(&evidence), "the caller's identity is not known");
     findings(&mut evidence).edges[0].caller.identities = ["spiffe://default.east.mesh.local/workload/gone".to_owned()].into();
@@ -144,7 +152,7 @@ fn lifted_denial_stays_a_notice_unless_the_calls_go_on_failing() {
     let mut mesh = mesh();
     mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
     mesh.delete(PERMISSION, "shut");
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Closed);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, Reason::Closed);
     for (later, is_alarm) in [(4, false), (60, true)] {
         findings(&mut evidence).edges[0].last_bad = Some(SECONDS + later);
         assert_eq!(pages(&evidence), is_alarm, "the last bad call came {later} s later");
@@ -173,7 +181,7 @@ fn refused_stranger_is_a_notice_and_a_former_caller_an_alarm() {
         }
     }
     let mesh = mesh();
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Closed);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, Reason::Closed);
     findings(&mut evidence).edges[0].caller.never_worked = true;
     assert!(pages(&evidence), "an allowed caller is no stranger");
 }
@@ -182,7 +190,7 @@ fn refused_stranger_is_a_notice_and_a_former_caller_an_alarm() {
 fn sent_alarm_does_not_wait_for_a_denied_caller() {
     let mut mesh = mesh();
     let evidence = |mesh: &Mesh, report_fails: bool| {
-        let mut evidence = outage(mesh, revision(mesh), Kind::Failed, Reason::Closed);
+        let mut evidence = outage(mesh, revision(mesh), AlarmKind::Failed, Reason::Closed);
         evidence.findings[0].zone = "east".to_owned();
         if report_fails {
             add_caller(mesh, &mut evidence, "report", Reason::Closed);
@@ -190,26 +198,26 @@ fn sent_alarm_does_not_wait_for_a_denied_caller() {
         evidence
     };
     let [of_frontend, of_both] = [false, true].map(|both| of(&evidence(&mesh, both)).alarms[0].baselines().remove(0));
-    assert!(Recovery::of(&evidence(&mesh, false)).assess(&of_frontend).is_bad());
+    assert!(AlarmRecoveryEvidence::of(&evidence(&mesh, false)).assess(&of_frontend).is_bad());
     mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
-    assert!(Recovery::of(&evidence(&mesh, true)).assess(&of_both).is_bad());
+    assert!(AlarmRecoveryEvidence::of(&evidence(&mesh, true)).assess(&of_both).is_bad());
     let mut evidence = evidence(&mesh, false);
-    assert!(Recovery::of(&evidence).assess(&of_frontend).is_good());
+    assert!(AlarmRecoveryEvidence::of(&evidence).assess(&of_frontend).is_good());
     assert!(
-        !Recovery::of(&evidence).assess(&of_both).is_good(),
+        !AlarmRecoveryEvidence::of(&evidence).assess(&of_both).is_good(),
         "no call of report has worked yet"
     );
-    let mut flow = ursa_traffic::ledger::Flow {
+    let mut flow = ursa_traffic::ledger::EdgeTraffic {
         edge: findings(&mut evidence).edges[0].edge.clone(),
         ..Default::default()
     };
     (flow.edge.from.workload, flow.counts.requests) = ("report".to_owned(), 50);
-    evidence.calls = vec![Window {
+    evidence.calls = vec![TrafficWindow {
         zone: "east".to_owned(),
         flows: vec![flow],
-        ..Window::default()
+        ..TrafficWindow::default()
     }];
-    assert!(Recovery::of(&evidence).assess(&of_both).is_good());
+    assert!(AlarmRecoveryEvidence::of(&evidence).assess(&of_both).is_good());
 }
 
 #[test]
@@ -217,7 +225,7 @@ fn failures_of_a_denied_service_stay_an_alarm_that_names_the_denial() {
     let mut mesh = mesh();
     let backend = FRONTEND.replace("frontend", "backend");
     mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", &backend));
-    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, ERROR);
     add_caller(&mesh, &mut evidence, "backend", Reason::Closed);
     findings(&mut evidence).edges[1].edge.to.name = "pay".to_owned();
     let alarm = of(&evidence).alarms.remove(0);
@@ -231,12 +239,12 @@ fn earlier_denial_of_most_callers_does_not_hide_the_change_that_refuses_the_last
     mesh.store(PERMISSION, "shut", Labels::new(), permission("deny", FRONTEND));
     let unchanged = revision(&mesh);
     mesh.delete(PERMISSION, "report");
-    let mut evidence = outage(&mesh, unchanged, Kind::Refused, DENIED);
+    let mut evidence = outage(&mesh, unchanged, AlarmKind::Refused, DENIED);
     for workload in ["frontend", "frontend", "report"] {
         add_caller(&mesh, &mut evidence, workload, DENIED);
     }
     for denied in &mut findings(&mut evidence).edges[..3] {
-        denied.health = Health::of_outage(SECONDS - 16, SECONDS - 16, SECONDS + 62);
+        denied.health = EdgeHealth::of_outage(SECONDS - 16, SECONDS - 16, SECONDS + 62);
     }
     let alarm = of(&evidence).alarms.remove(0);
     assert!(alarm.advice.contains("MeshTrafficPermission report`"), "{alarm:#?}");

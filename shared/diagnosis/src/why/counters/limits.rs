@@ -2,9 +2,9 @@
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats> and
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_conn_man/stats>.
 
-use ursa_traffic::{Counts, Reason};
+use ursa_traffic::{CallCounts, Reason};
 
-use super::{CallEndpoints, CalledEnd, Finding, Reading, Step};
+use super::{CallEndpoints, CallFinding, CallStep, EnvoyCounters, ReceivingProxy};
 
 /// A limit of a proxy, and how Envoy shows that it was hit.
 struct Limit {
@@ -83,9 +83,9 @@ const OF_PROXY: [(&str, &str, &str); 2] = [
 ];
 
 /// Names the limits of a whole proxy that a reading has counted. `period` says when, as the beginning of a sentence.
-fn of_proxy(reading: &Reading, period: &str, proxy: &str) -> Vec<Finding> {
+fn of_proxy(reading: &EnvoyCounters, period: &str, proxy: &str) -> Vec<CallFinding> {
     let hit = OF_PROXY.iter().filter(|(end, ..)| reading.0.keys().any(|name| name.ends_with(end)));
-    hit.map(|(_, what, advice)| Finding::warning(Step::Refusals, format!("{period}, {proxy} has {what}"), *advice))
+    hit.map(|(_, what, advice)| CallFinding::warning(CallStep::Refusals, format!("{period}, {proxy} has {what}"), *advice))
         .collect()
 }
 
@@ -93,11 +93,11 @@ fn of_proxy(reading: &Reading, period: &str, proxy: &str) -> Vec<Finding> {
 const LARGE_HEADERS: Reason = Reason::Status(431);
 
 impl Limit {
-    fn count(&self, reading: &Reading, prefix: &str) -> u64 {
+    fn count(&self, reading: &EnvoyCounters, prefix: &str) -> u64 {
         reading.get(&format!("{}.{prefix}.{}", self.scope, self.counter))
     }
 
-    fn is_hit(&self, reading: &Reading, inbound: &str) -> bool {
+    fn is_hit(&self, reading: &EnvoyCounters, inbound: &str) -> bool {
         let is_open = |gauge| reading.get(&format!("cluster.{inbound}.circuit_breakers.default.{gauge}")) > 0;
         self.count(reading, inbound) > 0 || self.gauge.is_some_and(is_open)
     }
@@ -109,19 +109,19 @@ pub(super) fn is_gauge(name: &str) -> bool {
 }
 
 /// Whether an inbound has hit one of its limits.
-pub(super) fn any_is_hit(reading: &Reading, inbound: &str) -> bool {
+pub(super) fn any_is_hit(reading: &EnvoyCounters, inbound: &str) -> bool {
     LIMITS.iter().any(|limit| limit.is_hit(reading, inbound)) || !of_proxy(reading, "", "").is_empty()
 }
 
 /// Names the limits that a called proxy is hitting. `growth` is the growth of its counters between two readings.
-pub(super) fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
+pub(super) fn of_called(end: &ReceivingProxy, growth: &EnvoyCounters) -> Vec<CallFinding> {
     let finding = |limit: &Limit| {
         let message = format!(
             "Right now, {} is hitting {}, for all callers together",
             end.proxy.display_name(),
             limit.name
         );
-        Finding::warning(Step::Refusals, message, limit.advice.replace("SECTION", "rules"))
+        CallFinding::warning(CallStep::Refusals, message, limit.advice.replace("SECTION", "rules"))
     };
     LIMITS
         .iter()
@@ -132,7 +132,7 @@ pub(super) fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
 }
 
 /// Names the limits that the caller has hit. Its counters run from its start, so `minute`, its calls of the last minute, must confirm them.
-pub(super) fn of_caller(ends: &CallEndpoints, minute: &Counts, totals: &Reading) -> Vec<Finding> {
+pub(super) fn of_caller(ends: &CallEndpoints, minute: &CallCounts, totals: &EnvoyCounters) -> Vec<CallFinding> {
     let finding = |limit: &Limit| {
         let total = match limit.scope {
             "cluster" => ends.backends.iter().map(|port| limit.count(totals, &port.to_string())).sum(),
@@ -144,11 +144,19 @@ pub(super) fn of_caller(ends: &CallEndpoints, minute: &Counts, totals: &Reading)
         let count = Some(total.min(calls.max(counted))).filter(|count| *count > 0)?;
         let (caller, name) = (ends.caller.display_name(), limit.name);
         let message = format!("In the last minute, {caller} has hit {name}: up to {count} times");
-        Some(Finding::warning(Step::Refusals, message, limit.advice.replace("SECTION", "to")))
+        Some(CallFinding::warning(
+            CallStep::Refusals,
+            message,
+            limit.advice.replace("SECTION", "to"),
+        ))
     };
     let headers = minute.reasons.contains_key(&LARGE_HEADERS).then(|| {
         let message = "Requests got 431: their headers exceed the application's limit, or the proxies' limit of 60 KiB and 1,000 headers";
-        Finding::warning(Step::Refusals, message, "Send smaller headers, or give the port the protocol `tcp`")
+        CallFinding::warning(
+            CallStep::Refusals,
+            message,
+            "Send smaller headers, or give the port the protocol `tcp`",
+        )
     });
     // A connection that the caller's own proxy refuses is in no report, so nothing can confirm that it is recent.
     let of_proxy = of_proxy(totals, "Since its start", ends.caller.display_name());

@@ -11,14 +11,14 @@ use ursa_model::{
     kind::{
         caller::spiffe_path,
         common::TargetKind,
-        mesh_traffic_permission::{Access, DENIAL, DENY_IN_ALL_ZONES, RuleConf},
+        mesh_traffic_permission::{DENIAL, DENY_IN_ALL_ZONES, PermissionConf, PermissionMatch},
     },
     labels::ORIGIN,
 };
-use ursa_policy::{Parsed, Policy};
-use ursa_state::{Catalog, Role};
+use ursa_policy::{ParsedPolicy, ParsedResource};
+use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
-use super::{MeshState, Pair, PairPermissions, Selection, ServiceName, listed, readable_name, split_zone, stored};
+use super::{CallerServicePair, MeshState, PairPermissions, Selection, ServiceName, listed, readable_name, split_zone, stored};
 use crate::{
     evidence,
     why::permission::{is_about, takes_plain_text},
@@ -54,7 +54,7 @@ impl DenialName {
 
     /// Returns the names of the denial's policies that this control plane can delete.
     pub(super) fn stored(&self, state: &MeshState<'_>) -> BTreeSet<String> {
-        let is_own = |policy: &Resource| (policy.label(ORIGIN) == Some("zone")) == (state.catalog.role == Role::Zone);
+        let is_own = |policy: &Resource| (policy.label(ORIGIN) == Some("zone")) == (state.catalog.role == ControlPlaneRole::Zone);
         let all = state.catalog.list_in(Kind::MeshTrafficPermission, state.mesh);
         let own = all
             .iter()
@@ -63,7 +63,7 @@ impl DenialName {
     }
 }
 
-impl Pair {
+impl CallerServicePair {
     pub(super) fn deny(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
         let (caller, ids) = self.identities(state, found)?;
         let (service, selections) = match self.service.is_empty() {
@@ -156,20 +156,20 @@ impl Pair {
     }
 }
 
-fn is_only_denial(conf: &RuleConf) -> bool {
+fn is_only_denial(conf: &PermissionConf) -> bool {
     conf.allow.is_empty() && conf.allow_with_shadow_deny.is_empty() && conf.external_auth.is_none()
 }
 
 /// Returns the `deny` entries of a permission, as the proxies apply them.
-fn denied(policy: &Arc<Resource>) -> Vec<Access> {
-    let rules = Policy::parse(policy.clone()).into_iter().flat_map(|policy| policy.rules);
-    let confs = rules.filter_map(|rule| serde_json::from_value::<RuleConf>((*rule.conf).clone()).ok());
+fn denied(policy: &Arc<Resource>) -> Vec<PermissionMatch> {
+    let rules = ParsedPolicy::parse(policy.clone()).into_iter().flat_map(|policy| policy.rules);
+    let confs = rules.filter_map(|rule| serde_json::from_value::<PermissionConf>((*rule.conf).clone()).ok());
     confs.flat_map(|conf| conf.deny).collect()
 }
 
 /// Returns the names of the policies that deny one of the `ids` at any service.
 fn denying_anywhere(state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
-    let names_it = |entry: &Access| {
+    let names_it = |entry: &PermissionMatch| {
         entry
             .spiffe_id
             .as_ref()
@@ -199,15 +199,15 @@ pub(super) fn is_partly_allowed(state: &MeshState<'_>, selections: &BTreeSet<Sel
 /// The callers that a change shuts out of the whole mesh.
 pub(crate) struct ShutOutCallers<'a> {
     state: MeshState<'a>,
-    denied: Vec<Access>,
+    denied: Vec<PermissionMatch>,
 }
 
 impl<'a> ShutOutCallers<'a> {
     /// Returns `None` unless all `changed` resources are denials of `ursactl deny` for one whole mesh.
-    pub(crate) fn of(catalog: &'a Catalog, changed: &[&'a Arc<Resource>]) -> Option<Self> {
+    pub(crate) fn of(catalog: &'a ResourceCatalog, changed: &[&'a Arc<Resource>]) -> Option<Self> {
         let mesh = changed.first()?.mesh();
         let is_for_mesh = |one: &Arc<Resource>| {
-            Policy::parse(one.clone()).is_ok_and(|policy| policy.target.is_some_and(|target| target.kind == TargetKind::Mesh))
+            ParsedPolicy::parse(one.clone()).is_ok_and(|policy| policy.target.is_some_and(|target| target.kind == TargetKind::Mesh))
         };
         let is_denial = |one: &&Arc<Resource>| one.mesh() == mesh && one.label(DENIAL).is_some() && is_for_mesh(one);
         changed.iter().all(is_denial).then(|| Self {
@@ -218,7 +218,9 @@ impl<'a> ShutOutCallers<'a> {
 
     /// Whether a proxy is one of these callers.
     pub(crate) fn include(&self, proxy: &Arc<Resource>) -> bool {
-        let parsed = Parsed::parse(proxy.clone()).ok().filter(|_| proxy.mesh() == self.state.mesh);
+        let parsed = ParsedResource::parse(proxy.clone())
+            .ok()
+            .filter(|_| proxy.mesh() == self.state.mesh);
         let ids = parsed.map(|parsed| self.state.spiffe_ids(&parsed, self.state.zone(proxy)));
         ids.iter()
             .flatten()

@@ -4,17 +4,17 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use ursa_model::{
     Labels,
-    kind::mesh_service::{MeshService, Port, is_behind},
+    kind::mesh_service::{MeshService, MeshServicePort, is_behind},
     labels::{LISTENER_ZONE_EGRESS, ZONE},
     sni::sni,
 };
-use ursa_policy::{Destination, Parsed};
+use ursa_policy::{ParsedResource, ServiceDestination};
 
 use super::{MeshState, Proxy, Selection, complete, guess, listed, split_zone, title, zones};
 use crate::why::targets::{self, Split};
 
 /// A function that returns the labels which select the given proxies of a service.
-type Target<'a> = &'a dyn Fn(&Parsed<MeshService>, &[&Proxy]) -> Option<Labels>;
+type Target<'a> = &'a dyn Fn(&ParsedResource<MeshService>, &[&Proxy]) -> Option<Labels>;
 
 /// A service as `[ZONE/]NAME[.NAMESPACE][:PORT]`.
 pub(crate) struct ServiceName<'a> {
@@ -32,14 +32,14 @@ impl fmt::Display for ServiceName<'_> {
     }
 }
 
-fn proxies_of<'a>(state: &'a MeshState<'_>, service: &Parsed<MeshService>) -> Vec<&'a Proxy> {
+fn proxies_of<'a>(state: &'a MeshState<'_>, service: &ParsedResource<MeshService>) -> Vec<&'a Proxy> {
     let all = state.proxies.iter().map(Arc::as_ref);
     all.filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource))
         .collect()
 }
 
 /// Returns the names of the inbounds behind a port.
-fn sections(proxies: &[&Proxy], port: &Port) -> BTreeSet<String> {
+fn sections(proxies: &[&Proxy], port: &MeshServicePort) -> BTreeSet<String> {
     let inbounds = proxies.iter().flat_map(|proxy| &proxy.spec.networking.inbound);
     inbounds.filter(|one| one.serves(&port.target())).map(|one| one.section()).collect()
 }
@@ -58,23 +58,23 @@ impl<'a> ServiceName<'a> {
         Ok(Self { zone, full, port })
     }
 
-    pub(crate) fn has_port(&self, own: &Port) -> bool {
+    pub(crate) fn has_port(&self, own: &MeshServicePort) -> bool {
         self.port
             .is_none_or(|port| own.port.to_string() == port || (own.name == port && !port.is_empty()))
     }
 
-    fn destinations<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s Destination> {
+    fn destinations<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s ServiceDestination> {
         state.picture.destinations.iter().filter(|one| title(one.resource()) == self.full)
     }
 
-    fn is_in_zone(&self, state: &MeshState<'_>, service: &Parsed<MeshService>) -> bool {
+    fn is_in_zone(&self, state: &MeshState<'_>, service: &ParsedResource<MeshService>) -> bool {
         let own = state.zone(&service.resource);
         self.zone.is_none_or(|zone| zone == own) && state.knows_proxies_of(own)
     }
 
     /// Yields the MeshServices of this name whose proxies are known here.
-    pub(crate) fn services<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s Parsed<MeshService>> {
-        let members = self.destinations(state).flat_map(Destination::members).map(Arc::as_ref);
+    pub(crate) fn services<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s ParsedResource<MeshService>> {
+        let members = self.destinations(state).flat_map(ServiceDestination::members).map(Arc::as_ref);
         members.filter(move |one| self.is_in_zone(state, one))
     }
 
@@ -121,7 +121,7 @@ impl<'a> ServiceName<'a> {
                     }));
                 }
             }
-            let is_routed = |split: &Split<'_>, port: &Port| {
+            let is_routed = |split: &Split<'_>, port: &MeshServicePort| {
                 let is_named = |section: &String| *section == port.section() || *section == port.port.to_string();
                 split.parent.kri() == service.kri() && split.section.as_ref().is_none_or(is_named)
             };

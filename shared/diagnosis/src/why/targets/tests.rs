@@ -1,13 +1,13 @@
 //! Tests the targets of `allow`, `suggest` and `lock` in the namespace `shop` of zone east, where `frontend` calls.
 
 use serde_json::{Value, json};
-use ursa_traffic::{Caller, ledger::Flow};
+use ursa_traffic::{CallingWorkload, ledger::EdgeTraffic};
 
 use super::*;
 use crate::{
-    suggest::{Suggestions, UNLOCKED, for_pair, permissions},
+    suggest::{PolicySuggestions, UNLOCKED, for_pair, permissions},
     why::{
-        pair::{Pair, PairPermissions},
+        pair::{CallerServicePair, PairPermissions},
         tests::{FRONTEND, Mesh, NOW, labels, permission},
     },
 };
@@ -47,15 +47,15 @@ fn deploy(mesh: &mut Mesh, name: &str, more: &[(&str, &str)]) {
     service(mesh, name, name, &[&[(label.as_str(), "true")], more].concat());
 }
 
-fn flow(name: &str, port: &str) -> Flow {
-    let mut flow = Flow::default();
+fn flow(name: &str, port: &str) -> EdgeTraffic {
+    let mut flow = EdgeTraffic::default();
     flow.edge.mesh = "default".to_owned();
-    flow.edge.from = Caller {
+    flow.edge.from = CallingWorkload {
         zone: "east".to_owned(),
         namespace: "shop".to_owned(),
         workload: "frontend".to_owned(),
     };
-    flow.edge.to = Callee {
+    flow.edge.to = CalledServicePort {
         kind: "MeshService".to_owned(),
         zone: "east".to_owned(),
         namespace: "shop".to_owned(),
@@ -66,17 +66,17 @@ fn flow(name: &str, port: &str) -> Flow {
     flow
 }
 
-fn suggest(mesh: &Mesh, flows: &[Flow]) -> Suggestions {
+fn suggest(mesh: &Mesh, flows: &[EdgeTraffic]) -> PolicySuggestions {
     permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW), flows)
 }
 
 fn decide(mesh: &Mesh, command: &str) -> Result<PairPermissions, String> {
     let words = Vec::from_iter(command.split(' '));
-    let pair = Pair {
+    let pair = CallerServicePair {
         caller: words[1].into(),
         service: words[2].into(),
         denies: words[0] == "deny",
-        ..Pair::default()
+        ..CallerServicePair::default()
     };
     for_pair(&pair, &MeshState::new(&mesh.catalog(), "default", None, NOW))
 }
@@ -107,7 +107,7 @@ fn targets<'a>(policies: impl IntoIterator<Item = &'a Value>) -> Vec<String> {
     all
 }
 
-fn suggested(found: &Suggestions) -> Vec<String> {
+fn suggested(found: &PolicySuggestions) -> Vec<String> {
     targets(found.items.iter().map(|item| &item.resource))
 }
 

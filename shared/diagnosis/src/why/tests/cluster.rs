@@ -1,7 +1,7 @@
 //! Tests the diagnosis of calls between the Pods of a Kubernetes cluster.
 
 use super::*;
-use crate::why::Outcome;
+use crate::why::CallPrognosis;
 
 const SHOP: (&str, &str) = ("k8s.kuma.io/namespace", "shop");
 
@@ -10,7 +10,7 @@ fn cluster(more: &[(&str, &str)], status: Value) -> Mesh {
     let mut mesh = Mesh::new();
     let networking = json!({"address": "10.0.0.2", "inbound": [{"port": 80}], "transparentProxying": {"redirectPortOutbound": 15001}});
     mesh.proxy("client", labels("east", &[SHOP, ("kuma.io/workload", "client")]), networking);
-    mesh.apply(Op::Put(Put {
+    mesh.apply(WriteOp::Put(PutOp {
         key: key(Kind::MeshService, "web.shop"),
         labels: labels("east", &[&[SHOP, ("kuma.io/managed-by", "k8s-controller")], more].concat()),
         spec: json!({"selector": {"dataplaneLabels": {"matchLabels": {"app": "web"}}}, "ports": [{"port": 80}]}),
@@ -21,7 +21,7 @@ fn cluster(more: &[(&str, &str)], status: Value) -> Mesh {
     mesh
 }
 
-fn step(explanation: &Explanation, step: Step) -> &Finding {
+fn step(explanation: &CallExplanation, step: CallStep) -> &CallFinding {
     explanation.steps.iter().find(|finding| finding.step == step).unwrap()
 }
 
@@ -29,14 +29,14 @@ fn step(explanation: &Explanation, step: Step) -> &Finding {
 fn endpoints_without_a_sidecar_are_named() {
     let called = json!({"called": [{"ip": "10.0.0.8", "ports": {"80": 8080}}]});
     for (endpoints, verdict, words) in [
-        (called, Verdict::Warning, "plain text"),
-        (json!({"refused": 1}), Verdict::Failed, "strict"),
+        (called, CheckStatus::Warning, "plain text"),
+        (json!({"refused": 1}), CheckStatus::Failed, "strict"),
     ] {
         let mesh = cluster(&[("kuma.io/display-name", "web")], json!({"withoutSidecar": endpoints}));
         let explanation = mesh.why("client", "web");
-        let found = step(&explanation, Step::Proxies);
+        let found = step(&explanation, CallStep::Proxies);
         assert!(found.verdict == verdict && found.message.contains(words), "{found:?}");
-        assert_eq!(explanation.answer().works, verdict == Verdict::Warning);
+        assert_eq!(explanation.answer().works, verdict == CheckStatus::Warning);
     }
 }
 
@@ -55,18 +55,18 @@ fn pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
         "http://db-0.db.shop.svc.cluster.local/",
         "10.0.0.7:80",
     ] {
-        assert_eq!(step(&mesh.why("client", name), Step::Name).verdict, Verdict::Ok, "{name}");
+        assert_eq!(step(&mesh.why("client", name), CallStep::Name).verdict, CheckStatus::Ok, "{name}");
     }
     // A Service outside of the mesh may have this name.
-    assert_eq!(mesh.why("client", "db-0.db.bank").answer().outcome, Outcome::Unknown);
+    assert_eq!(mesh.why("client", "db-0.db.bank").answer().outcome, CallPrognosis::Unknown);
 }
 
 #[test]
 fn service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namespace() {
     let mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
     let explanation = mesh.why("client", "http://web.bank");
-    assert_eq!(explanation.answer().outcome, Outcome::Unknown);
-    let advice = &step(&explanation, Step::Name).advice;
+    assert_eq!(explanation.answer().outcome, CallPrognosis::Unknown);
+    let advice = &step(&explanation, CallStep::Name).advice;
     assert!(
         advice.starts_with("Did you mean web.shop?") && advice.contains("ServiceDiffers"),
         "{advice}"
@@ -90,6 +90,10 @@ fn pod_is_found_by_either_address() {
         ("10.0.0.7:81", "plain text"),
     ] {
         let explanation = mesh.why("client", address);
-        assert!(step(&explanation, Step::Name).message.contains(words), "{:?}", explanation.steps);
+        assert!(
+            step(&explanation, CallStep::Name).message.contains(words),
+            "{:?}",
+            explanation.steps
+        );
     }
 }

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     LostProxy,
-    unreached::{self, Scope},
-    why::{MeshState, Outcome, after_revocation},
+    unreached::{self, ChangeScope},
+    why::{CallPrognosis, MeshState, after_revocation},
 };
 
 fn works(mesh: &Mesh, caller: &str) -> bool {
@@ -40,7 +40,7 @@ fn start(mesh: &Mesh, zone: &str, workload: &str) {
 /// Returns whether the permission step lets a caller in.
 fn is_let_in(mesh: &Mesh, caller: &str) -> bool {
     let steps = mesh.why(caller, "backend-east").steps;
-    steps.iter().find(|finding| finding.step == Step::Permission).unwrap().verdict == Verdict::Ok
+    steps.iter().find(|finding| finding.step == CallStep::Permission).unwrap().verdict == CheckStatus::Ok
 }
 
 /// Adds the lost proxy `report-1`, which was lost this many hours ago.
@@ -151,12 +151,12 @@ fn lost_caller_may_call_until_it_is_denied_or_its_certificate_expires() {
     let mut mesh = Mesh::new();
     allow_all_zones(&mut mesh);
     lose_report(&mut mesh, 25);
-    ends(&mesh.why("report", "backend"), Step::Caller, "no valid certificate", "");
+    ends(&mesh.why("report", "backend"), CallStep::Caller, "no valid certificate", "");
     lose_report(&mut mesh, 1);
     let answer = mesh.why("report", "backend").answer();
     let until = Timestamp(NOW.0 + 23 * 3_600_000).rfc3339();
     assert!(
-        answer.outcome == Outcome::Unknown && answer.headline.contains(&until),
+        answer.outcome == CallPrognosis::Unknown && answer.headline.contains(&until),
         "{answer:#?}"
     );
     assert!(answer.steps[0].advice.contains("`ursactl deny report`"));
@@ -164,7 +164,7 @@ fn lost_caller_may_call_until_it_is_denied_or_its_certificate_expires() {
     run(&mut mesh, "deny report").unwrap();
     ends(
         &mesh.why("report", "backend"),
-        Step::Permission,
+        CallStep::Permission,
         "deny-report-",
         "To lift the denial",
     );
@@ -179,7 +179,7 @@ fn disconnected_caller_with_a_valid_certificate_may_still_call() {
     mesh.observe(Kind::DataplaneInsight, "frontend-1", Labels::new(), left);
     let answer = mesh.why("frontend", "backend").answer();
     assert!(
-        answer.outcome == Outcome::Unknown && answer.headline.contains("2036-12-01"),
+        answer.outcome == CallPrognosis::Unknown && answer.headline.contains("2036-12-01"),
         "{answer:#?}"
     );
 }
@@ -212,10 +212,10 @@ fn denial_for_the_mesh_waits_for_every_lost_proxy_but_its_caller() {
     mesh.lost.push(other);
     let name = run(&mut mesh, "deny report").unwrap().items[0]["name"].as_str().unwrap().to_owned();
     let answer = serde_json::from_value(json!({"zones": [{"zone": "east"}]})).unwrap();
-    let awaited = |scope: &Scope| unreached::of(&mesh.catalog(), &answer, &mesh.lost, scope)["east"].names.clone();
+    let awaited = |scope: &ChangeScope| unreached::of(&mesh.catalog(), &answer, &mesh.lost, scope)["east"].names.clone();
     let denial = BTreeSet::from([key(Kind::MeshTrafficPermission, &name)]);
-    assert_eq!(awaited(&Scope::Resources(denial)), ["db-1"]);
-    assert_eq!(awaited(&Scope::All), ["report-1", "db-1"]);
+    assert_eq!(awaited(&ChangeScope::Resources(denial)), ["db-1"]);
+    assert_eq!(awaited(&ChangeScope::All), ["report-1", "db-1"]);
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn service_with_only_a_lost_proxy_works_if_its_newest_calls_do() {
         let steps = mesh.why("frontend", "report").steps;
         steps
             .iter()
-            .find(|finding| finding.step == Step::Proxies)
+            .find(|finding| finding.step == CallStep::Proxies)
             .unwrap()
             .is_only_disconnected
     };

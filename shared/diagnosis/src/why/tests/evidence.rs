@@ -1,23 +1,23 @@
 //! Tests what real calls and Envoy's counters add to the verdict.
 
-use ursa_traffic::{Counts, Reason, Window, ledger::Flow};
+use ursa_traffic::{CallCounts, Reason, TrafficWindow, ledger::EdgeTraffic};
 
 use super::*;
 use crate::{
-    Evidence,
+    IncidentEvidence,
     why::{
-        Answer, CallEndpoints, Outcome,
-        counters::{Answered, Reading, refusals},
+        CallEndpoints, CallPrognosis, ExplanationBody,
+        counters::{EnvoyCounters, EnvoyCountersResult, refusals},
     },
 };
 
-fn counts(calls: u64, bad: u64, reason: Reason) -> Counts {
+fn counts(calls: u64, bad: u64, reason: Reason) -> CallCounts {
     let (status_4xx, status_5xx) = if reason.is_refusal() { (bad, 0) } else { (0, bad) };
-    let mut counts = Counts {
+    let mut counts = CallCounts {
         requests: calls,
         status_4xx,
         status_5xx,
-        ..Counts::default()
+        ..CallCounts::default()
     };
     counts.add_reason(reason, bad);
     counts
@@ -28,39 +28,39 @@ fn why_does_not_predict_success_while_most_calls_fail() {
     let mesh = Mesh::new();
     let (error, denial, missing) = (Reason::GrpcStatus(13), Reason::Status(403), Reason::Status(404));
     for (service, reason, minute, latest, outcome) in [
-        ("backend", error, (83, 78), (20, 20), Outcome::Fails),
-        ("backend", error, (600, 60), (100, 60), Outcome::Fails),
-        ("backend", error, (83, 60), (20, 0), Outcome::Works),
-        ("backend", error, (83, 78), (0, 0), Outcome::MayFail),
-        ("backend", error, (1, 1), (1, 1), Outcome::MayFail),
-        ("backend", error, (600, 3), (100, 1), Outcome::Works),
-        ("backend", denial, (83, 78), (20, 20), Outcome::Fails),
-        ("http://backend:8080/open", denial, (83, 78), (20, 20), Outcome::MayFail),
-        ("backend", missing, (83, 78), (20, 20), Outcome::MayFail),
+        ("backend", error, (83, 78), (20, 20), CallPrognosis::Fails),
+        ("backend", error, (600, 60), (100, 60), CallPrognosis::Fails),
+        ("backend", error, (83, 60), (20, 0), CallPrognosis::Works),
+        ("backend", error, (83, 78), (0, 0), CallPrognosis::MayFail),
+        ("backend", error, (1, 1), (1, 1), CallPrognosis::MayFail),
+        ("backend", error, (600, 3), (100, 1), CallPrognosis::Works),
+        ("backend", denial, (83, 78), (20, 20), CallPrognosis::Fails),
+        ("http://backend:8080/open", denial, (83, 78), (20, 20), CallPrognosis::MayFail),
+        ("backend", missing, (83, 78), (20, 20), CallPrognosis::MayFail),
     ] {
         let ends = mesh.why("frontend", service).ends.unwrap();
-        let window = |(calls, bad)| Window {
-            flows: vec![Flow {
+        let window = |(calls, bad)| TrafficWindow {
+            flows: vec![EdgeTraffic {
                 edge: ends.edge.clone(),
                 counts: counts(calls, bad, reason),
-                ..Flow::default()
+                ..EdgeTraffic::default()
             }],
-            ..Window::default()
+            ..TrafficWindow::default()
         };
-        let mut evidence = Evidence::new(mesh.catalog(), None, None, NOW);
+        let mut evidence = IncidentEvidence::new(mesh.catalog(), None, None, NOW);
         evidence.calls = vec![window(minute)];
-        let answer = Answer::of(crate::call_results::findings(&ends, &evidence, &[window(latest)]));
+        let answer = ExplanationBody::of(crate::call_results::findings(&ends, &evidence, &[window(latest)]));
         assert_eq!(answer.outcome, outcome, "{minute:?} {latest:?}: {answer:#?}");
-        assert_eq!(answer.headline.contains("should work"), outcome == Outcome::Works);
+        assert_eq!(answer.headline.contains("should work"), outcome == CallPrognosis::Works);
     }
 }
 
-fn reading(name: &str, value: u64) -> Reading {
+fn reading(name: &str, value: u64) -> EnvoyCounters {
     let stats = json!({"stats": [{"name": name, "value": value}, {"name": "x", "value": 9}, {"histograms": {}}]});
-    Reading::parse(stats.to_string().as_bytes()).unwrap()
+    EnvoyCounters::parse(stats.to_string().as_bytes()).unwrap()
 }
 
-fn messages(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called: Reading) -> Vec<(Verdict, String)> {
+fn messages(ends: &CallEndpoints, minute: &CallCounts, caller: &EnvoyCountersResult, called: EnvoyCounters) -> Vec<(CheckStatus, String)> {
     let found = refusals(ends, minute, caller, Some(&Ok(called))).into_iter();
     found.map(|finding| (finding.verdict, finding.message)).collect()
 }
@@ -78,14 +78,14 @@ fn only_counters_that_have_grown_lately_are_reported() {
     ];
     assert_eq!(
         messages(&ends, &counts(9, 3, Reason::Unreachable), &caller, denied(8).since(&denied(7))),
-        wanted.map(|message| (Verdict::Warning, message.to_owned()))
+        wanted.map(|message| (CheckStatus::Warning, message.to_owned()))
     );
-    let silent = messages(&ends, &errors, &Err("it is offline".to_owned()), Reading::default());
+    let silent = messages(&ends, &errors, &Err("it is offline".to_owned()), EnvoyCounters::default());
     assert!(
-        silent[0].0 == Verdict::Unknown && silent[0].1.contains("it is offline"),
+        silent[0].0 == CheckStatus::Unknown && silent[0].1.contains("it is offline"),
         "{silent:?}"
     );
-    assert!(Reading::parse(b"no JSON").is_err());
+    assert!(EnvoyCounters::parse(b"no JSON").is_err());
 }
 
 #[test]
@@ -96,10 +96,14 @@ fn limit_that_was_hit_is_named() {
         let caller = Ok(reading(&format!("cluster.{}.upstream_rq_{counter}_overflow", ends.cluster), 30));
         let wanted = format!("In the last minute, frontend-1 has hit {name}: up to 3 times");
         assert_eq!(
-            messages(&ends, &overflows, &caller, Reading::default()),
-            [(Verdict::Warning, wanted)]
+            messages(&ends, &overflows, &caller, EnvoyCounters::default()),
+            [(CheckStatus::Warning, wanted)]
         );
-        assert_eq!(messages(&ends, &errors, &caller, Reading::default()), [], "the counter is old");
+        assert_eq!(
+            messages(&ends, &errors, &caller, EnvoyCounters::default()),
+            [],
+            "the counter is old"
+        );
     }
     let refusing = Ok(reading("listener.0.0.0.0_15001.downstream_global_cx_overflow", 3));
     let resetting = reading("overload.envoy.overload_actions.reset_high_memory_stream.count", 3);
@@ -113,8 +117,8 @@ fn limit_that_was_hit_is_named() {
     let full = reading("cluster.self_inbound_dp_http.circuit_breakers.default.cx_open", 1);
     assert!(full.has_refusals("self_inbound_dp_http"));
     let wanted = "Right now, backend-east is hitting `maxConnections`, for all callers together";
-    let found = messages(&ends, &errors, &Ok(Reading::default()), full.since(&full));
-    assert_eq!(found, [(Verdict::Warning, wanted.to_owned())]);
+    let found = messages(&ends, &errors, &Ok(EnvoyCounters::default()), full.since(&full));
+    assert_eq!(found, [(CheckStatus::Warning, wanted.to_owned())]);
 }
 
 #[test]
@@ -123,9 +127,9 @@ fn authorization_service_whose_application_is_dead_is_the_cause() {
     mesh.add_authorizer(false);
     let ends = mesh.why("frontend", "backend").ends.unwrap();
     let errors = reading("http.self_inbound_dp_http.ext_authz.error", 4);
-    let found = messages(&ends, &counts(9, 9, Reason::Status(503)), &Ok(Reading::default()), errors);
+    let found = messages(&ends, &counts(9, 9, Reason::Status(503)), &Ok(EnvoyCounters::default()), errors);
     let wanted = "The authorization service opa in east does not answer backend-east, so requests get 503";
-    assert_eq!(found, [(Verdict::Failed, wanted.to_owned())]);
+    assert_eq!(found, [(CheckStatus::Failed, wanted.to_owned())]);
 }
 
 #[test]
@@ -133,15 +137,15 @@ fn all_400_responses_suggest_a_protocol_mismatch() {
     let mesh = Mesh::new();
     let ends = mesh.why("frontend", "backend").ends.unwrap();
     for (bad, status, is_named) in [(20, 400, true), (5, 400, false), (20, 500, false)] {
-        let flow = Flow {
+        let flow = EdgeTraffic {
             edge: ends.edge.clone(),
             counts: counts(20, bad, Reason::Status(status)),
-            ..Flow::default()
+            ..EdgeTraffic::default()
         };
-        let mut evidence = Evidence::new(mesh.catalog(), None, None, NOW);
-        evidence.calls = vec![Window {
+        let mut evidence = IncidentEvidence::new(mesh.catalog(), None, None, NOW);
+        evidence.calls = vec![TrafficWindow {
             flows: vec![flow],
-            ..Window::default()
+            ..TrafficWindow::default()
         }];
         let found = crate::call_results::findings(&ends, &evidence, &[]);
         assert_eq!(found[0].advice.contains("protocol"), is_named, "{found:?}");
@@ -158,14 +162,14 @@ fn faults_that_a_sidecar_reports_are_named() {
             labels("east", &[&[("kuma.io/workload", "backend")], faults].concat()),
             networking,
         );
-        let report = crate::check::of(&Evidence::new(mesh.catalog(), None, None, NOW));
+        let report = crate::check::of(&IncidentEvidence::new(mesh.catalog(), None, None, NOW));
         (mesh.why("frontend", "backend"), format!("{:?}", report.checks))
     };
     let (why, check) = with(&[("faults.ursa.io/port-8080", "loopback-only")]);
-    ends(&why, Step::Port, "only on a loopback address", "serviceAddress");
+    ends(&why, CallStep::Port, "only on a loopback address", "serviceAddress");
     assert!(check.contains("are offline: backend-east"), "{check}");
     let (why, check) = with(&[("faults.ursa.io/port-8080", "not-listening"), ("faults.ursa.io/address", "lost")]);
-    ends(&why, Step::Port, "does not have the address", "networking.address");
+    ends(&why, CallStep::Port, "does not have the address", "networking.address");
     assert!(check.contains("backend-east (192.0.2.1)"), "{check}");
     let (_, check) = with(&[("faults.ursa.io/collector", "failing")]);
     assert!(
@@ -186,7 +190,7 @@ fn invalid_responses_are_named_while_callers_get_502() {
         messages(
             &ends,
             &counts(9, 3, Reason::Status(status)),
-            &Ok(Reading::default()),
+            &Ok(EnvoyCounters::default()),
             called.clone(),
         )
     };
@@ -215,14 +219,14 @@ fn only_later_successful_calls_override_a_proxy_disconnect() {
 fn mesh_passthrough_decides_calls_to_external_hosts() {
     let mut mesh = Mesh::new();
     let outcome = |mesh: &Mesh, host| mesh.why("frontend", host).answer().outcome;
-    assert_eq!(outcome(&mesh, "api.example.test"), Outcome::Unknown, "it is not redirected");
+    assert_eq!(outcome(&mesh, "api.example.test"), CallPrognosis::Unknown, "it is not redirected");
     let own = labels("east", &[("kuma.io/workload", "frontend"), ursa_model::proxy_faults::CAPTURES_ALL]);
     mesh.proxy(
         "frontend-1",
         own,
         json!({"address": "192.0.2.2", "transparentProxying": {"redirectPortOutbound": 15001}}),
     );
-    assert_eq!(outcome(&mesh, "https://other.test/"), Outcome::Works);
+    assert_eq!(outcome(&mesh, "https://other.test/"), CallPrognosis::Works);
     let entries = json!([{"type": "Domain", "value": "*.example.test", "port": 443, "protocol": "tls"},
         {"type": "CIDR", "value": "198.51.100.0/25", "port": 5432}]);
     mesh.store(
@@ -232,12 +236,12 @@ fn mesh_passthrough_decides_calls_to_external_hosts() {
         json!({"default": {"appendMatch": entries}}),
     );
     for (host, expected) in [
-        ("https://backend.example.test/", Outcome::Works),
-        ("http://api.example.test:443/", Outcome::Fails),
-        ("https://other.test/", Outcome::Fails),
-        ("198.51.100.7:5432", Outcome::Works),
-        ("198.51.100.200:5432", Outcome::Fails),
-        ("db.example.test:5432", Outcome::Unknown),
+        ("https://backend.example.test/", CallPrognosis::Works),
+        ("http://api.example.test:443/", CallPrognosis::Fails),
+        ("https://other.test/", CallPrognosis::Fails),
+        ("198.51.100.7:5432", CallPrognosis::Works),
+        ("198.51.100.200:5432", CallPrognosis::Fails),
+        ("db.example.test:5432", CallPrognosis::Unknown),
     ] {
         assert_eq!(outcome(&mesh, host), expected, "{host}");
     }

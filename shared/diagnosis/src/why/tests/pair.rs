@@ -5,13 +5,13 @@ use ursa_model::Resource;
 use super::*;
 use crate::why::{
     MeshState,
-    pair::{Pair, PairPermissions},
+    pair::{CallerServicePair, PairPermissions},
 };
 
 /// Changes the permissions as a command such as `allow frontend backend` does.
 pub(super) fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
     let words = Vec::from_iter(command.split(' ').filter(|word| !word.starts_with("--")));
-    let pair = Pair {
+    let pair = CallerServicePair {
         caller: words[1].into(),
         service: words.get(2).copied().unwrap_or_default().into(),
         denies: words[0] == "deny",

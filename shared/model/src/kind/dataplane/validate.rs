@@ -8,15 +8,15 @@ use std::{
 
 use serde_json::Value;
 
-use super::{Dataplane, Gateway, Inbound, ListenerType, Networking, ServiceProbe, TransparentProxying};
+use super::{Dataplane, DataplaneGateway, DataplaneInbound, DataplaneNetworking, ListenerType, ServiceProbe, TransparentProxying};
 use crate::{
     kind::{
-        Spec,
+        ResourceSpec,
         common::{validate_len, validate_port},
     },
     name::check_resource_name,
     name::is_address,
-    validate::{Violations, one_of},
+    validate::{FieldViolations, one_of},
 };
 
 /// Maximum number of inbounds, outbounds or listeners of one proxy.
@@ -33,14 +33,14 @@ fn or<'a>(address: &'a str, default: &'a str) -> &'a str {
     if address.is_empty() { default } else { address }
 }
 
-fn validate_ip(at: String, text: &str, out: &mut Violations) {
+fn validate_ip(at: String, text: &str, out: &mut FieldViolations) {
     if !text.is_empty() && text.parse::<IpAddr>().is_err() {
         out.add(at, "has to be an IP address");
     }
 }
 
-impl Spec for Dataplane {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for Dataplane {
+    fn validate(&self, out: &mut FieldViolations) {
         let net = &self.networking;
         if net.address.is_empty() {
             out.add("networking.address", "address can't be empty");
@@ -117,7 +117,7 @@ impl Spec for Dataplane {
         }
     }
 
-    fn validate_written(&self, _: &Value, out: &mut Violations) {
+    fn validate_written(&self, _: &Value, out: &mut FieldViolations) {
         let net = &self.networking;
         if let Some(admin) = &net.admin {
             validate_admin(net, admin.port, out);
@@ -152,20 +152,20 @@ impl Spec for Dataplane {
 
 /// Whether an inbound would forward to its own listener instead of the application. As in Kuma, `serviceAddress` is compared with both the
 /// proxy's address and the inbound's own address.
-fn calls_itself(net: &Networking, inbound: &Inbound) -> bool {
+fn calls_itself(net: &DataplaneNetworking, inbound: &DataplaneInbound) -> bool {
     let is_same_port = inbound.service_port == 0 || inbound.service_port == inbound.port;
     is_same_port && !inbound.service_address.is_empty() && [&net.address, &inbound.address].contains(&&inbound.service_address)
 }
 
 /// Checks that no other port of the Dataplane conflicts with Envoy's admin port, which listens on 127.0.0.1.
-fn validate_admin(net: &Networking, port: u32, out: &mut Violations) {
+fn validate_admin(net: &DataplaneNetworking, port: u32, out: &mut FieldViolations) {
     let is_taken = |address: &str, taken: u32| {
         taken == port
             && address
                 .parse::<IpAddr>()
                 .is_ok_and(|ip| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST)
     };
-    let is_inbound = |inbound: &Inbound| {
+    let is_inbound = |inbound: &DataplaneInbound| {
         let address = or(&inbound.address, &net.address);
         let service_port = if inbound.service_port == 0 {
             inbound.port
@@ -183,7 +183,7 @@ fn validate_admin(net: &Networking, port: u32, out: &mut Violations) {
 }
 
 /// A gateway has either no tags, or valid tags that include the service tag.
-fn validate_gateway(gateway: &Gateway, out: &mut Violations) {
+fn validate_gateway(gateway: &DataplaneGateway, out: &mut FieldViolations) {
     const AT: &str = "networking.gateway.tags";
     let is_tag = |text: &str, more: &str| {
         text.chars()
@@ -215,7 +215,7 @@ fn validate_gateway(gateway: &Gateway, out: &mut Violations) {
     }
 }
 
-fn validate_probe(at: &str, probe: &ServiceProbe, out: &mut Violations) {
+fn validate_probe(at: &str, probe: &ServiceProbe, out: &mut FieldViolations) {
     for (field, is_zero) in [
         ("interval", probe.interval.is_some_and(|d| d.0.is_zero())),
         ("timeout", probe.timeout.is_some_and(|d| d.0.is_zero())),
@@ -228,7 +228,7 @@ fn validate_probe(at: &str, probe: &ServiceProbe, out: &mut Violations) {
     }
 }
 
-fn validate_transparent_proxying(proxying: &TransparentProxying, out: &mut Violations) {
+fn validate_transparent_proxying(proxying: &TransparentProxying, out: &mut FieldViolations) {
     const AT: &str = "networking.transparentProxying";
     for (field, port) in [
         ("redirectPortInbound", proxying.redirect_port_inbound),

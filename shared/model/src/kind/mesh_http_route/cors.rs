@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::validate::validate_header_name;
-use crate::{hostname, kind::common::validate_len, validate::Violations};
+use crate::{hostname, kind::common::validate_len, validate::FieldViolations};
 
 /// Maximum number of items of each list; the Gateway API's limit.
 const MAX_ITEMS: usize = 64;
@@ -13,7 +13,7 @@ pub const ALL: &str = "*";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Cors {
+pub struct CorsConf {
     /// The allowed origins, such as `https://shop.example.com`, `https://*.example.com:8443` or `*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_origins: Vec<String>,
@@ -36,7 +36,7 @@ pub struct Cors {
 
 /// An item of `allowOrigins` other than [`ALL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin<'a> {
+pub struct CorsOrigin<'a> {
     pub scheme: &'a str,
     /// The origin's host, as an exact name or a wildcard pattern. See [`hostname`].
     pub host: &'a str,
@@ -44,7 +44,7 @@ pub struct Origin<'a> {
     pub port: Option<u16>,
 }
 
-impl<'a> Origin<'a> {
+impl<'a> CorsOrigin<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://")?;
         let usual = match scheme {
@@ -66,11 +66,11 @@ impl<'a> Origin<'a> {
     }
 }
 
-impl Cors {
-    pub(super) fn validate(&self, at: &str, out: &mut Violations) {
+impl CorsConf {
+    pub(super) fn validate(&self, at: &str, out: &mut FieldViolations) {
         validate_len(&format!("{at}.allowOrigins"), &self.allow_origins, MAX_ITEMS, out);
         for (i, origin) in self.allow_origins.iter().enumerate() {
-            if origin != ALL && Origin::parse(origin).is_none() {
+            if origin != ALL && CorsOrigin::parse(origin).is_none() {
                 let why = "must be a scheme and a host without a path, such as https://shop.example.com or https://*.example.com";
                 out.add(format!("{at}.allowOrigins[{i}]"), why);
             }
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn origin_parses_into_scheme_host_and_port() {
-        let read = |text| Origin::parse(text).map(|origin| (origin.host, origin.port));
+        let read = |text| CorsOrigin::parse(text).map(|origin| (origin.host, origin.port));
         assert_eq!(read("https://a.test:443"), Some(("a.test", None)));
         assert_eq!(read("http://*.test:443"), Some(("*.test", Some(443))));
         for bad in [

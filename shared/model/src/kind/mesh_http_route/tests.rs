@@ -342,7 +342,7 @@ fn backend_section_is_its_section_name_or_port() {
 
 #[test]
 fn match_hashes_equal_kumas() {
-    let of = |matches: Value| hash_matches(&serde_json::from_value::<Vec<Match>>(matches).unwrap());
+    let of = |matches: Value| hash_matches(&serde_json::from_value::<Vec<HttpRouteMatch>>(matches).unwrap());
     let all = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
     assert_eq!(of(all), "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=");
     // The expected value is the SHA-256 of the output of Go's `json.Marshal`. That output escapes <, > and &, and has the fields in the

@@ -10,20 +10,20 @@ use std::{collections::BTreeSet, net::IpAddr};
 use serde_json::Value;
 
 use super::{
-    BackendRef, Filter, FilterType, HeaderMatch, HeaderMatchType, HeaderModifier, Match, MeshHTTPRoute, PathMatchType, PathRewrite,
-    PathRewriteType, QueryParamMatchType, RuleConf,
+    BackendRef, FilterType, HeaderMatch, HeaderMatchType, HeaderModifier, HttpRouteConf, HttpRouteFilter, HttpRouteMatch, MeshHTTPRoute,
+    PathMatchType, PathRewrite, PathRewriteType, QueryParamMatchType,
 };
 use crate::{
-    header_format::{self, Reading},
+    header_format::{self, HeaderValueSyntax},
     hostname,
     kind::{
-        Spec,
+        ResourceSpec,
         common::{TargetKind, TargetRef, validate_len, validate_port, validate_target_ref},
         literal::Patterns,
     },
     name::is_dns1123_subdomain,
     re2,
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Maximum number of items in a route's `to` list. The same limit applies to the rules of each item.
@@ -51,7 +51,7 @@ const BACKEND_KINDS: [TargetKind; 3] = [
 const ONLY_AT_GATEWAYS: &str = "must not be defined unless targetRef is of kind MeshGateway";
 
 /// Validates the target of an item in a route's `to`. Returns whether the target is a gateway.
-pub fn validate_route_target(at: &str, target: &TargetRef, hostnames: &[String], out: &mut Violations) -> bool {
+pub fn validate_route_target(at: &str, target: &TargetRef, hostnames: &[String], out: &mut FieldViolations) -> bool {
     let kinds = [&BACKEND_KINDS[..], &[TargetKind::MeshGateway]].concat();
     validate_target_ref(&format!("{at}.targetRef"), target, &kinds, false, out);
     let is_gateway = target.kind == TargetKind::MeshGateway;
@@ -67,14 +67,14 @@ pub fn validate_route_target(at: &str, target: &TargetRef, hostnames: &[String],
 }
 
 /// Checks the length of a text that a user writes.
-pub fn validate_text(at: &str, text: &str, max: usize, out: &mut Violations) {
+pub fn validate_text(at: &str, text: &str, max: usize, out: &mut FieldViolations) {
     if text.len() > max {
         out.add(at, format!("must not be longer than {max} bytes"));
     }
 }
 
 /// Validates a header value: limited length, and no line breaks or NUL.
-fn validate_header_value(at: &str, value: &str, max: usize, out: &mut Violations) {
+fn validate_header_value(at: &str, value: &str, max: usize, out: &mut FieldViolations) {
     validate_text(at, value, max, out);
     if value.contains(['\0', '\r', '\n']) {
         out.add(at, "must not contain line breaks or NUL");
@@ -82,7 +82,7 @@ fn validate_header_value(at: &str, value: &str, max: usize, out: &mut Violations
 }
 
 /// Checks that Envoy accepts a regular expression.
-fn validate_regex(at: &str, pattern: &str, out: &mut Violations) {
+fn validate_regex(at: &str, pattern: &str, out: &mut FieldViolations) {
     if pattern.is_empty() {
         out.add(at, "must not be empty");
     } else if pattern.len() > MAX_VALUE {
@@ -93,7 +93,7 @@ fn validate_regex(at: &str, pattern: &str, out: &mut Violations) {
 }
 
 /// Checks a header name by Kuma's rules: 1..=256 bytes, lower case, no ':'.
-pub fn validate_header_name(at: &str, name: &str, out: &mut Violations) {
+pub fn validate_header_name(at: &str, name: &str, out: &mut FieldViolations) {
     let allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b"!#$%&'*+-.^_`|~".contains(&c);
     if name.is_empty() || name.len() > MAX_NAME || !name.bytes().all(allowed) {
         out.add(at, "must be 1 to 256 characters of lower case letters, digits and !#$%&'*+-.^_`|~");
@@ -101,7 +101,7 @@ pub fn validate_header_name(at: &str, name: &str, out: &mut Violations) {
 }
 
 impl HeaderMatch {
-    pub fn validate(&self, at: &str, out: &mut Violations) {
+    pub fn validate(&self, at: &str, out: &mut FieldViolations) {
         validate_header_name(&format!("{at}.name"), &self.name, out);
         let value = format!("{at}.value");
         match self.kind {
@@ -118,7 +118,7 @@ impl HeaderMatch {
 
 impl BackendRef {
     /// Validates a backend. `at_gateway` says whether it belongs to a gateway's route.
-    pub fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
+    pub fn validate(&self, at: &str, at_gateway: bool, out: &mut FieldViolations) {
         let target = TargetRef {
             kind: self.kind,
             labels: self.labels.clone(),
@@ -137,8 +137,8 @@ impl BackendRef {
     }
 }
 
-impl Match {
-    pub(crate) fn validate(&self, at: &str, out: &mut Violations) {
+impl HttpRouteMatch {
+    pub(crate) fn validate(&self, at: &str, out: &mut FieldViolations) {
         if let Some(path) = &self.path {
             let value = format!("{at}.path.value");
             match path.kind {
@@ -183,13 +183,13 @@ impl Match {
 }
 
 impl HeaderModifier {
-    pub(crate) fn validate(&self, at: &str, out: &mut Violations) {
+    pub(crate) fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.set.is_none() && self.add.is_none() && self.remove.is_none() {
             out.add(at, "must have at least one defined: set, add, remove");
             return;
         }
         let mut names = BTreeSet::new();
-        let mut check_name = |at: String, name: &str, out: &mut Violations| {
+        let mut check_name = |at: String, name: &str, out: &mut FieldViolations| {
             if name.eq_ignore_ascii_case("host") {
                 out.add(at, "must not be host; use a URLRewrite filter with hostname");
             } else if !names.insert(name.to_ascii_lowercase()) {
@@ -204,7 +204,7 @@ impl HeaderModifier {
                 validate_header_name(&format!("{at}.name"), &header.name, out);
                 check_name(format!("{at}.name"), &header.name, out);
                 validate_header_value(&format!("{at}.value"), &header.value, MAX_HEADER_VALUE, out);
-                if let Reading::Unknown(command) = header_format::read(&header.value) {
+                if let HeaderValueSyntax::Unknown(command) = header_format::read(&header.value) {
                     out.add(
                         format!("{at}.value"),
                         format!("{}; write %% for a percent sign", header_format::refusal(command)),
@@ -225,7 +225,7 @@ impl HeaderModifier {
 impl PathRewrite {
     /// Validates a path rewrite. `prefixes` is true if all matches of the rule are path prefixes. Only then may the rewrite replace the
     /// matched prefix.
-    fn validate(&self, at: &str, prefixes: bool, out: &mut Violations) {
+    fn validate(&self, at: &str, prefixes: bool, out: &mut FieldViolations) {
         if self.replace_prefix_match.is_some() && !prefixes {
             out.add(
                 format!("{at}.replacePrefixMatch"),
@@ -243,7 +243,7 @@ impl PathRewrite {
     }
 }
 
-fn validate_hostname(at: &str, hostname: Option<&str>, out: &mut Violations) {
+fn validate_hostname(at: &str, hostname: Option<&str>, out: &mut FieldViolations) {
     match hostname {
         None => {}
         Some(name) if name.parse::<IpAddr>().is_ok() => out.add(at, "cannot be an IP address"),
@@ -255,8 +255,8 @@ fn validate_hostname(at: &str, hostname: Option<&str>, out: &mut Violations) {
     }
 }
 
-impl Filter {
-    fn validate(&self, at: &str, prefixes: bool, at_gateway: bool, out: &mut Violations) {
+impl HttpRouteFilter {
+    fn validate(&self, at: &str, prefixes: bool, at_gateway: bool, out: &mut FieldViolations) {
         match self.kind {
             FilterType::RequestHeaderModifier => match &self.request_header_modifier {
                 Some(modifier) => modifier.validate(&format!("{at}.requestHeaderModifier"), out),
@@ -331,8 +331,8 @@ impl Filter {
     }
 }
 
-impl RuleConf {
-    fn validate_limits(&self, at: &str, at_gateway: bool, out: &mut Violations) {
+impl HttpRouteConf {
+    fn validate_limits(&self, at: &str, at_gateway: bool, out: &mut FieldViolations) {
         match self.max_request_bytes {
             Some(_) if !at_gateway => out.add(format!("{at}.maxRequestBytes"), ONLY_AT_GATEWAYS),
             Some(0) => out.add(format!("{at}.maxRequestBytes"), "must be greater than 0"),
@@ -367,8 +367,8 @@ impl MeshHTTPRoute {
     }
 }
 
-impl Spec for MeshHTTPRoute {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshHTTPRoute {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
@@ -409,7 +409,7 @@ impl Spec for MeshHTTPRoute {
         }
     }
 
-    fn validate_new(&self, out: &mut Violations) {
+    fn validate_new(&self, out: &mut FieldViolations) {
         out.0.extend(self.patterns().refused.0);
     }
 
@@ -419,7 +419,7 @@ impl Spec for MeshHTTPRoute {
 
     /// Requires `rules` and `default` in a route that a user writes, as Kuma's schema does. A stored route may lack these fields, but such
     /// a route has no effect.
-    fn validate_written(&self, written: &Value, out: &mut Violations) {
+    fn validate_written(&self, written: &Value, out: &mut FieldViolations) {
         for (i, to) in items(written, "to").iter().enumerate() {
             if to.get("rules").is_none() {
                 out.add(format!("to[{i}].rules"), "is required");

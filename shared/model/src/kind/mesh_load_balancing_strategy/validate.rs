@@ -1,13 +1,16 @@
 //! Validation of MeshLoadBalancingStrategy.
 
-use super::{Conf, CrossZone, HashPolicy, HashPolicyType, LoadBalancer, LocalZone, MeshLoadBalancingStrategy, ToZoneType};
+use super::{
+    CrossZoneFailover, FailoverToType, HashPolicy, HashPolicyType, LoadBalancer, LoadBalancingConf, LocalZoneAffinity,
+    MeshLoadBalancingStrategy,
+};
 use crate::{
     kind::{
-        Spec,
+        ResourceSpec,
         common::{DESTINATIONS_AND_ROUTES, TargetKind, validate_items, validate_len, validate_target_ref},
         mesh_http_route::{IntOrString, validate::validate_header_name},
     },
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Maximum number of items in each list of the configuration.
@@ -20,7 +23,7 @@ const MAX_TEXT: usize = 1024;
 const MAX_RING: u32 = 8_000_000;
 const MAX_TABLE: u32 = 5_000_011;
 
-fn validate_name(at: String, name: &str, out: &mut Violations) {
+fn validate_name(at: String, name: &str, out: &mut FieldViolations) {
     if name.is_empty() || name.len() > MAX_TEXT {
         out.add(at, format!("must have 1 to {MAX_TEXT} bytes"));
     }
@@ -30,8 +33,8 @@ fn is_prime(n: u32) -> bool {
     n >= 2 && (2..).take_while(|d| d * d <= n).all(|d| !n.is_multiple_of(d))
 }
 
-impl LocalZone {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl LocalZoneAffinity {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let at = format!("{at}.affinityTags");
         let tags = self.affinity_tags.as_deref().unwrap_or_default();
         validate_len(&at, tags, MAX_TAGS, out);
@@ -53,8 +56,8 @@ impl LocalZone {
     }
 }
 
-impl CrossZone {
-    fn validate(&self, at: &str, out: &mut Violations) {
+impl CrossZoneFailover {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let failover = self.failover.as_deref().unwrap_or_default();
         validate_len(&format!("{at}.failover"), failover, MAX_LIST, out);
         for (i, rule) in failover.iter().enumerate() {
@@ -69,7 +72,7 @@ impl CrossZone {
                 }
             }
             let has_zones = rule.to.zones.as_ref().is_some_and(|zones| !zones.is_empty());
-            let takes_zones = matches!(rule.to.kind, ToZoneType::Only | ToZoneType::AnyExcept);
+            let takes_zones = matches!(rule.to.kind, FailoverToType::Only | FailoverToType::AnyExcept);
             if has_zones != takes_zones {
                 let not = if takes_zones { "not " } else { "" };
                 out.add(
@@ -89,7 +92,7 @@ impl CrossZone {
 }
 
 impl LoadBalancer {
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         if let Some(least) = &self.least_request {
             if least.choice_count.is_some_and(|n| n < 2) {
                 out.add(format!("{at}.leastRequest.choiceCount"), "must be greater than or equal to 2");
@@ -121,7 +124,7 @@ impl LoadBalancer {
 }
 
 impl HashPolicy {
-    fn validate(&self, at: &str, out: &mut Violations) {
+    fn validate(&self, at: &str, out: &mut FieldViolations) {
         let mut undefined = |field: &str| out.add(format!("{at}.{field}"), "must be defined");
         match self.kind {
             HashPolicyType::Header if self.header.is_none() => undefined("header"),
@@ -152,8 +155,8 @@ impl HashPolicy {
     }
 }
 
-impl Conf {
-    fn validate(&self, at: &str, target: TargetKind, out: &mut Violations) {
+impl LoadBalancingConf {
+    fn validate(&self, at: &str, target: TargetKind, out: &mut FieldViolations) {
         if target == TargetKind::MeshHTTPRoute {
             for (field, is_set) in [
                 ("loadBalancer", self.load_balancer.is_some()),
@@ -190,8 +193,8 @@ impl Conf {
     }
 }
 
-impl Spec for MeshLoadBalancingStrategy {
-    fn validate(&self, out: &mut Violations) {
+impl ResourceSpec for MeshLoadBalancingStrategy {
+    fn validate(&self, out: &mut FieldViolations) {
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }

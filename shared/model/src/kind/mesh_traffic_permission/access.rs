@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     kind::{
-        caller::{Match, SniMatch, SpiffeIdMatch},
-        mesh_http_route::Method,
+        caller::{CallerMatch, SniMatch, SpiffeIdMatch},
+        mesh_http_route::HttpMethod,
     },
-    validate::Violations,
+    validate::FieldViolations,
 };
 
 /// Longest path or gRPC name, in bytes.
@@ -16,7 +16,7 @@ const MAX_PATH: usize = 1024;
 
 /// Matches callers and their requests. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct PermissionMatch {
     /// Matches the identity in the caller's certificate.
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<SpiffeIdMatch>,
@@ -25,16 +25,16 @@ pub struct Access {
     pub sni: Option<SniMatch>,
     /// Matches the method of a request. A TCP port cannot check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub method: Option<Method>,
+    pub method: Option<HttpMethod>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path: Option<RequestPath>,
+    pub path: Option<RequestPathMatch>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grpc: Option<GrpcCall>,
+    pub grpc: Option<GrpcCallMatch>,
 }
 
 /// Matches the path of a request, without its query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestPath {
+pub struct RequestPathMatch {
     /// How `value` is compared with the path.
     #[serde(rename = "type")]
     pub kind: RequestPathType,
@@ -51,7 +51,7 @@ pub enum RequestPathType {
 
 /// Matches the calls of a gRPC service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GrpcCall {
+pub struct GrpcCallMatch {
     /// The service with its package, such as `shop.v1.Cart`.
     pub service: String,
     /// The gRPC method. Absent means all methods.
@@ -59,10 +59,10 @@ pub struct GrpcCall {
     pub method: Option<String>,
 }
 
-impl Access {
+impl PermissionMatch {
     /// The conditions on the caller. They are empty if the entry applies to every caller.
-    pub fn caller(&self) -> Match {
-        Match {
+    pub fn caller(&self) -> CallerMatch {
+        CallerMatch {
             spiffe_id: self.spiffe_id.clone(),
             sni: self.sni.clone(),
         }
@@ -84,21 +84,21 @@ impl Access {
     }
 
     /// The condition on the path. gRPC sends a call to `/SERVICE/METHOD`.
-    pub fn request_path(&self) -> Option<RequestPath> {
-        let Some(GrpcCall { service, method }) = &self.grpc else {
+    pub fn request_path(&self) -> Option<RequestPathMatch> {
+        let Some(GrpcCallMatch { service, method }) = &self.grpc else {
             return self.path.clone();
         };
         let (kind, value) = match method {
             Some(method) => (RequestPathType::Exact, format!("/{service}/{method}")),
             None => (RequestPathType::Prefix, format!("/{service}")),
         };
-        Some(RequestPath { kind, value })
+        Some(RequestPathMatch { kind, value })
     }
 
     /// Describes the matched requests for display, such as `GET /metrics` or `/api/*`. The text is empty if the entry applies to all
     /// requests.
     pub fn requests(&self) -> String {
-        let path = self.request_path().map(|RequestPath { kind, value }| match kind {
+        let path = self.request_path().map(|RequestPathMatch { kind, value }| match kind {
             RequestPathType::Exact => value,
             RequestPathType::Prefix => format!("{}/*", value.trim_end_matches('/')),
         });
@@ -106,13 +106,13 @@ impl Access {
         method.into_iter().chain(path).collect::<Vec<_>>().join(" ")
     }
 
-    pub(super) fn validate(&self, at: &str, out: &mut Violations) {
+    pub(super) fn validate(&self, at: &str, out: &mut FieldViolations) {
         if self.is_empty() {
             out.add(at, "must specify at least one of 'spiffeID', 'sni', 'method', 'path' or 'grpc'");
         } else if self.names_callers() {
             self.caller().validate(at, out);
         }
-        if let Some(Err(why)) = self.path.as_ref().map(RequestPath::check) {
+        if let Some(Err(why)) = self.path.as_ref().map(RequestPathMatch::check) {
             out.add(format!("{at}.path.value"), why);
         }
         let Some(grpc) = &self.grpc else { return };
@@ -136,7 +136,7 @@ impl Access {
     }
 }
 
-impl RequestPath {
+impl RequestPathMatch {
     /// Rejects a value that no normalized path can match, because a deny entry with that value would have no effect.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         let value = &self.value;

@@ -8,13 +8,13 @@ use http::StatusCode;
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
 use tracing::debug;
-use ursa_runtime::error::Chain;
+use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::{Names, NamesFeed};
+use super::{DnsTable, DnsTableWatcher};
 use crate::control_plane::client::Session;
-use crate::readiness::Phase;
+use crate::readiness::SupervisorPhase;
 
 /// Key of the Envoy runtime value that says whether the zone is unreachable. Envoy's configuration reads it.
 const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
@@ -58,13 +58,13 @@ impl Lookups {
 #[derive(Default)]
 struct Turn {
     session: Option<Session>,
-    answers: HashMap<String, (Deadline, Names)>,
+    answers: HashMap<String, (Deadline, DnsTable)>,
 }
 
-impl NamesFeed {
+impl DnsTableWatcher {
     /// Asks the zone to resolve a lower-case hostname. The result has no record if the name does not exist. Returns `None` if the zone does not
     /// respond in time.
-    pub async fn look_up(&self, hostname: &str) -> Option<Names> {
+    pub async fn look_up(&self, hostname: &str) -> Option<DnsTable> {
         let retry_until = self.lookups.return_by.lock().unwrap_or_else(|| Deadline::after(LOOKUP));
         let limit = retry_until.remaining().max(LOOKUP_IN_OUTAGE);
         let answer = within(limit, Box::pin(self.ask_until(retry_until, hostname))).await.ok().flatten();
@@ -76,7 +76,7 @@ impl NamesFeed {
     }
 
     /// Asks each control plane once, and then again until one answers or `retry_until` has passed.
-    async fn ask_until(&self, retry_until: Deadline, hostname: &str) -> Option<Names> {
+    async fn ask_until(&self, retry_until: Deadline, hostname: &str) -> Option<DnsTable> {
         let mut turn = self.lookups.turn.lock().await;
         if let Some((_, names)) = turn.answers.get(hostname).filter(|(end, _)| !end.has_passed()) {
             return Some(names.clone());
@@ -109,7 +109,7 @@ impl NamesFeed {
     }
 
     /// Sends one request. Returns the connection too, because it is usable only after a success.
-    async fn ask(&self, mut session: Session, hostname: &str) -> Option<(Session, Names)> {
+    async fn ask(&self, mut session: Session, hostname: &str) -> Option<(Session, DnsTable)> {
         let missed = self.lookups.missed.lock().clone();
         let request =
             json!({"mesh": self.mesh, "name": self.name, "dataplaneToken": self.token.get(), "hostname": hostname, "missed": missed});
@@ -121,7 +121,7 @@ impl NamesFeed {
 
     /// Tells Envoy when the zone control plane becomes unreachable or reachable again. When it is reachable again, also sends it the
     /// hostnames whose lookups failed. Runs until `cancel` fires.
-    pub(crate) async fn watch_zone(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) {
+    pub(crate) async fn watch_zone(self, phases: watch::Receiver<SupervisorPhase>, cancel: CancellationToken) {
         let mut changes = self.is_away.subscribe();
         while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
             let is_away = *changes.borrow_and_update();
@@ -138,12 +138,12 @@ impl NamesFeed {
     }
 }
 
-async fn set_runtime(phases: &watch::Receiver<Phase>, key: &str, value: &str) {
+async fn set_runtime(phases: &watch::Receiver<SupervisorPhase>, key: &str, value: &str) {
     let phase = phases.borrow().clone();
-    if let Phase::Running(admin) = phase
+    if let SupervisorPhase::Running(admin) = phase
         && let Err(error) = admin.set_runtime(key, value).await
     {
-        debug!(error = %Chain(&error), "cannot set Envoy's runtime value; it is needed only for on-demand destinations");
+        debug!(error = %ErrorChain(&error), "cannot set Envoy's runtime value; it is needed only for on-demand destinations");
     }
 }
 
@@ -155,20 +155,20 @@ mod tests {
 
     use super::*;
     use crate::control_plane::names::METRICS;
-    use crate::control_plane::{Client, Retry};
-    use crate::token::Token;
+    use crate::control_plane::{ControlPlaneClient, RetrySchedule};
+    use crate::token::DataplaneToken;
 
     #[tokio::test(start_paused = true)]
     async fn lookups_wait_for_the_zone_only_at_the_start_of_an_outage() {
         let folder = tempfile::tempdir().unwrap();
         let tls = ServerTls::load_or_create(folder.path(), &["localhost".to_owned()]).unwrap();
-        let retry = Retry {
+        let retry = RetrySchedule {
             backoff: LOOKUP,
             max_duration: LOOKUP,
         };
         // Without a control plane, each attempt fails as if its connection were refused.
-        let client = Client::new(Vec::new(), tls.ca_pem().as_bytes(), retry, Counter::default()).unwrap();
-        let feed = NamesFeed::new(client, "default", "web-1", Token::new(None));
+        let client = ControlPlaneClient::new(Vec::new(), tls.ca_pem().as_bytes(), retry, Counter::default()).unwrap();
+        let feed = DnsTableWatcher::new(client, "default", "web-1", DataplaneToken::new(None));
         for (is_away, waits) in [(true, LOOKUP), (true, Duration::ZERO), (false, LOOKUP)] {
             feed.note_away(&METRICS, is_away);
             let began = Instant::now();

@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
-use ursa_api::writes::Credential;
+use ursa_api::writes::MachineCredential;
 use ursa_backend::fleet::{self, INSTALLATION, MACHINE, REPLACED_AFTER};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
-    kind::enrolment::{Enrolment, Used},
+    kind::enrolment::{Enrolment, EnrolmentUse},
 };
-use ursa_state::{Expect, View};
+use ursa_state::{StoreView, WritePrecondition};
 use uuid::Uuid;
 
 use super::{CREATE, MACHINE_LIFE, credential, digest, put};
-use crate::base::{Answer, Error, forward, ok, reply};
-use crate::routing::Call;
+use crate::base::{Error, HandlerResult, forward, ok, reply};
+use crate::routing::RequestContext;
 use crate::writing::{Write, WriteId, commit_with};
 
 /// Maximum number of slots that a joining machine tries to take. (A token for N machines has N slots.) One try is not enough, because
@@ -28,7 +28,7 @@ const TRIES: usize = 64;
 /// Returns the slots that a joining machine may take; a token for `limit` machines has `limit` slots. The first choice is a slot that this
 /// machine took earlier without ever connecting. The second choice is a free slot. The last choice is the slot of a machine that has
 /// disappeared.
-fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(String, Expect)> {
+fn candidates(view: &StoreView, id: &str, limit: u32, installation: &str) -> Vec<(String, WritePrecondition)> {
     let prefix = format!("{id}-");
     let places = view.list(Kind::Enrolment).filter(|place| place.name().starts_with(&prefix));
     let taken: BTreeMap<&str, &Resource> = places.map(|place| (place.name(), place.as_ref())).collect();
@@ -37,14 +37,14 @@ fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(Str
         let places = taken.values().copied();
         places.filter(|place| place.label(MACHINE).is_some_and(|machine| !present.contains(machine)))
     };
-    let take_over = |place: &Resource| (place.name().to_owned(), Expect::Version(place.version));
+    let take_over = |place: &Resource| (place.name().to_owned(), WritePrecondition::Version(place.version));
     if let Some(own) = absent().find(|place| place.label(INSTALLATION) == Some(installation)) {
         return vec![take_over(own)];
     }
     let names = (1..=limit).map(|number| format!("{prefix}{number}"));
     let mut free: Vec<_> = names
         .filter(|name| !taken.contains_key(name.as_str()))
-        .map(|name| (name, Expect::Absent))
+        .map(|name| (name, WritePrecondition::Absent))
         .collect();
     let now = Timestamp::now();
     let vanished = absent().filter(|place| fleet::absent_for(place, now) >= Some(REPLACED_AFTER));
@@ -57,7 +57,13 @@ fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(Str
 
 /// Assigns one of the `limit` slots of the token `id` to a machine, and responds with the machine's credential. Any earlier credential for
 /// that slot stops working.
-pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, used: Used) -> Answer<Credential> {
+pub(super) async fn admit(
+    call: &RequestContext,
+    id: &str,
+    limit: u32,
+    token: &Enrolment,
+    used: EnrolmentUse,
+) -> HandlerResult<MachineCredential> {
     // Store only a digest of the machine's installation id. Otherwise anybody who can read the stored Enrolment could replay the machine's
     // request.
     let installation: String = digest(&used.installation).chars().take(32).collect();
@@ -73,7 +79,7 @@ pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, 
         // Store an all-zero digest, which matches no secret. So nobody can redeem this machine's record as if it were an enrolment token.
         digest: "0".repeat(token.digest.len()),
         expires: Timestamp(Timestamp::now().0.saturating_add(life)).rfc3339(),
-        used: Some(Used {
+        used: Some(EnrolmentUse {
             installation: installation.clone(),
             ..used
         }),

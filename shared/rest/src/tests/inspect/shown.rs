@@ -195,7 +195,7 @@ async fn listeners_are_named_as_in_envoy() {
 async fn proxy_has_a_spiffe_id_once_its_identity_is_ready() {
     let server = shop().await;
     let store = |name: &str, labels: Value, ready: &str| {
-        let put = Put {
+        let put = PutOp {
             key: ResourceKey::new(Kind::MeshIdentity, "default", name).unwrap(),
             labels: [("kuma.io/origin".to_owned(), "global".to_owned())].into(),
             spec: json!({"selector": {"dataplane": {"matchLabels": labels}}}),
@@ -206,9 +206,9 @@ async fn proxy_has_a_spiffe_id_once_its_identity_is_ready() {
         let set = Changeset::atomic(
             RequestId(Uuid::new_v4().as_u128()),
             Timestamp(1_700_000_000_000),
-            vec![Op::Put(put)],
+            vec![WriteOp::Put(put)],
         );
-        assert!(server.memory.apply(&Command::Change(set)).rejected.is_none());
+        assert!(server.memory.apply(&StoreCommand::Change(set)).rejected.is_none());
     };
     assert!(get(&server, "_layout").await.get("spiffeId").is_none());
     store("ids", json!({}), "False");

@@ -6,23 +6,26 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource, Timestamp,
-    labels::{self, Site},
+    labels::{self, WritingControlPlane},
     relay::RELAY,
 };
 use ursa_questions::{
-    in_effect::Lagging,
-    question::{self, Answer, NoAnswer, Question, Respondent},
+    in_effect::LaggingProxy,
+    question::{self, DiagnosticQuery, QueryError, QueryHandler, ReplyFuture},
 };
-use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State, observed::Observation};
+use ursa_state::{
+    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
+    observed::ObservedChange,
+};
 use ursa_traffic::{
-    Callee, Caller, Counts, Edge, Findings, Query, Window,
-    counts::Tries,
-    ledger::{Flow, Reported},
-    picture::Missing,
+    CallCounts, CalledServicePort, CallingWorkload, DegradationReport, TrafficEdge, TrafficQuery, TrafficWindow,
+    counts::AttemptCounts,
+    ledger::{EdgeTraffic, ReportCoverage},
+    picture::MissingZone,
 };
 
 use crate::{
-    drain::{Drain, Goal, Plan, Record, Refusal, Request, Supervisor},
+    drain::{DrainDirection, DrainPlan, DrainRecord, DrainRefusal, DrainRequest, DrainSupervisor, ZoneDrain},
     tests::mesh::{ZONES, answer, key, put},
 };
 
@@ -30,10 +33,10 @@ use crate::{
 const RATE: u64 = 100;
 
 pub(super) struct Zones {
-    state: State,
-    observed: Observed,
-    seconds: Vec<Vec<(Edge, Counts)>>,
-    pub(super) supervisor: Supervisor,
+    state: StoreState,
+    observed: ObservedTier,
+    seconds: Vec<Vec<(TrafficEdge, CallCounts)>>,
+    pub(super) supervisor: DrainSupervisor,
     /// The global control plane has no leader.
     pub(super) is_leaderless: bool,
     /// Zones whose control plane has stopped.
@@ -49,7 +52,7 @@ pub(super) struct Zones {
     /// If set, nobody calls `web`.
     pub(super) is_idle: bool,
     /// The proxies in east that lag.
-    pub(super) lagging: Vec<Lagging>,
+    pub(super) lagging: Vec<LaggingProxy>,
     /// The number of newest seconds that the sidecars have not reported yet. Unless it is zero, it grows with the time.
     pub(super) late: u64,
     /// Pairs of a zone, and a zone that its probes do not reach.
@@ -64,10 +67,10 @@ impl Zones {
     /// Creates the three zones, and simulates six minutes of calls.
     pub(super) fn new() -> Self {
         let mut zones = Self {
-            state: State::default(),
-            observed: Observed::default(),
+            state: StoreState::default(),
+            observed: ObservedTier::default(),
             seconds: Vec::new(),
-            supervisor: Supervisor::default(),
+            supervisor: DrainSupervisor::default(),
             is_leaderless: false,
             offline: [].into(),
             cut_off: [].into(),
@@ -102,66 +105,75 @@ impl Zones {
     }
 
     pub(super) fn put_in(&mut self, zone: &str, kind: Kind, name: &str, spec: Value) {
-        let Op::Put(put) = put(kind, &format!("{name}-{zone}"), spec) else {
+        let WriteOp::Put(put) = put(kind, &format!("{name}-{zone}"), spec) else {
             unreachable!()
         };
-        let labels = labels::computed(Site::Zone(zone), kind, "default", name, Labels::new(), None);
-        assert!(self.apply(vec![Op::Put(Put { labels, ..put })]));
+        let labels = labels::computed(WritingControlPlane::Zone(zone), kind, "default", name, Labels::new(), None);
+        assert!(self.apply(vec![WriteOp::Put(PutOp { labels, ..put })]));
     }
 
     /// Hides a zone behind a relay.
     pub(super) fn hide(&mut self, zone: &str, relay: &str) {
         let spec = json!({"address": "192.0.2.1", "port": 10001});
-        let Op::Put(put) = put(Kind::MeshZoneAddress, &format!("ingress-{zone}"), spec) else {
+        let WriteOp::Put(put) = put(Kind::MeshZoneAddress, &format!("ingress-{zone}"), spec) else {
             unreachable!()
         };
-        let mut labels = labels::computed(Site::Zone(zone), Kind::MeshZoneAddress, "default", "ingress", Labels::new(), None);
+        let mut labels = labels::computed(
+            WritingControlPlane::Zone(zone),
+            Kind::MeshZoneAddress,
+            "default",
+            "ingress",
+            Labels::new(),
+            None,
+        );
         labels.insert(RELAY.to_owned(), relay.to_owned());
-        assert!(self.apply(vec![Op::Put(Put { labels, ..put })]));
+        assert!(self.apply(vec![WriteOp::Put(PutOp { labels, ..put })]));
     }
 
     fn now(&self) -> Timestamp {
         Timestamp((1_800_000_000 + self.seconds.len() as u64) * 1000)
     }
 
-    pub(super) fn catalog(&self) -> Catalog {
-        Catalog {
-            role: Role::Global,
+    pub(super) fn catalog(&self) -> ResourceCatalog {
+        ResourceCatalog {
+            role: ControlPlaneRole::Global,
             durable: self.state.view().clone(),
             observed: self.observed.view(),
         }
     }
 
     /// Applies a changeset. Returns whether it was committed.
-    pub(super) fn apply(&mut self, ops: Vec<Op>) -> bool {
+    pub(super) fn apply(&mut self, ops: Vec<WriteOp>) -> bool {
         let index = self.state.applied_index() + 1;
         let set = Changeset::atomic(RequestId(index.into()), self.now(), ops);
-        self.state.apply(index, &Command::Change(set)).rejected.is_none()
+        self.state.apply(index, &StoreCommand::Change(set)).rejected.is_none()
     }
 
-    pub(super) fn plan(&self, zone: &str) -> Plan {
-        Plan::of(zone, &self.catalog(), Some(self)).now_or_never().unwrap()
+    pub(super) fn plan(&self, zone: &str) -> DrainPlan {
+        DrainPlan::of(zone, &self.catalog(), Some(self)).now_or_never().unwrap()
     }
 
     /// Sends a drain or undrain request, given as the JSON body that the API accepts. `Err` is the text of a conflict.
-    pub(super) fn ask(&mut self, zone: &str, goal: Goal, request: Value) -> Result<(), String> {
-        let (request, catalog): (Request, _) = (serde_json::from_value(request).unwrap(), self.catalog());
+    pub(super) fn ask(&mut self, zone: &str, goal: DrainDirection, request: Value) -> Result<(), String> {
+        let (request, catalog): (DrainRequest, _) = (serde_json::from_value(request).unwrap(), self.catalog());
         request.validate(goal).unwrap();
         let next = match goal {
-            Goal::Drain => request.drain(zone, &self.plan(zone), &catalog, self.now()),
-            Goal::Undrain => request.undrain(zone, &catalog, self.now()),
+            DrainDirection::Drain => request.drain(zone, &self.plan(zone), &catalog, self.now()),
+            DrainDirection::Undrain => request.undrain(zone, &catalog, self.now()),
         };
         match next {
             Ok(next) => assert!(next.is_none_or(|next| self.apply(vec![next.put(zone, &catalog.durable).unwrap()]))),
-            Err(Refusal::Conflict(why)) => return Err(why),
+            Err(DrainRefusal::Conflict(why)) => return Err(why),
             Err(invalid) => panic!("{invalid:?}"),
         }
         Ok(())
     }
 
     /// The drain of east.
-    pub(super) fn record(&self) -> Record {
-        Drain::get(self.state.view(), "east").map(|drain| drain.record).unwrap_or_default()
+    pub(super) fn record(&self) -> DrainRecord {
+        ZoneDrain::get(self.state.view(), "east")
+            .map(|drain| drain.record)
+            .unwrap_or_default()
     }
 
     fn sync(&mut self) {
@@ -177,7 +189,7 @@ impl Zones {
                 "ursaProgress": {"history": view.history_id().to_string(), "stored": self.stored[zone].0.to_string()},
                 "ursaZoneDrains": !is_older,
             });
-            let insight = Observation::Put {
+            let insight = ObservedChange::Put {
                 key: key(Kind::ZoneInsight, zone),
                 labels: Labels::new(),
                 spec: spec.into(),
@@ -189,33 +201,33 @@ impl Zones {
     }
 
     /// Simulates one second of calls from zone `from` to the service `to`. `shares` lists how many of the calls each zone serves.
-    fn calls(&self, from: &str, to: Callee, shares: &[(&str, u64)]) -> (Edge, Counts) {
-        let mut counts = Counts::default();
+    fn calls(&self, from: &str, to: CalledServicePort, shares: &[(&str, u64)]) -> (TrafficEdge, CallCounts) {
+        let mut counts = CallCounts::default();
         for &(zone, calls) in shares.iter().filter(|(_, calls)| *calls > 0) {
             let failed = if self.failing.contains(zone) { calls } else { 0 };
             (counts.requests, counts.classified) = (counts.requests + calls, counts.classified + calls);
             counts.status_5xx += failed;
             counts.latency.count(if zone == from { 2.0 } else { self.far_latency }, calls);
             if to.zone.is_empty() {
-                counts.add_tries(zone, Tries { calls, failed });
+                counts.add_tries(zone, AttemptCounts { calls, failed });
             }
         }
-        let from = Caller {
+        let from = CallingWorkload {
             zone: from.to_owned(),
             workload: "shop".to_owned(),
-            ..Caller::default()
+            ..CallingWorkload::default()
         };
         let mesh = "default".to_owned();
-        (Edge { mesh, from, to }, counts)
+        (TrafficEdge { mesh, from, to }, counts)
     }
 
     /// Advances the simulated time. The leader checks the drain once per second.
     pub(super) fn pass(&mut self, seconds: u64) {
-        let callee = |kind: Kind, zone: &str, name: &str| Callee {
+        let callee = |kind: Kind, zone: &str, name: &str| CalledServicePort {
             kind: kind.name().to_owned(),
             zone: zone.to_owned(),
             name: name.to_owned(),
-            ..Callee::default()
+            ..CalledServicePort::default()
         };
         for _ in 0..seconds {
             self.sync();
@@ -233,7 +245,7 @@ impl Zones {
             });
             self.seconds.push(second.collect());
             let catalog = self.catalog();
-            let drain = Drain::get(&catalog.durable, "east").filter(|drain| drain.record.is_active() && !self.is_leaderless);
+            let drain = ZoneDrain::get(&catalog.durable, "east").filter(|drain| drain.record.is_active() && !self.is_leaderless);
             let Some(drain) = drain else { continue };
             let mut supervisor = std::mem::take(&mut self.supervisor);
             let next = supervisor.next_step(&drain, &catalog, self, self.now()).now_or_never().unwrap();
@@ -243,7 +255,7 @@ impl Zones {
     }
 
     /// Advances the simulated time until `is_wanted` accepts the drain of east, or until the drain has ended or paused.
-    pub(super) fn until(&mut self, is_wanted: impl Fn(&Record) -> bool) -> Record {
+    pub(super) fn until(&mut self, is_wanted: impl Fn(&DrainRecord) -> bool) -> DrainRecord {
         for _ in 0..3600 {
             let record = self.record();
             if is_wanted(&record) || !record.is_running() {
@@ -254,26 +266,26 @@ impl Zones {
         panic!("it is still running: {:?}", self.record());
     }
 
-    pub(super) fn finish(&mut self) -> Record {
+    pub(super) fn finish(&mut self) -> DrainRecord {
         self.until(|_| false)
     }
 }
 
-impl Respondent for Zones {
-    fn ask(&self, _: &Resource, _: Question) -> Answer {
+impl QueryHandler for Zones {
+    fn ask(&self, _: &Resource, _: DiagnosticQuery) -> ReplyFuture {
         unreachable!("drains ask no proxy")
     }
 
-    fn survey(&self, _: Question) -> question::Answers {
+    fn survey(&self, _: DiagnosticQuery) -> question::ZoneRepliesFuture {
         let of_zone = |zone: &str| {
             let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
             let is_mute = [&self.offline, &self.older, &self.cut_off].iter().any(|zones| zones.contains(zone));
-            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(NoAnswer::Busy))
+            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(QueryError::Busy))
         };
         Box::pin(std::future::ready(ZONES.map(of_zone).into()))
     }
 
-    fn traffic(&self, query: Query) -> question::Traffic {
+    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
         let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
         let seconds = &self.seconds[end.saturating_sub(usize::try_from(query.window).unwrap())..end];
         let late = if query.ago.is_none() { self.late } else { 0 };
@@ -281,33 +293,33 @@ impl Respondent for Zones {
         let of_zone = |name: &str| {
             let (zone, is_exact) = (name.to_owned(), query.exact && !self.older.contains(name));
             let unreachable = self.unreachable.iter().filter(|(prober, _)| *prober == name);
-            let findings = Findings {
+            let findings = DegradationReport {
                 unreachable_zones: unreachable.map(|(_, zone)| ("default".to_owned(), (*zone).to_owned())).collect(),
-                ..Findings::default()
+                ..DegradationReport::default()
             };
             if self.offline.contains(name) || self.cut_off.contains(name) {
-                return Err(Missing::new(zone, "it does not answer"));
+                return Err(MissingZone::new(zone, "it does not answer"));
             }
             let edges = self.seconds[0].iter().enumerate().filter(|(_, (edge, _))| edge.from.zone == name);
             let flows = edges.map(|(at, (edge, _))| {
-                let mut flow = Flow {
+                let mut flow = EdgeTraffic {
                     edge: edge.clone(),
-                    reported: is_exact.then_some(Reported {
+                    reported: is_exact.then_some(ReportCoverage {
                         seconds: reported.len() as u64,
                         late,
                     }),
-                    ..Flow::default()
+                    ..EdgeTraffic::default()
                 };
                 reported.iter().for_each(|second| flow.counts.add(&second[at].1));
                 flow
             });
-            Ok(Window {
+            Ok(TrafficWindow {
                 zone,
                 seconds: seconds.len() as u64,
                 flows: flows.collect(),
                 findings: query.alarms.then_some(findings),
                 is_exact,
-                ..Window::default()
+                ..TrafficWindow::default()
             })
         };
         Box::pin(std::future::ready(ZONES.map(of_zone).into()))

@@ -7,13 +7,13 @@ const WHYS: [ErrorKind; 3] = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, 
 
 /// Submits entries and counts the acknowledged ones.
 struct Hand {
-    log: Log<Text>,
+    log: WriteAheadLog<Text>,
     acknowledged: Arc<Mutex<Vec<u64>>>,
     next: u64,
 }
 
 impl Hand {
-    fn new(log: Log<Text>, next: u64) -> Self {
+    fn new(log: WriteAheadLog<Text>, next: u64) -> Self {
         Self {
             log,
             acknowledged: Arc::default(),
@@ -23,7 +23,7 @@ impl Hand {
 
     fn append(&mut self, len: usize) {
         let (index, acknowledged) = (self.next, self.acknowledged.clone());
-        let done: Done = Box::new(move |result| {
+        let done: FlushCallback = Box::new(move |result| {
             if result.is_ok() {
                 acknowledged.lock().push(index);
             }
@@ -43,7 +43,7 @@ impl Hand {
     }
 }
 
-fn is_refused(log: &Log<Text>) -> bool {
+fn is_refused(log: &WriteAheadLog<Text>) -> bool {
     log.refused().borrow().is_some()
 }
 
@@ -97,12 +97,13 @@ fn appends_wait_while_the_disk_rejects_writes() {
 #[test]
 fn full_disk_is_detected_while_votes_and_purges_still_fit() {
     let disk = SimDisk::new(1);
-    let options = Options {
+    let options = LogOptions {
         segment_bytes: 1 << 20,
         room_bytes: 128 << 10,
-        ..Options::default()
+        ..LogOptions::default()
     };
-    let log: Log<Text> = Log::open(Arc::new(disk.clone()), Path::new(DIR), options, &Keys::default(), None).unwrap();
+    let log: WriteAheadLog<Text> =
+        WriteAheadLog::open(Arc::new(disk.clone()), Path::new(DIR), options, &DataKeyRing::default(), None).unwrap();
     let mut hand = Hand::new(log, 0);
     hand.append(100);
     disk.refuse(Some(ErrorKind::StorageFull));
@@ -111,7 +112,7 @@ fn full_disk_is_detected_while_votes_and_purges_still_fit() {
     }
     assert_eq!(hand.acknowledged(), hand.next, "it is said before anything has to wait");
     for term in 2..1000 {
-        let vote = Vote {
+        let vote = PersistedVote {
             term,
             node_id: 1,
             committed: false,
@@ -157,7 +158,7 @@ fn vote_completes_only_after_it_is_written() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));
-    let vote = Vote {
+    let vote = PersistedVote {
         term: 7,
         node_id: 1,
         committed: false,

@@ -8,7 +8,7 @@ use crate::seal::tests::keys;
 
 /// In one of eight calls, rotates the key in the same steps as the store: create a new key, re-encrypt all log files, sync the directory,
 /// and drop the old key.
-pub(super) fn rotate_at_times(disk: &SimDisk, keys: &Keys, life: &mut Life<'_>) {
+pub(super) fn rotate_at_times(disk: &SimDisk, keys: &DataKeyRing, life: &mut Life<'_>) {
     if keys.active().is_none() || life.rng.random_range(0..8) > 0 {
         return;
     }
@@ -28,7 +28,7 @@ fn holds(disk: &SimDisk, wanted: &[u8]) -> bool {
         .any(|bytes| bytes.windows(wanted.len()).any(|window| window == wanted))
 }
 
-fn append(log: &Log<Text>, range: std::ops::Range<u64>) {
+fn append(log: &WriteAheadLog<Text>, range: std::ops::Range<u64>) {
     for index in range {
         log.submit_batch(vec![Job {
             op: Op::Append(vec![text(1, index, 60)]),
@@ -38,7 +38,7 @@ fn append(log: &Log<Text>, range: std::ops::Range<u64>) {
     }
 }
 
-fn entries(log: &Log<Text>) -> Vec<Text> {
+fn entries(log: &WriteAheadLog<Text>) -> Vec<Text> {
     now(log.read(0..u64::MAX, usize::MAX)).unwrap()
 }
 
@@ -107,7 +107,7 @@ fn segments_of_another_key_ring_are_rejected_unchanged() {
         (disk.clone(), files(&disk))
     };
     let (disk, before) = old;
-    for ring in [&keys(), &Keys::default()] {
+    for ring in [&keys(), &DataKeyRing::default()] {
         let error = open_with(&disk, ring).unwrap_err();
         let Error::Key { source, .. } = &error else { panic!("{error}") };
         assert!(
@@ -261,16 +261,16 @@ fn measure_encryption_cost() {
     // medians are compared.
     let dir = tempfile::tempdir().unwrap();
     for batch in [1_u64, 64] {
-        let logs = [("clear", Keys::default()), ("sealed", ring.clone())].map(|(name, keys)| {
+        let logs = [("clear", DataKeyRing::default()), ("sealed", ring.clone())].map(|(name, keys)| {
             let path = dir.path().join(format!("{name}{batch}"));
-            let log: Log<Text> = Log::open(Arc::new(RealDisk), &path, Options::default(), &keys, None).unwrap();
+            let log: WriteAheadLog<Text> = WriteAheadLog::open(Arc::new(RealDisk), &path, LogOptions::default(), &keys, None).unwrap();
             (name, log)
         });
         let mut times = [Vec::new(), Vec::new()];
         for round in 0..300 {
             for ((_, log), times) in logs.iter().zip(&mut times) {
                 let (sender, receiver) = tokio::sync::oneshot::channel();
-                let done: Done = Box::new(move |result| sender.send(result).unwrap());
+                let done: FlushCallback = Box::new(move |result| sender.send(result).unwrap());
                 let entries = (0..batch).map(|n| text(1, round * batch + n, 500)).collect();
                 let begin = Instant::now();
                 now(log.append(entries, done)).unwrap();

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
-use ursa_state::View;
+use ursa_state::StoreView;
 
-use super::ledger::Ledger;
-use crate::net::Peers;
+use super::ledger::MembershipLedger;
+use crate::net::RaftPeers;
 use crate::raft::ServerMetrics;
 
 /// Keeps the member list in `peers` up to date, until the Raft core or the state machine stops.
-pub(crate) async fn run(mut members: ServerMetrics, mut views: watch::Receiver<View>, peers: Peers) {
+pub(crate) async fn run(mut members: ServerMetrics, mut views: watch::Receiver<StoreView>, peers: RaftPeers) {
     let mut known = None;
     loop {
         let membership = members.borrow_watched().membership_config.clone();
@@ -25,7 +25,7 @@ pub(crate) async fn run(mut members: ServerMetrics, mut views: watch::Receiver<V
         }
         peers.shared.roster.set_effective(effective);
         let view = views.borrow_and_update().clone();
-        let ledger = Ledger::of(&view);
+        let ledger = MembershipLedger::of(&view);
         if known.as_ref() != Some(&ledger) {
             match known.insert(ledger) {
                 Ok(ledger) => peers.shared.roster.set_left(ledger.left().clone(), view.history_id()),

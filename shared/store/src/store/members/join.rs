@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::{MemberAnswer, MemberCall, Objection};
+use super::{MemberAnswer, MemberCall, MemberChangeRefusal};
 use crate::net::call::{CallError, Method};
-use crate::net::{ConnectionClass, Peers, wire};
+use crate::net::{ConnectionClass, RaftPeers, wire};
 
 /// Timeout for the response of one member. It is long enough to commit a membership change.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -18,7 +18,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 ///
 /// # Errors
 /// The reason why the group permanently refuses this node.
-pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) -> Result<bool, Objection> {
+pub(crate) async fn run(peers: &RaftPeers, token: &str, cancel: &CancellationToken) -> Result<bool, MemberChangeRefusal> {
     let call = MemberCall::Join { token: token.to_owned() };
     let payload = wire::encode(&call);
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
@@ -38,7 +38,7 @@ pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) 
                     return Ok(true);
                 }
                 Ok(MemberAnswer::Objected {
-                    objection: Objection::UnderWay,
+                    objection: MemberChangeRefusal::UnderWay,
                 }) => {}
                 Ok(MemberAnswer::Objected { objection }) => return Err(objection),
                 Ok(MemberAnswer::NotLeader { leader, address }) => {

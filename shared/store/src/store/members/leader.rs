@@ -8,11 +8,11 @@ use tokio::time::Instant;
 use ursa_model::Timestamp;
 use ursa_runtime::lease::{self, Deadline};
 
-use super::ledger::Ledger;
-use super::{MemberAnswer, MemberChange, MemberDone, Newcomer, Objection, rules};
+use super::ledger::MembershipLedger;
+use super::{MemberAnswer, MemberChange, MemberChangeOutcome, MemberChangeRefusal, Newcomer, rules};
 use crate::codec::MemberAddress;
 use crate::error::Error;
-use crate::level::Levels;
+use crate::level::FeatureLevelRange;
 use crate::raft::members::{self, Failed, GroupState, Step};
 use crate::store::Store;
 
@@ -25,13 +25,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why this node did not make a requested membership change.
 enum NotDone {
-    Objected(Objection),
+    Objected(MemberChangeRefusal),
     Leader(Option<u64>),
     Now(String),
 }
 
-impl From<Objection> for NotDone {
-    fn from(objection: Objection) -> Self {
+impl From<MemberChangeRefusal> for NotDone {
+    fn from(objection: MemberChangeRefusal) -> Self {
         Self::Objected(objection)
     }
 }
@@ -41,7 +41,7 @@ impl From<Error> for NotDone {
         match error {
             Error::NotLeader { leader, .. } => Self::Leader(leader),
             // The caller may retry after any other error, for example after another node has changed the stored record of members
-            // (`Ledger`) at the same time.
+            // (`MembershipLedger`) at the same time.
             error => Self::Now(error.to_string()),
         }
     }
@@ -51,7 +51,7 @@ impl From<Failed> for NotDone {
     fn from(failed: Failed) -> Self {
         match failed {
             Failed::NotLeader(leader) => Self::Leader(leader),
-            Failed::UnderWay => Self::Objected(Objection::UnderWay),
+            Failed::UnderWay => Self::Objected(MemberChangeRefusal::UnderWay),
             Failed::Unknown(reason) => Self::Now(reason),
         }
     }
@@ -127,12 +127,12 @@ impl Store {
 
     /// Runs the check `judge` on the state of the group, and waits briefly for members to respond. Only responses that arrive after this
     /// call count, because a member that responded a moment ago may be down by now.
-    async fn settled<T>(&self, deadline: Deadline, judge: impl Fn(&GroupState) -> Result<T, Objection>) -> Result<T, NotDone> {
+    async fn settled<T>(&self, deadline: Deadline, judge: impl Fn(&GroupState) -> Result<T, MemberChangeRefusal>) -> Result<T, NotDone> {
         let (asked, patience) = (Instant::now(), Deadline::after(SILENT_AFTER.min(deadline.remaining())));
         let mut metrics = self.inner.raft.metrics();
         loop {
             match judge(&self.group_state_since(asked)) {
-                Err(Objection::LosesQuorum { .. } | Objection::Silent { .. }) if !patience.has_passed() => {}
+                Err(MemberChangeRefusal::LosesQuorum { .. } | MemberChangeRefusal::Silent { .. }) if !patience.has_passed() => {}
                 judged => return judged.map_err(NotDone::from),
             }
             if let Ok(Err(_ended)) = lease::within(CHECK_INTERVAL.min(patience.remaining()), metrics.changed()).await {
@@ -141,11 +141,11 @@ impl Store {
         }
     }
 
-    async fn ledger(&self) -> Result<Ledger, NotDone> {
-        Ledger::of(&self.read().await?).map_err(|why| NotDone::Now(why.explained()))
+    async fn ledger(&self) -> Result<MembershipLedger, NotDone> {
+        MembershipLedger::of(&self.read().await?).map_err(|why| NotDone::Now(why.explained()))
     }
 
-    async fn change(&self, wanted: &MemberChange, deadline: Deadline) -> Result<MemberDone, NotDone> {
+    async fn change(&self, wanted: &MemberChange, deadline: Deadline) -> Result<MemberChangeOutcome, NotDone> {
         match wanted {
             MemberChange::Invite { node, address, valid_ms } => self.invite(*node, address, *valid_ms).await,
             MemberChange::Promote { node, instead_of } => self.promote(*node, *instead_of, deadline).await,
@@ -155,23 +155,23 @@ impl Store {
         }
     }
 
-    async fn invite(&self, node: Option<u64>, address: &str, valid_ms: u64) -> Result<MemberDone, NotDone> {
+    async fn invite(&self, node: Option<u64>, address: &str, valid_ms: u64) -> Result<MemberChangeOutcome, NotDone> {
         let mut ledger = self.ledger().await?;
         let group_state = self.group_state();
         let node = node.unwrap_or_else(|| ledger.next_id(group_state.nodes.keys().copied()));
         if ledger.left.contains(&node) {
-            return Err(Objection::HasLeft { node }.into());
+            return Err(MemberChangeRefusal::HasLeft { node }.into());
         }
         if group_state.nodes.contains_key(&node) {
-            return Err(Objection::IsMember { node }.into());
+            return Err(MemberChangeRefusal::IsMember { node }.into());
         }
         rules::check_address(&group_state.nodes, node, address)?;
         if !VALID_MS.contains(&valid_ms) {
-            return Err(Objection::BadValidity.into());
+            return Err(MemberChangeRefusal::BadValidity.into());
         }
         let (token, until) = ledger.invite(node, address.to_owned(), Timestamp::now(), valid_ms);
         self.keep_ledger(&ledger).await?;
-        Ok(MemberDone::Invited { node, token, until })
+        Ok(MemberChangeOutcome::Invited { node, token, until })
     }
 
     async fn add_learner(&self, newcomer: Newcomer, token: &str, deadline: Deadline) -> Result<(), NotDone> {
@@ -183,12 +183,12 @@ impl Store {
         // during a membership change.
         let level = self.feature_level();
         if !levels.know(level) {
-            let Levels { min, max } = levels;
-            return Err(Objection::OtherLevel { node, level, min, max }.into());
+            let FeatureLevelRange { min, max } = levels;
+            return Err(MemberChangeRefusal::OtherLevel { node, level, min, max }.into());
         }
         if group_state.nodes.contains_key(&node) {
             return match new {
-                true => Err(Objection::IsMember { node }.into()),
+                true => Err(MemberChangeRefusal::IsMember { node }.into()),
                 false => Ok(()),
             };
         }
@@ -201,15 +201,15 @@ impl Store {
         Ok(())
     }
 
-    async fn promote(&self, node: u64, instead_of: Option<u64>, deadline: Deadline) -> Result<MemberDone, NotDone> {
+    async fn promote(&self, node: u64, instead_of: Option<u64>, deadline: Deadline) -> Result<MemberChangeOutcome, NotDone> {
         let group_state = self.group_state();
         let old = instead_of.filter(|old| *old != node);
         let gone = old.is_none_or(|old| !group_state.nodes.contains_key(&old));
         if group_state.voters.contains(&node) && gone {
-            return Ok(MemberDone::Promoted);
+            return Ok(MemberChangeOutcome::Promoted);
         }
         if !group_state.nodes.contains_key(&node) {
-            return Err(Objection::NoMember { node }.into());
+            return Err(MemberChangeRefusal::NoMember { node }.into());
         }
         let raft = &self.inner.raft;
         // The learner must catch up to the index that is the end of the log now. Later entries do not move this target, so the learner can
@@ -222,14 +222,14 @@ impl Store {
             }
             let now = self.group_state();
             let behind = now.last.saturating_sub(now.matched.get(&node).copied().unwrap_or_default());
-            return Err(Objection::Lags { node, behind }.into());
+            return Err(MemberChangeRefusal::Lags { node, behind }.into());
         }
         let voters = self
             .settled(deadline, |group_state| rules::with_voter(group_state, node, old))
             .await?;
         let Some(old) = old else {
             members::change(raft, Step::Voters(voters), deadline).await?;
-            return Ok(MemberDone::Promoted);
+            return Ok(MemberChangeOutcome::Promoted);
         };
         if old == self.inner.config.node_id {
             return Err(self.pass_lead(deadline).await);
@@ -239,16 +239,16 @@ impl Store {
         if self.group_state().nodes.contains_key(&old) {
             members::change(raft, Step::RemoveLearner(old), deadline).await?; // no vote
         }
-        Ok(MemberDone::Promoted)
+        Ok(MemberChangeOutcome::Promoted)
     }
 
-    async fn remove(&self, node: u64, deadline: Deadline) -> Result<MemberDone, NotDone> {
+    async fn remove(&self, node: u64, deadline: Deadline) -> Result<MemberChangeOutcome, NotDone> {
         let group_state = self.group_state();
         if !group_state.nodes.contains_key(&node) {
             let ledger = self.ledger().await?;
             return match ledger.left.contains(&node) || ledger.invited.contains_key(&node) {
-                true => self.record_left(node).await.map(|()| MemberDone::Removed),
-                false => Err(Objection::NoMember { node }.into()),
+                true => self.record_left(node).await.map(|()| MemberChangeOutcome::Removed),
+                false => Err(MemberChangeRefusal::NoMember { node }.into()),
             };
         }
         let voters = self.settled(deadline, |group_state| rules::without(group_state, node)).await?;
@@ -261,13 +261,13 @@ impl Store {
             false => Step::RemoveLearner(node),
         };
         members::change(&self.inner.raft, step, deadline).await?;
-        Ok(MemberDone::Removed)
+        Ok(MemberChangeOutcome::Removed)
     }
 
-    async fn readdress(&self, node: u64, address: &str, deadline: Deadline) -> Result<MemberDone, NotDone> {
+    async fn readdress(&self, node: u64, address: &str, deadline: Deadline) -> Result<MemberChangeOutcome, NotDone> {
         let group_state = self.group_state();
         let Some(now) = group_state.nodes.get(&node) else {
-            return Err(Objection::NoMember { node }.into());
+            return Err(MemberChangeRefusal::NoMember { node }.into());
         };
         rules::check_address(&group_state.nodes, node, address)?;
         if now != address {
@@ -278,23 +278,23 @@ impl Store {
             };
             members::change(&self.inner.raft, Step::Set(node, peer), deadline).await?;
         }
-        Ok(MemberDone::Moved)
+        Ok(MemberChangeOutcome::Moved)
     }
 
-    async fn transfer(&self, to: Option<u64>, deadline: Deadline) -> Result<MemberDone, NotDone> {
+    async fn transfer(&self, to: Option<u64>, deadline: Deadline) -> Result<MemberChangeOutcome, NotDone> {
         let me = self.inner.config.node_id;
         let may = |group_state: &GroupState| match to {
-            Some(node) if !group_state.nodes.contains_key(&node) => Err(Objection::NoMember { node }),
-            Some(node) if !group_state.voters.contains(&node) => Err(Objection::NoVoter { node }),
-            Some(node) if !group_state.answering.contains(&node) => Err(Objection::Silent { node }),
+            Some(node) if !group_state.nodes.contains_key(&node) => Err(MemberChangeRefusal::NoMember { node }),
+            Some(node) if !group_state.voters.contains(&node) => Err(MemberChangeRefusal::NoVoter { node }),
+            Some(node) if !group_state.answering.contains(&node) => Err(MemberChangeRefusal::Silent { node }),
             _ => Ok(()),
         };
         self.settled(deadline, may).await?;
         if to == Some(me) {
-            return Ok(MemberDone::Leads { node: me });
+            return Ok(MemberChangeOutcome::Leads { node: me });
         }
         match self.hand_over_to(to, deadline).await? {
-            Some(node) if to.is_none_or(|to| to == node) => Ok(MemberDone::Leads { node }),
+            Some(node) if to.is_none_or(|to| to == node) => Ok(MemberChangeOutcome::Leads { node }),
             // Another node was elected meanwhile, so that node must do the leadership transfer.
             leader => Err(NotDone::Leader(leader)),
         }

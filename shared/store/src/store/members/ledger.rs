@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use ursa_model::{Timestamp, labels::Site};
+use ursa_model::{Timestamp, labels::WritingControlPlane};
 use ursa_state::{
-    Changeset, Expect, Op, RequestId, View,
-    records::{self, RecordKind, StoredRecord, Unreadable},
+    Changeset, RequestId, StoreView, WriteOp, WritePrecondition,
+    records::{self, RecordKind, StoredRecord, UnreadableRecord},
 };
 use uuid::Uuid;
 
-use super::Objection;
+use super::MemberChangeRefusal;
 use crate::error::Error;
 use crate::store::Store;
 
@@ -33,7 +33,7 @@ pub(super) struct Invitation {
 
 /// The record of the group's join tokens and of the nodes that have left the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ledger {
+pub struct MembershipLedger {
     #[serde(default)]
     pub(super) invited: BTreeMap<u64, Invitation>,
     #[serde(default)]
@@ -47,16 +47,16 @@ fn digest(token: &str) -> String {
     Sha256::digest(token.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl StoredRecord for Ledger {
+impl StoredRecord for MembershipLedger {
     const KIND: RecordKind = RecordKind::Members;
 }
 
-impl Ledger {
+impl MembershipLedger {
     /// Reads the ledger from a view.
     ///
     /// # Errors
     /// The ledger cannot be parsed, for example because a newer version wrote it.
-    pub(crate) fn of(view: &View) -> Result<Self, Unreadable> {
+    pub(crate) fn of(view: &StoreView) -> Result<Self, UnreadableRecord> {
         let mut ledger = Self::load(view, NAME)?.unwrap_or_default();
         ledger.version = records::get(view, NAME).map(|stored| stored.version);
         Ok(ledger)
@@ -93,18 +93,18 @@ impl Ledger {
     ///
     /// # Errors
     /// The reason why the node may not join.
-    pub(super) fn take(&mut self, node: u64, token: &str, folder: Uuid, now: Timestamp) -> Result<(String, bool), Objection> {
+    pub(super) fn take(&mut self, node: u64, token: &str, folder: Uuid, now: Timestamp) -> Result<(String, bool), MemberChangeRefusal> {
         if self.left.contains(&node) {
-            return Err(Objection::HasLeft { node });
+            return Err(MemberChangeRefusal::HasLeft { node });
         }
-        let one = self.invited.get_mut(&node).ok_or(Objection::NotInvited { node })?;
+        let one = self.invited.get_mut(&node).ok_or(MemberChangeRefusal::NotInvited { node })?;
         if one.digest != digest(token) {
-            return Err(Objection::WrongToken { node });
+            return Err(MemberChangeRefusal::WrongToken { node });
         }
         match one.used_by {
             Some(by) if by == folder => Ok((one.address.clone(), false)),
-            Some(_) => Err(Objection::TokenUsed { node }),
-            None if one.until <= now => Err(Objection::TokenExpired { node, until: one.until }),
+            Some(_) => Err(MemberChangeRefusal::TokenUsed { node }),
+            None if one.until <= now => Err(MemberChangeRefusal::TokenExpired { node, until: one.until }),
             None => {
                 one.used_by = Some(folder);
                 Ok((one.address.clone(), true))
@@ -115,13 +115,16 @@ impl Ledger {
 
 impl Store {
     /// Stores a changed ledger, unless it was changed by another node meanwhile.
-    pub(super) async fn keep_ledger(&self, ledger: &Ledger) -> Result<(), Error> {
+    pub(super) async fn keep_ledger(&self, ledger: &MembershipLedger) -> Result<(), Error> {
         let text = serde_json::to_string(ledger).map_err(|error| Error::Invalid(error.to_string()))?;
-        let mut put = records::put(Site::Global, NAME, &text).ok_or_else(|| Error::Invalid(NAME.to_owned()))?;
+        let mut put = records::put(WritingControlPlane::Global, NAME, &text).ok_or_else(|| Error::Invalid(NAME.to_owned()))?;
         // The store does not know whether it belongs to a zone, so this record has no labels.
-        (put.labels, put.expect) = (Default::default(), ledger.version.map_or(Expect::Absent, Expect::Version));
+        (put.labels, put.expect) = (
+            Default::default(),
+            ledger.version.map_or(WritePrecondition::Absent, WritePrecondition::Version),
+        );
         let id = RequestId(Uuid::new_v4().as_u128());
-        let set = Changeset::atomic(id, Timestamp::now(), vec![Op::Put(put)]);
+        let set = Changeset::atomic(id, Timestamp::now(), vec![WriteOp::Put(put)]);
         self.propose(set).await.map(|_| ())
     }
 }
@@ -134,32 +137,32 @@ mod tests {
 
     #[test]
     fn join_token_is_single_use_per_node_and_expires() {
-        let mut ledger = Ledger::default();
+        let mut ledger = MembershipLedger::default();
         let (mine, theirs) = (Uuid::from_u128(1), Uuid::from_u128(2));
-        assert_eq!(ledger.take(4, "x", mine, NOW), Err(Objection::NotInvited { node: 4 }));
+        assert_eq!(ledger.take(4, "x", mine, NOW), Err(MemberChangeRefusal::NotInvited { node: 4 }));
         let (token, until) = ledger.invite(4, "a:1".to_owned(), NOW, 1000);
         assert!(token.starts_with("4.") && token.len() > 60 && until == Timestamp(1_001_000));
         assert!(!serde_json::to_string(&ledger).unwrap().contains(&token[2..]), "it is not stored");
-        assert_eq!(ledger.take(4, "x", mine, NOW), Err(Objection::WrongToken { node: 4 }));
-        assert_eq!(ledger.take(5, &token, mine, NOW), Err(Objection::NotInvited { node: 5 }));
-        let expired = Err(Objection::TokenExpired { node: 4, until });
+        assert_eq!(ledger.take(4, "x", mine, NOW), Err(MemberChangeRefusal::WrongToken { node: 4 }));
+        assert_eq!(ledger.take(5, &token, mine, NOW), Err(MemberChangeRefusal::NotInvited { node: 5 }));
+        let expired = Err(MemberChangeRefusal::TokenExpired { node: 4, until });
         assert_eq!(ledger.clone().take(4, &token, mine, until), expired);
         assert_eq!(ledger.take(4, &token, mine, NOW), Ok(("a:1".to_owned(), true)));
         // The response may have been lost, so a node with the same data folder may use the token again, even much later.
         assert_eq!(ledger.take(4, &token, mine, Timestamp(9_000_000)), Ok(("a:1".to_owned(), false)));
-        assert_eq!(ledger.take(4, &token, theirs, NOW), Err(Objection::TokenUsed { node: 4 }));
+        assert_eq!(ledger.take(4, &token, theirs, NOW), Err(MemberChangeRefusal::TokenUsed { node: 4 }));
         let (second, _) = ledger.invite(4, "a:1".to_owned(), NOW, 1000);
-        assert_eq!(ledger.take(4, &token, mine, NOW), Err(Objection::WrongToken { node: 4 }));
+        assert_eq!(ledger.take(4, &token, mine, NOW), Err(MemberChangeRefusal::WrongToken { node: 4 }));
         ledger.left.insert(4);
-        assert_eq!(ledger.take(4, &second, mine, NOW), Err(Objection::HasLeft { node: 4 }));
+        assert_eq!(ledger.take(4, &second, mine, NOW), Err(MemberChangeRefusal::HasLeft { node: 4 }));
     }
 
     #[test]
     fn stored_member_record_format_round_trips_unchanged() {
         let read = |text: &str| {
-            Ledger::of(
-                &View::default()
-                    .preview(vec![Op::Put(records::put(Site::Global, NAME, text).unwrap())])
+            MembershipLedger::of(
+                &StoreView::default()
+                    .preview(vec![WriteOp::Put(records::put(WritingControlPlane::Global, NAME, text).unwrap())])
                     .unwrap()
                     .0,
             )
@@ -172,7 +175,7 @@ mod tests {
 
     #[test]
     fn node_ids_are_never_reused() {
-        let mut ledger = Ledger::default();
+        let mut ledger = MembershipLedger::default();
         assert_eq!(ledger.next_id([1, 3].into_iter()), 4);
         ledger.left.insert(6);
         assert_eq!(ledger.next_id([1, 3].into_iter()), 7);
@@ -186,7 +189,7 @@ mod tests {
 
     #[test]
     fn expired_join_tokens_are_pruned() {
-        let mut ledger = Ledger::default();
+        let mut ledger = MembershipLedger::default();
         ledger.invite(4, "a:1".to_owned(), NOW, 1000);
         ledger.invite(5, "a:2".to_owned(), Timestamp(NOW.0 + 2000), 1000);
         assert_eq!(ledger.invited.len(), 2, "not at once");

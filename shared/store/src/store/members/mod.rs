@@ -26,11 +26,11 @@ use uuid::Uuid;
 
 pub(crate) use follow::run as follow;
 pub(crate) use join::run as join;
-pub use ledger::Ledger;
+pub use ledger::MembershipLedger;
 
 use super::Store;
 use crate::error::Error;
-use crate::level::Levels;
+use crate::level::FeatureLevelRange;
 use crate::net::call::{CallError, Method};
 use crate::net::{ConnectionClass, wire};
 
@@ -67,7 +67,7 @@ pub enum MemberChange {
 /// Result of a successful membership change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "done", rename_all = "snake_case")]
-pub enum MemberDone {
+pub enum MemberChangeOutcome {
     Invited {
         /// The id of the new node. It is missing if the leader runs an older version that does not choose ids.
         #[serde(default)]
@@ -85,7 +85,7 @@ pub enum MemberDone {
 }
 
 /// The debug output omits the join token, which is a secret.
-impl std::fmt::Debug for MemberDone {
+impl std::fmt::Debug for MemberChangeOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Invited { node, until, .. } => {
@@ -103,7 +103,7 @@ impl std::fmt::Debug for MemberDone {
 /// Why a membership change is refused. Nothing was changed. Each message tells the operator what to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "objection", rename_all = "snake_case")]
-pub enum Objection {
+pub enum MemberChangeRefusal {
     #[error("node {node} is a member already")]
     IsMember { node: u64 },
     #[error("node {node} is not a member: GET /cluster lists the members; a new node joins with a token first")]
@@ -163,7 +163,7 @@ pub enum Objection {
 pub enum MemberError {
     /// The change is not allowed. Nothing was changed.
     #[error(transparent)]
-    Refused(#[from] Objection),
+    Refused(#[from] MemberChangeRefusal),
     /// The change is not possible at the moment, or its outcome is unknown. It is safe to repeat the request.
     #[error(transparent)]
     Store(#[from] Error),
@@ -174,7 +174,7 @@ pub enum MemberError {
 pub(crate) struct Newcomer {
     pub(crate) node: u64,
     pub(crate) folder: Uuid,
-    pub(crate) levels: Levels,
+    pub(crate) levels: FeatureLevelRange,
 }
 
 /// A membership request from one node to another.
@@ -195,11 +195,11 @@ pub(crate) enum MemberCall {
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub(crate) enum MemberAnswer {
     Done {
-        done: MemberDone,
+        done: MemberChangeOutcome,
     },
     Joined,
     Objected {
-        objection: Objection,
+        objection: MemberChangeRefusal,
     },
     NotLeader {
         leader: Option<u64>,
@@ -215,7 +215,7 @@ impl Store {
     /// Returns `members` without the nodes that have left the Raft group. Returns `None` if the stored list of those nodes cannot be read
     /// now.
     pub(crate) async fn without_left(&self, members: &BTreeMap<u64, String>) -> Option<BTreeMap<u64, String>> {
-        let ledger = Ledger::of(&self.read().await.ok()?).ok()?;
+        let ledger = MembershipLedger::of(&self.read().await.ok()?).ok()?;
         let members = members.iter().filter(|(id, _)| !ledger.left().contains(id));
         Some(members.map(|(id, address)| (*id, address.clone())).collect())
     }
@@ -224,10 +224,10 @@ impl Store {
     ///
     /// # Errors
     /// See [`MemberError`].
-    pub fn change_members(&self, wanted: MemberChange, deadline: Deadline) -> BoxFuture<'_, Result<MemberDone, MemberError>> {
+    pub fn change_members(&self, wanted: MemberChange, deadline: Deadline) -> BoxFuture<'_, Result<MemberChangeOutcome, MemberError>> {
         Box::pin(async move {
             let Some(peers) = self.peers().cloned() else {
-                return Err(Objection::Alone.into());
+                return Err(MemberChangeRefusal::Alone.into());
             };
             let mut leads = peers.leader();
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);

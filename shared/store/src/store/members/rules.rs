@@ -2,7 +2,7 @@
 //! responds to the leader, so a change never loses the quorum.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Objection;
+use super::MemberChangeRefusal;
 use crate::raft::members::GroupState;
 
 /// Size of a majority.
@@ -13,29 +13,29 @@ fn majority(voters: usize) -> usize {
 /// Checks that the group keeps its quorum with these voters.
 ///
 /// # Errors
-/// [`Objection::LosesQuorum`].
-pub(super) fn may_vote(group_state: &GroupState, voters: &BTreeSet<u64>) -> Result<(), Objection> {
+/// [`MemberChangeRefusal::LosesQuorum`].
+pub(super) fn may_vote(group_state: &GroupState, voters: &BTreeSet<u64>) -> Result<(), MemberChangeRefusal> {
     let answering: Vec<u64> = voters.intersection(&group_state.answering).copied().collect();
     let needed = majority(voters.len());
     if answering.len() >= needed {
         return Ok(());
     }
     let voters = voters.iter().copied().collect();
-    Err(Objection::LosesQuorum { voters, answering, needed })
+    Err(MemberChangeRefusal::LosesQuorum { voters, answering, needed })
 }
 
 /// Whether a member, or a joining node, may have this address.
 ///
 /// # Errors
-/// [`Objection::NoAddress`], [`Objection::AddressTaken`].
-pub(super) fn check_address(addresses: &BTreeMap<u64, String>, node: u64, address: &str) -> Result<(), Objection> {
+/// [`MemberChangeRefusal::NoAddress`], [`MemberChangeRefusal::AddressTaken`].
+pub(super) fn check_address(addresses: &BTreeMap<u64, String>, node: u64, address: &str) -> Result<(), MemberChangeRefusal> {
     if !crate::store::is_address(address) {
         let address = address.to_owned();
-        return Err(Objection::NoAddress { address });
+        return Err(MemberChangeRefusal::NoAddress { address });
     }
     match addresses.iter().find(|(id, at)| **id != node && at.as_str() == address) {
         None => Ok(()),
-        Some((node, address)) => Err(Objection::AddressTaken {
+        Some((node, address)) => Err(MemberChangeRefusal::AddressTaken {
             address: address.clone(),
             node: *node,
         }),
@@ -46,15 +46,15 @@ pub(super) fn check_address(addresses: &BTreeMap<u64, String>, node: u64, addres
 ///
 /// # Errors
 /// `node` cannot be promoted, `instead_of` cannot be replaced, or too few voters respond.
-pub(super) fn with_voter(group_state: &GroupState, node: u64, instead_of: Option<u64>) -> Result<BTreeSet<u64>, Objection> {
+pub(super) fn with_voter(group_state: &GroupState, node: u64, instead_of: Option<u64>) -> Result<BTreeSet<u64>, MemberChangeRefusal> {
     if !group_state.nodes.contains_key(&node) {
-        return Err(Objection::NoMember { node });
+        return Err(MemberChangeRefusal::NoMember { node });
     }
     let mut voters = group_state.voters.clone();
     voters.insert(node);
     if let Some(old) = instead_of.filter(|old| *old != node) {
         if !group_state.nodes.contains_key(&old) {
-            return Err(Objection::NoMember { node: old });
+            return Err(MemberChangeRefusal::NoMember { node: old });
         }
         voters.remove(&old);
     }
@@ -66,14 +66,14 @@ pub(super) fn with_voter(group_state: &GroupState, node: u64, instead_of: Option
 ///
 /// # Errors
 /// The same errors as for [`with_voter`]. It also fails if `node` is the only voter.
-pub(super) fn without(group_state: &GroupState, node: u64) -> Result<BTreeSet<u64>, Objection> {
+pub(super) fn without(group_state: &GroupState, node: u64) -> Result<BTreeSet<u64>, MemberChangeRefusal> {
     if !group_state.nodes.contains_key(&node) {
-        return Err(Objection::NoMember { node });
+        return Err(MemberChangeRefusal::NoMember { node });
     }
     let mut voters = group_state.voters.clone();
     if voters.remove(&node) {
         if voters.is_empty() {
-            return Err(Objection::LastVoter { node });
+            return Err(MemberChangeRefusal::LastVoter { node });
         }
         may_vote(group_state, &voters)?;
     }
@@ -83,8 +83,8 @@ pub(super) fn without(group_state: &GroupState, node: u64) -> Result<BTreeSet<u6
 /// Checks that the group keeps its quorum while `node` is unreachable because it moves to another address.
 ///
 /// # Errors
-/// [`Objection::LosesQuorum`].
-pub(super) fn may_be_away(group_state: &GroupState, node: u64) -> Result<(), Objection> {
+/// [`MemberChangeRefusal::LosesQuorum`].
+pub(super) fn may_be_away(group_state: &GroupState, node: u64) -> Result<(), MemberChangeRefusal> {
     // With one or two voters, every move interrupts the quorum. Allow it anyway, because such a group could otherwise never move a node.
     if !group_state.voters.contains(&node) || group_state.voters.len() <= 2 {
         return Ok(());
@@ -109,8 +109,8 @@ mod tests {
         }
     }
 
-    fn loses(result: Result<BTreeSet<u64>, Objection>) -> bool {
-        matches!(result, Err(Objection::LosesQuorum { .. }))
+    fn loses(result: Result<BTreeSet<u64>, MemberChangeRefusal>) -> bool {
+        matches!(result, Err(MemberChangeRefusal::LosesQuorum { .. }))
     }
 
     #[test]
@@ -134,9 +134,12 @@ mod tests {
         );
         // A new voter that does not answer.
         assert!(loses(with_voter(&group_state(&[1], &[2], &[1]), 2, None)));
-        assert_eq!(without(&group_state(&[1], &[2], &[1, 2]), 1), Err(Objection::LastVoter { node: 1 }));
+        assert_eq!(
+            without(&group_state(&[1], &[2], &[1, 2]), 1),
+            Err(MemberChangeRefusal::LastVoter { node: 1 })
+        );
         for result in [without(&all, 9), with_voter(&all, 9, None), with_voter(&all, 4, Some(9))] {
-            assert_eq!(result, Err(Objection::NoMember { node: 9 }));
+            assert_eq!(result, Err(MemberChangeRefusal::NoMember { node: 9 }));
         }
     }
 
@@ -149,7 +152,7 @@ mod tests {
             "it was stopped first"
         );
         let one_dead = group_state(&[1, 2, 3], &[4], &[1, 2, 4]);
-        assert!(matches!(may_be_away(&one_dead, 2), Err(Objection::LosesQuorum { .. })));
+        assert!(matches!(may_be_away(&one_dead, 2), Err(MemberChangeRefusal::LosesQuorum { .. })));
         assert_eq!(may_be_away(&one_dead, 4), Ok(()));
         assert_eq!(may_be_away(&group_state(&[1], &[2], &[1]), 1), Ok(()));
         assert_eq!(may_be_away(&group_state(&[1, 2], &[], &[1, 2]), 2), Ok(()));
@@ -161,8 +164,11 @@ mod tests {
         assert_eq!(check_address(&all.nodes, 2, "n2:1"), Ok(()));
         assert!(matches!(
             check_address(&all.nodes, 3, "n2:1"),
-            Err(Objection::AddressTaken { node: 2, .. })
+            Err(MemberChangeRefusal::AddressTaken { node: 2, .. })
         ));
-        assert!(matches!(check_address(&all.nodes, 3, "n3"), Err(Objection::NoAddress { .. })));
+        assert!(matches!(
+            check_address(&all.nodes, 3, "n3"),
+            Err(MemberChangeRefusal::NoAddress { .. })
+        ));
     }
 }

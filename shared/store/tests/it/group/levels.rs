@@ -6,17 +6,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
 use ursa_store::testing::{EXAMPLE_LEVEL as EXAMPLE, StoreProbe};
-use ursa_store::{Levels, MemberChange, MemberDone, OpenError, Refusal, Store, level};
+use ursa_store::{FeatureLevelRange, MemberChange, MemberChangeOutcome, OpenError, PeerRefusal, Store, level};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
 use crate::support::nodes::{Group, patient};
 use crate::support::write;
 
-const OLD: Levels = Levels { min: 1, max: 1 };
-const NEW: Levels = Levels { min: 1, max: EXAMPLE };
+const OLD: FeatureLevelRange = FeatureLevelRange { min: 1, max: 1 };
+const NEW: FeatureLevelRange = FeatureLevelRange { min: 1, max: EXAMPLE };
 
-async fn of(levels: [Levels; 3]) -> Group {
+async fn of(levels: [FeatureLevelRange; 3]) -> Group {
     let mut group = Group::new(3, patient());
     for (id, levels) in (1..).zip(levels) {
         group.node(id).config.levels = levels;
@@ -52,7 +52,7 @@ async fn versions(store: &Store) -> (Vec<u8>, Vec<u8>) {
     for proposal in commands {
         let part = if raised { &mut after } else { &mut before };
         part.push(proposal.encoded()[0]);
-        raised |= matches!(*proposal.command().unwrap(), ursa_state::Command::RaiseFeatureLevel { .. });
+        raised |= matches!(*proposal.command().unwrap(), ursa_state::StoreCommand::RaiseFeatureLevel { .. });
     }
     (before, after)
 }
@@ -150,7 +150,7 @@ async fn version_that_does_not_know_the_level_is_refused_by_its_folder_and_by_th
     let note = group.folder(3).join("level");
     std::fs::rename(&note, group.folder(3).join("aside")).unwrap();
     let text = match group.node(3).start().await {
-        Err(error) => ursa_runtime::error::Chain(&error).to_string(),
+        Err(error) => ursa_runtime::error::ErrorChain(&error).to_string(),
         Ok(()) => stopped(&group.nodes[&3]).await,
     };
     assert!(text.contains("level 9") && text.contains("install the version"), "{text}");
@@ -190,10 +190,10 @@ async fn node_below_the_groups_feature_level_cannot_join() {
         .await
         .unwrap();
     let token = match done {
-        MemberDone::Invited { token, .. } => token,
+        MemberChangeOutcome::Invited { token, .. } => token,
         other => panic!("{other:?}"),
     };
-    group.node(4).config.cluster.as_mut().unwrap().join = Some(ursa_runtime::config::Secret::new(token));
+    group.node(4).config.cluster.as_mut().unwrap().join = Some(ursa_runtime::config::RedactedValue::new(token));
     group.node(4).config.first_start = ursa_store::FirstStart::WaitToBeAdded;
     group.node(4).config.levels = OLD;
     group.node(4).start().await.unwrap();
@@ -215,10 +215,10 @@ async fn node_below_the_groups_feature_level_cannot_join() {
     *StoreProbe(group.store(3)).faults().announces.lock() = Some(OLD);
     let text = stopped(&group.nodes[&3]).await;
     assert!(text.contains("node 3 runs a version"), "{text}");
-    let level = |refusal: &Refusal| {
+    let level = |refusal: &PeerRefusal| {
         matches!(
             refusal,
-            Refusal::Level {
+            PeerRefusal::Level {
                 node: 3,
                 level: EXAMPLE,
                 ..

@@ -1,10 +1,10 @@
 //! Tests of membership changes in a running group: nodes join, become voters, change their address, become leader, leave and are replaced.
 use std::time::Duration;
 
-use ursa_runtime::config::Secret;
+use ursa_runtime::config::RedactedValue;
 use ursa_runtime::lease::Deadline;
 use ursa_store::testing::StoreProbe;
-use ursa_store::{FirstStart, MemberChange, MemberDone, MemberError, Objection, Refusal, Role};
+use ursa_store::{FirstStart, MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError, PeerRefusal, RaftRole};
 use ursa_test_kit::{network, patience, wait};
 
 use super::misuse::{problem, stopped};
@@ -30,7 +30,7 @@ impl Group {
         (group, new)
     }
 
-    async fn change(&self, through: u64, wanted: MemberChange) -> Result<MemberDone, Objection> {
+    async fn change(&self, through: u64, wanted: MemberChange) -> Result<MemberChangeOutcome, MemberChangeRefusal> {
         match self
             .store(through)
             .change_members(wanted, Deadline::after(patience::deadline()))
@@ -52,13 +52,13 @@ impl Group {
 
     async fn invite(&self, through: u64, node: u64) -> String {
         match self.change(through, self.invitation(node)).await.unwrap() {
-            MemberDone::Invited { token, .. } => token,
+            MemberChangeOutcome::Invited { token, .. } => token,
             other => panic!("{other:?}"),
         }
     }
 
     fn give_token(&mut self, node: u64, token: &str) {
-        self.node(node).config.cluster.as_mut().unwrap().join = Some(Secret::new(token.to_owned()));
+        self.node(node).config.cluster.as_mut().unwrap().join = Some(RedactedValue::new(token.to_owned()));
     }
 
     /// Invites and starts a node, and waits until it has caught up.
@@ -68,12 +68,12 @@ impl Group {
         self.node(node).start().await.unwrap();
         self.wait("it follows the others", || {
             let status = self.store(node).status();
-            (status.role == Role::Learner && status.recovered && status.members.contains_key(&node)).then_some(())
+            (status.role == RaftRole::Learner && status.recovered && status.members.contains_key(&node)).then_some(())
         })
         .await;
     }
 
-    async fn promote(&self, through: u64, node: u64, instead_of: Option<u64>) -> Result<MemberDone, Objection> {
+    async fn promote(&self, through: u64, node: u64, instead_of: Option<u64>) -> Result<MemberChangeOutcome, MemberChangeRefusal> {
         self.change(through, MemberChange::Promote { node, instead_of }).await
     }
 
@@ -101,7 +101,7 @@ async fn node_joins_catches_up_votes_and_another_leaves() {
     assert_eq!(value(&group.store(new).read().await.unwrap(), "a"), Some(49));
     // Request the promotion through the new node itself, and do it twice.
     for _ in 0..2 {
-        assert_eq!(group.promote(new, new, None).await, Ok(MemberDone::Promoted));
+        assert_eq!(group.promote(new, new, None).await, Ok(MemberChangeOutcome::Promoted));
     }
     group.level().await;
     assert_eq!(group.voters(new), [1, 2, 3, 4]);
@@ -115,7 +115,7 @@ async fn node_joins_catches_up_votes_and_another_leaves() {
 
     for _ in 0..2 {
         let done = group.change(new, MemberChange::Remove { node: leaves }).await;
-        assert_eq!(done, Ok(MemberDone::Removed));
+        assert_eq!(done, Ok(MemberChangeOutcome::Removed));
     }
     group.has_left(leaves).await;
     group.node(leaves).kill().await;
@@ -134,7 +134,7 @@ async fn node_joins_catches_up_votes_and_another_leaves() {
     stopped(&group.nodes[&leaves]).await;
     group.node(leaves).kill().await;
     let again = group.change(new, group.invitation(leaves)).await.unwrap_err();
-    assert_eq!(again, Objection::HasLeft { node: leaves });
+    assert_eq!(again, MemberChangeRefusal::HasLeft { node: leaves });
     assert!(again.to_string().contains("an id that was never used"), "{again}");
     write(group.store(new), "a", 52).await.unwrap();
     assert!(group.store(new).status().members.keys().all(|id| *id != leaves));
@@ -163,7 +163,7 @@ async fn join_token_admits_one_node_once_and_rejections_are_explained() {
         address: group.nodes[&new].address.to_string(),
         valid_ms: 1000,
     };
-    let MemberDone::Invited { token, until, .. } = group.change(2, short).await.unwrap() else {
+    let MemberChangeOutcome::Invited { token, until, .. } = group.change(2, short).await.unwrap() else {
         panic!("it is invited");
     };
     wait::until("the token has expired", async || {
@@ -199,21 +199,21 @@ async fn join_token_admits_one_node_once_and_rejections_are_explained() {
     };
     let taken = group.nodes[&2].address.to_string();
     for (wanted, objection) in [
-        (invite(2, &taken, HOUR_MS), Objection::IsMember { node: 2 }),
+        (invite(2, &taken, HOUR_MS), MemberChangeRefusal::IsMember { node: 2 }),
         (
             invite(9, "nowhere", HOUR_MS),
-            Objection::NoAddress {
+            MemberChangeRefusal::NoAddress {
                 address: "nowhere".to_owned(),
             },
         ),
         (
             invite(9, &taken, HOUR_MS),
-            Objection::AddressTaken {
+            MemberChangeRefusal::AddressTaken {
                 address: taken.clone(),
                 node: 2,
             },
         ),
-        (invite(9, "127.0.0.1:9", 0), Objection::BadValidity),
+        (invite(9, "127.0.0.1:9", 0), MemberChangeRefusal::BadValidity),
     ] {
         assert_eq!(group.change(1, wanted).await, Err(objection));
     }
@@ -239,28 +239,31 @@ async fn membership_change_that_loses_quorum_is_rejected() {
         )
         .await;
     assert!(
-        matches!(&promoted, Err(MemberError::Refused(Objection::Lags { node, behind })) if *node == new && *behind > 0),
+        matches!(&promoted, Err(MemberError::Refused(MemberChangeRefusal::Lags { node, behind })) if *node == new && *behind > 0),
         "{promoted:?}"
     );
     let leader = group.leader().await;
     let (dead, alive) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     group.node(dead).kill().await;
     let error = group.change(alive, MemberChange::Remove { node: alive }).await.unwrap_err();
-    assert!(matches!(&error, Objection::LosesQuorum { needed: 2, .. }), "{error}");
+    assert!(matches!(&error, MemberChangeRefusal::LosesQuorum { needed: 2, .. }), "{error}");
     assert_eq!(group.voters(alive), [1, 2, 3]);
     write(group.store(alive), "a", 3).await.unwrap();
     assert_eq!(
         group.change(alive, MemberChange::Remove { node: 9 }).await,
-        Err(Objection::NoMember { node: 9 })
+        Err(MemberChangeRefusal::NoMember { node: 9 })
     );
     let to_learner = MemberChange::Transfer { to: Some(new) };
-    assert_eq!(group.change(alive, to_learner).await, Err(Objection::NoVoter { node: new }));
+    assert_eq!(
+        group.change(alive, to_learner).await,
+        Err(MemberChangeRefusal::NoVoter { node: new })
+    );
     let to_dead = MemberChange::Transfer { to: Some(dead) };
-    assert_eq!(group.change(alive, to_dead).await, Err(Objection::Silent { node: dead }));
+    assert_eq!(group.change(alive, to_dead).await, Err(MemberChangeRefusal::Silent { node: dead }));
     // The node that is down may be removed from the group.
     assert_eq!(
         group.change(alive, MemberChange::Remove { node: dead }).await,
-        Ok(MemberDone::Removed)
+        Ok(MemberChangeOutcome::Removed)
     );
     group.node(alive).kill().await;
     group.node(alive).start().await.unwrap();
@@ -275,7 +278,7 @@ async fn dead_node_is_replaced_in_one_step_and_learns_of_it() {
     let (dead, alive) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     group.node(dead).kill().await;
     group.join(alive, new).await;
-    assert_eq!(group.promote(alive, new, Some(dead)).await, Ok(MemberDone::Promoted));
+    assert_eq!(group.promote(alive, new, Some(dead)).await, Ok(MemberChangeOutcome::Promoted));
     let mut expected = vec![leader, alive, new];
     expected.sort_unstable();
     group.level().await;
@@ -301,7 +304,7 @@ async fn member_moves_to_another_address() {
         address: address.to_owned(),
     };
     let error = group.change(1, wanted(&taken)).await.unwrap_err();
-    assert_eq!(error, Objection::AddressTaken { address: taken, node: 2 });
+    assert_eq!(error, MemberChangeRefusal::AddressTaken { address: taken, node: 2 });
     // Node 2 would be unreachable while its address changes. Node 3 is down, so the group would lose its majority, and the change is
     // rejected.
     let living = MemberChange::Move {
@@ -309,10 +312,10 @@ async fn member_moves_to_another_address() {
         address: there.to_string(),
     };
     let error = group.change(1, living).await.unwrap_err();
-    assert!(matches!(&error, Objection::LosesQuorum { needed: 2, .. }), "{error}");
+    assert!(matches!(&error, MemberChangeRefusal::LosesQuorum { needed: 2, .. }), "{error}");
     assert_ne!(group.store(1).status().members[&2], there.to_string());
     for _ in 0..2 {
-        assert_eq!(group.change(1, wanted(&there.to_string())).await, Ok(MemberDone::Moved));
+        assert_eq!(group.change(1, wanted(&there.to_string())).await, Ok(MemberChangeOutcome::Moved));
     }
     group.node(3).address = there;
     group.node(3).start().await.unwrap();
@@ -341,16 +344,19 @@ async fn leadership_can_be_transferred_and_the_leader_removed() {
     let mut group = Group::of_three().await;
     for to in [2, 3, 1, 3] {
         let done = group.change(1, MemberChange::Transfer { to: Some(to) }).await;
-        assert_eq!(done, Ok(MemberDone::Leads { node: to }));
+        assert_eq!(done, Ok(MemberChangeOutcome::Leads { node: to }));
         write(group.store(1), "a", to).await.unwrap();
     }
     let before = group.leader().await;
     let done = group.change(1, MemberChange::Transfer { to: None }).await;
-    assert!(matches!(done, Ok(MemberDone::Leads { node }) if node != before), "{done:?}");
+    assert!(
+        matches!(done, Ok(MemberChangeOutcome::Leads { node }) if node != before),
+        "{done:?}"
+    );
     let leader = group.leader().await;
     let other = leader % 3 + 1;
     let done = group.change(leader, MemberChange::Remove { node: leader }).await;
-    assert_eq!(done, Ok(MemberDone::Removed));
+    assert_eq!(done, Ok(MemberChangeOutcome::Removed));
     group.has_left(leader).await;
     group.node(leader).kill().await;
     write(group.store(other), "a", 9).await.unwrap();
@@ -367,14 +373,14 @@ async fn node_offline_during_membership_changes_rejoins() {
     group.promote(1, new, None).await.unwrap();
     // When node 3 returns, the leader is a member that node 3 has never heard of.
     let done = group.change(1, MemberChange::Transfer { to: Some(new) }).await;
-    assert_eq!(done, Ok(MemberDone::Leads { node: new }));
+    assert_eq!(done, Ok(MemberChangeOutcome::Leads { node: new }));
     write(group.store(1), "a", 2).await.unwrap();
     group.node(3).start().await.unwrap();
     write(group.store(3), "a", 3).await.unwrap();
     group.level().await;
     assert!(group.store(3).status().members.contains_key(&new));
     // A node that never joined the group is rejected by the members.
-    let which = |refusal: &Refusal| matches!(refusal, Refusal::NotMember { .. });
+    let which = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::NotMember { .. });
     let mut config = group.nodes[&new].config.clone();
     let dir = tempfile::tempdir().unwrap();
     (config.node_id, config.data_dir) = (9, dir.path().join("9"));
@@ -423,7 +429,7 @@ async fn streams_to_a_node_that_leaves_are_cut() {
         streams.insert(id, (channel, body));
     }
     let done = group.change(stays, MemberChange::Remove { node: leaves }).await;
-    assert_eq!(done, Ok(MemberDone::Removed));
+    assert_eq!(done, Ok(MemberChangeOutcome::Removed));
     let (_channel, mut cut) = streams.remove(&leaves).unwrap();
     let end = wait::within("it is cut", cut.frame()).await;
     assert!(!matches!(end, Some(Ok(_))), "{end:?}");
@@ -456,7 +462,7 @@ async fn wiped_leader_rejoining_with_its_old_token_gets_a_clear_error() {
     group.join(1, new).await;
     group.promote(1, new, None).await.unwrap();
     let done = group.change(1, MemberChange::Transfer { to: Some(new) }).await;
-    assert_eq!(done, Ok(MemberDone::Leads { node: new }));
+    assert_eq!(done, Ok(MemberChangeOutcome::Leads { node: new }));
     group.node(new).kill().await;
     lose(&group.folder(new));
     group.node(new).start().await.unwrap();

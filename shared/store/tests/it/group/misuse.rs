@@ -4,14 +4,14 @@ use std::path::Path;
 
 use ursa_runtime::tasks::StopReason;
 use ursa_store::testing::StoreProbe;
-use ursa_store::{Error, OpenError, Refusal, Store, folder};
+use ursa_store::{Error, OpenError, PeerRefusal, Store, folder};
 use ursa_test_kit::{network, wait};
 
 use crate::support::nodes::{Ca, Group, Node, lose, patient};
 use crate::support::{value, write};
 
 /// Waits until `store` reports this kind of problem with `node`.
-pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&Refusal) -> bool) -> String {
+pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&PeerRefusal) -> bool) -> String {
     wait::until("the problem is found", async || {
         let status = store.peers().unwrap().status();
         let problem = status[&node].problem.clone().filter(|problem| which(problem))?;
@@ -57,7 +57,7 @@ async fn certificate_of_another_cluster_is_rejected() {
         group.node(3).config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(ca.tls(3))).1;
         group.start_all().await;
         write(group.store(1), "a", 1).await.unwrap();
-        let foreign = |refusal: &Refusal| matches!(refusal, Refusal::ForeignCertificate { .. });
+        let foreign = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::ForeignCertificate { .. });
         let text = problem(group.store(3), 1, foreign).await;
         assert!(text.contains("same cluster CA"), "{text}");
         problem(group.store(1), 3, foreign).await;
@@ -91,7 +91,7 @@ async fn member_address_that_reaches_another_node_is_reported() {
     group.node(1).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, address)]);
     group.start_all().await;
     write(group.store(2), "a", 1).await.unwrap();
-    let text = problem(group.store(1), 3, |refusal| *refusal == Refusal::OtherNode { asked: 3, is: 2 }).await;
+    let text = problem(group.store(1), 3, |refusal| *refusal == PeerRefusal::OtherNode { asked: 3, is: 2 }).await;
     assert!(text.contains("correct the address of node 3"), "{text}");
     // Node 1 has a wrong address for node 3, but can still write: it reaches node 2, and both other nodes reach node 1.
     write(group.store(1), "a", 2).await.unwrap();
@@ -129,7 +129,7 @@ async fn node_with_another_history_id_is_rejected() {
     }
     group.start_all().await;
     write(group.store(1), "a", 2).await.unwrap();
-    let other = |refusal: &Refusal| matches!(refusal, Refusal::OtherHistory { .. });
+    let other = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::OtherHistory { .. });
     let text = problem(group.store(1), 3, other).await;
     assert!(text.contains(&ours.to_string()) && text.contains("never mixed"), "{text}");
     problem(group.store(3), 1, other).await;
@@ -166,7 +166,7 @@ async fn wiped_node_cannot_rejoin_or_vote() {
     group.node(wiped).start().await.unwrap();
     stopped(group.nodes.get(&wiped).unwrap()).await;
     write(group.store(other), "a", 3).await.unwrap_err();
-    assert!(!group.store(other).is_leader() && group.store(other).status().role != ursa_store::Role::Leader);
+    assert!(!group.store(other).is_leader() && group.store(other).status().role != ursa_store::RaftRole::Leader);
     // The two nodes that kept their data folders still have all acknowledged writes.
     group.node(leader).start().await.unwrap();
     assert_eq!(value(&group.store(other).read().await.unwrap(), "a"), Some(1));
@@ -197,7 +197,7 @@ async fn second_node_with_the_same_id_is_rejected() {
     write(group.store(3), "a", 2).await.unwrap();
     // A second process cannot open the data folder of node 3, because the folder is locked.
     let mut config = group.nodes[&3].config.clone();
-    let tasks = ursa_runtime::Tasks::new();
+    let tasks = ursa_runtime::TaskGroup::new();
     let error = Store::open(config.clone(), twin.disk.clone(), &tasks).await.unwrap_err();
     assert!(matches!(error, OpenError::Folder(folder::Error::Locked(_))), "{error}");
     // A second process runs on a copy of the data folder. The group cannot tell which process is the original, but it never accepts both.
@@ -295,7 +295,7 @@ async fn non_member_with_a_cluster_certificate_is_rejected() {
         running: None,
     };
     node.start().await.unwrap();
-    let refused = |refusal: &Refusal| *refusal == Refusal::NotMember { node: 4, here: 1 };
+    let refused = |refusal: &PeerRefusal| *refusal == PeerRefusal::NotMember { node: 4, here: 1 };
     let text = problem(node.store(), 1, refused).await;
     assert!(text.contains("add it to the group first"), "{text}");
     assert!(!node.store().status().admitted);
@@ -330,7 +330,7 @@ async fn founders_with_different_member_lists_do_not_bootstrap() {
     group.node(2).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, right[&3].clone())]);
     group.start_all().await;
     for (id, other) in [(1, 2), (2, 1), (3, 2)] {
-        let which = |refusal: &Refusal| matches!(refusal, Refusal::OtherMembers { .. });
+        let which = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::OtherMembers { .. });
         let text = problem(group.store(id), other, which).await;
         assert!(text.contains("3=127.0.0.1:1") && text.contains("the same list"), "{text}");
     }

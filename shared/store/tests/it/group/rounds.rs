@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ursa_store::testing::Cut;
-use ursa_store::{Store, Timings};
+use ursa_store::testing::LinkCut;
+use ursa_store::{RaftTimings, Store};
 
 use crate::support::nodes::Group;
 use crate::support::{set, value};
@@ -54,7 +54,7 @@ async fn acknowledged_writes_survive_repeated_node_kills() {
     );
     let mut rng = StdRng::seed_from_u64(seed);
     let heartbeat = Duration::from_millis(heartbeat);
-    let timings = Timings {
+    let timings = RaftTimings {
         heartbeat,
         election_min: heartbeat * 3,
         election_max: heartbeat * 11 / 2,
@@ -92,7 +92,11 @@ async fn acknowledged_writes_survive_repeated_node_kills() {
                 .collect();
             group.node(victim).kill().await;
         } else {
-            let cut = if rng.random_bool(0.5) { Cut::Requests } else { Cut::Answers };
+            let cut = if rng.random_bool(0.5) {
+                LinkCut::Requests
+            } else {
+                LinkCut::Answers
+            };
             group.isolate(victim, Some(cut));
         }
         let how = if dies { "dead" } else { "cut off" };
@@ -135,7 +139,7 @@ async fn acknowledged_writes_survive_repeated_node_kills() {
     }
 }
 
-async fn wait_read(store: &Store) -> ursa_state::View {
+async fn wait_read(store: &Store) -> ursa_state::StoreView {
     loop {
         match store.read().await {
             Ok(view) => return view,

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ursa_store::testing::StoreProbe;
-use ursa_store::{OpenError, Refusal};
+use ursa_store::{OpenError, PeerRefusal};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
 use crate::support::nodes::{Group, patient};
 use crate::support::{value, write};
 
-const CUT: fn(&Refusal) -> bool = |refusal| matches!(refusal, Refusal::Shortened { .. });
+const CUT: fn(&PeerRefusal) -> bool = |refusal| matches!(refusal, PeerRefusal::Shortened { .. });
 
 /// The newest file of a node's log.
 fn newest(folder: &Path) -> PathBuf {
@@ -195,7 +195,7 @@ async fn leader_survives_a_follower_with_a_truncated_log() {
 async fn single_node_with_a_truncated_log_fails_startup() {
     let dir = tempfile::tempdir().unwrap();
     let open = || async {
-        let tasks = ursa_runtime::Tasks::new();
+        let tasks = ursa_runtime::TaskGroup::new();
         let opened = ursa_store::Store::open(
             ursa_store::StoreConfig::new(dir.path(), 1),
             std::sync::Arc::new(ursa_store::disk::RealDisk),

@@ -21,13 +21,13 @@ async fn write_large(group: &Group, leader: u64, name: &str, seed: u64) {
             )
         })
         .collect();
-    let put = ursa_state::Op::Put(ursa_state::Put {
+    let put = ursa_state::WriteOp::Put(ursa_state::PutOp {
         key: key(name),
         labels: Default::default(),
         spec: serde_json::json!({ "n": seed, "text": text }),
         status: None,
         owner: None,
-        expect: ursa_state::Expect::Any,
+        expect: ursa_state::WritePrecondition::Any,
     });
     let set = changeset(1_700_000_000_000, vec![put]);
     group.store(leader).propose(set).await.unwrap();

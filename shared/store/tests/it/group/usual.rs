@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
-use ursa_state::{Expect, HistoryId, OpError};
+use ursa_state::{HistoryId, OpError, WritePrecondition};
 use ursa_store::testing::{StoreProbe, changeset};
-use ursa_store::{Error, FirstStart, Refusal, Role};
+use ursa_store::{Error, FirstStart, PeerRefusal, RaftRole};
 use ursa_test_kit::{patience, wait};
 
 use crate::support::nodes::{Group, patient, timings};
@@ -32,7 +32,7 @@ async fn every_node_writes_and_reads() {
     let leader = group.leader().await;
     for id in 1..=3 {
         let status = group.store(id).status();
-        let role = if id == leader { Role::Leader } else { Role::Follower };
+        let role = if id == leader { RaftRole::Leader } else { RaftRole::Follower };
         assert_eq!((status.role, status.leader, status.members.len()), (role, Some(leader), 3));
         assert!(status.admitted, "{status:?}");
         group
@@ -60,7 +60,7 @@ async fn forwarded_writes_keep_their_typed_results() {
             "a repeat gets the first result on node {id}"
         );
     }
-    let refused = changeset(1, vec![put_expecting("a", 3, Expect::Absent)]);
+    let refused = changeset(1, vec![put_expecting("a", 3, WritePrecondition::Absent)]);
     let error = store.propose(refused).await.unwrap_err();
     assert!(
         matches!(&error, Error::Rejected { op: 0, reason: OpError::Exists(at), .. } if *at == key("a")),
@@ -217,7 +217,7 @@ async fn node_with_an_expired_certificate_rejoins_with_a_new_one() {
     group.node(3).config.cluster.as_mut().unwrap().tls = receiver;
     group.node(3).start().await.unwrap();
     write(group.store(2), "a", 2).await.unwrap();
-    let expired = |refusal: &Refusal| matches!(refusal, Refusal::Expired { .. });
+    let expired = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::Expired { .. });
     let told = super::misuse::problem(group.store(group.leader().await), 3, expired).await;
     assert!(told.contains("global-cp pki node"), "{told}");
     let ends = |group: &Group| group.store(3).peers().unwrap().certificate_ends();
@@ -245,7 +245,7 @@ async fn history_init_is_the_first_committed_command() {
             let commands = StoreProbe(group.store(id)).logged_commands().await;
             let first = commands.first().map(|proposal| proposal.command().unwrap().as_ref().clone());
             assert!(
-                matches!(first, None | Some(ursa_state::Command::Init { .. })),
+                matches!(first, None | Some(ursa_state::StoreCommand::Init { .. })),
                 "node {id}: {first:?}"
             );
         }

@@ -3,7 +3,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ursa_store::disk::{Disk, DiskFile, RealDisk};
+use ursa_store::disk::{DiskFile, FileSystem, RealDisk};
 
 /// The operation that is about to happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl std::fmt::Debug for Hooked {
     }
 }
 
-impl Disk for Hooked {
+impl FileSystem for Hooked {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         RealDisk.create_dir(dir)
     }

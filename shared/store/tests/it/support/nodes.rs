@@ -12,10 +12,10 @@ use tokio::net::TcpListener;
 use ursa_pki::CaMaterial;
 use ursa_pki::node::{ClusterCa, ClusterName, NODE_LIFE};
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::Tasks;
-use ursa_store::disk::{Disk, RealDisk};
-use ursa_store::testing::{Cut, StoreProbe};
-use ursa_store::{ClusterConfig, NodeTls, OpenError, Store, StoreConfig, Timings, folder};
+use ursa_runtime::tasks::TaskGroup;
+use ursa_store::disk::{FileSystem, RealDisk};
+use ursa_store::testing::{LinkCut, StoreProbe};
+use ursa_store::{ClusterConfig, NodeTls, OpenError, RaftTimings, Store, StoreConfig, folder};
 use ursa_test_kit::{network, patience, wait};
 
 use super::picture;
@@ -54,11 +54,11 @@ impl Ca {
 /// A node, running or not.
 pub struct Node {
     pub config: StoreConfig,
-    pub disk: Arc<dyn Disk>,
+    pub disk: Arc<dyn FileSystem>,
     pub address: SocketAddr,
     /// Other services on the node's cluster listener.
     pub others: Router,
-    pub running: Option<(Store, Tasks, Arc<ProcessDisk>)>,
+    pub running: Option<(Store, TaskGroup, Arc<ProcessDisk>)>,
 }
 
 impl Node {
@@ -69,7 +69,7 @@ impl Node {
 
     /// Like [`Node::start`], but calls `first` before the node begins to serve its peers.
     pub async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
-        let (tasks, disk) = (Tasks::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
+        let (tasks, disk) = (TaskGroup::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
         let deadline = Deadline::after(patience::deadline());
         let store = loop {
             match Store::open(self.config.clone(), disk.clone(), &tasks).await {
@@ -89,7 +89,7 @@ impl Node {
         &self.running.as_ref().unwrap().0
     }
 
-    pub fn tasks(&self) -> &Tasks {
+    pub fn tasks(&self) -> &TaskGroup {
         &self.running.as_ref().unwrap().1
     }
 
@@ -112,16 +112,16 @@ pub struct Group {
 
 /// Returns the default Raft timings, for tests of fail-over. With these timings, a busy machine can cause an election at any time, and the
 /// test must tolerate that.
-pub fn timings() -> Timings {
-    Timings {
+pub fn timings() -> RaftTimings {
+    RaftTimings {
         snapshot_every: 1_000_000,
-        ..Timings::default()
+        ..RaftTimings::default()
     }
 }
 
 /// Slow election timers, so that a busy machine causes no election. Use them unless the test is about the timers.
-pub fn patient() -> Timings {
-    Timings {
+pub fn patient() -> RaftTimings {
+    RaftTimings {
         election_min: Duration::from_millis(900),
         election_max: Duration::from_millis(1400),
         ..timings()
@@ -130,7 +130,7 @@ pub fn patient() -> Timings {
 
 impl Group {
     /// Creates the data folders and certificates for `size` nodes. No node runs yet.
-    pub fn new(size: u64, timings: Timings) -> Self {
+    pub fn new(size: u64, timings: RaftTimings) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::new("test");
         let addresses: BTreeMap<u64, SocketAddr> = (1..=size).map(|id| (id, network::next_address())).collect();
@@ -163,7 +163,7 @@ impl Group {
         Self::of_three_with(patient()).await
     }
 
-    pub async fn of_three_with(timings: Timings) -> Self {
+    pub async fn of_three_with(timings: RaftTimings) -> Self {
         let mut group = Self::new(3, timings);
         group.start_all().await;
         group.leader().await;
@@ -197,12 +197,12 @@ impl Group {
     }
 
     /// Injects the fault `cut` into the link from node `from` to node `to`, in that direction only. `None` restores the link.
-    pub fn cut(&self, from: u64, to: u64, cut: Option<Cut>) {
+    pub fn cut(&self, from: u64, to: u64, cut: Option<LinkCut>) {
         StoreProbe(self.store(from)).faults().set(to, cut);
     }
 
     /// Cuts or restores all links of a node.
-    pub fn isolate(&self, id: u64, cut: Option<Cut>) {
+    pub fn isolate(&self, id: u64, cut: Option<LinkCut>) {
         for other in self.running().into_iter().filter(|other| *other != id) {
             self.cut(id, other, cut);
             self.cut(other, id, cut);

@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use ursa_store::disk::{Disk, DiskFile};
+use ursa_store::disk::{DiskFile, FileSystem};
 
 #[derive(Debug)]
 pub struct ProcessDisk {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     killed: RwLock<bool>,
 }
 
 impl ProcessDisk {
-    pub fn new(disk: Arc<dyn Disk>) -> Self {
+    pub fn new(disk: Arc<dyn FileSystem>) -> Self {
         let killed = RwLock::new(false);
         Self { disk, killed }
     }
@@ -37,7 +37,7 @@ impl ProcessDisk {
     }
 }
 
-impl Disk for ProcessDisk {
+impl FileSystem for ProcessDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         self.change(|| self.disk.create_dir(dir))
     }

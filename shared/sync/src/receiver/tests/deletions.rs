@@ -5,8 +5,8 @@ use super::*;
 
 #[test]
 fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
-    let memory = Memory::new(Role::Zone, 1);
-    memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     for i in 0..10 {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", &format!("a{i}")),
@@ -26,7 +26,7 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
         })
     };
     let first = |known, revision: Option<u64>, addresses: usize| {
-        let mut receiver = receiver(Site::Zone, revision.is_some(), known);
+        let mut receiver = receiver(ReceiverRole::Zone, revision.is_some(), known);
         let mut actions = receiver.handle(response("Mesh", "1", vec![], &[]), &memory.catalog());
         if revision.is_none() {
             actions.extend(receiver.handle(stored(), &memory.catalog()));
@@ -41,7 +41,13 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
         }
         let removed: usize = actions
             .iter()
-            .map(|a| if let Action::Apply(b) = a { delete_keys(b).len() } else { 0 })
+            .map(|a| {
+                if let ReceiverAction::Apply(b) = a {
+                    delete_keys(b).len()
+                } else {
+                    0
+                }
+            })
             .sum();
         (removed, receiver.deletions().values().map(|h| h.keys.len()).sum::<usize>())
     };
@@ -58,7 +64,7 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
 
 #[test]
 fn pending_deletion_ends_on_return_or_explicit_removal() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     for name in ["a", "b"] {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", name),
@@ -66,7 +72,7 @@ fn pending_deletion_ends_on_return_or_explicit_removal() {
             json!({"address": "127.0.0.1", "port": 1}),
         );
     }
-    let mut receiver = receiver(Site::Zone, false, None);
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     receiver.handle(response("MeshZoneAddress", "1", vec![], &[]), &memory.catalog());
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].keys.len(), 2);
     let actions = receiver.handle(
@@ -77,7 +83,7 @@ fn pending_deletion_ends_on_return_or_explicit_removal() {
     assert!(receiver.deletions()[&Kind::MeshZoneAddress].keys.is_empty());
 }
 
-fn all_held(receiver: &Receiver) -> std::collections::BTreeSet<ResourceKey> {
+fn all_held(receiver: &KdsReceiver) -> std::collections::BTreeSet<ResourceKey> {
     receiver
         .deletions()
         .values()
@@ -86,23 +92,23 @@ fn all_held(receiver: &Receiver) -> std::collections::BTreeSet<ResourceKey> {
 }
 
 /// Ends the grace period of all pending deletions.
-fn grace_over(receiver: &mut Receiver, memory: &Memory) -> Vec<Action> {
+fn grace_over(receiver: &mut KdsReceiver, memory: &Memory) -> Vec<ReceiverAction> {
     let keys = all_held(receiver);
-    receiver.handle(Event::GraceOver(keys), &memory.catalog())
+    receiver.handle(ReceiverEvent::GraceOver(keys), &memory.catalog())
 }
 
 #[test]
 fn only_expired_or_confirmed_pending_deletions_are_applied() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
-    memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
+    memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10)), ("Mesh", vec![])]);
     let one = key(Kind::MeshZoneAddress, "default", "a1");
-    let removed = batch(&receiver.handle(Event::GraceOver([one].into()), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(ReceiverEvent::GraceOver([one].into()), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["a1"]);
     store(&memory, &removed);
     receiver.handle(stored(), &memory.catalog());
-    let removed = batch(&receiver.handle(Event::Confirmed(Some(Kind::Mesh)), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(Some(Kind::Mesh)), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["default"]);
     store(&memory, &removed);
     receiver.handle(stored(), &memory.catalog());
@@ -128,9 +134,9 @@ fn cluster_id(id: &str) -> Resource {
 }
 
 /// Returns a receiver that has received `sets` as the initial sync from a Kuma peer.
-fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> Receiver {
-    let mut receiver = receiver(Site::Zone, false, None);
-    receiver.handle(Event::Start, &memory.catalog());
+fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> KdsReceiver {
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    receiver.handle(ReceiverEvent::Start, &memory.catalog());
     for (n, (kind, set)) in sets.into_iter().enumerate() {
         let actions = receiver.handle(response(kind, &(n + 1).to_string(), set, &[]), &memory.catalog());
         if let Some(batch) = batch(&actions) {
@@ -144,10 +150,10 @@ fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> Receiv
 
 #[test]
 fn few_missing_resources_are_deleted_after_the_grace_period() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10))]);
-    assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, Wait::Grace);
+    assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, DeletionHoldReason::Grace);
     // The peer sends one of the missing resources again.
     receiver.handle(response("MeshZoneAddress", "2", addresses(0..1), &[]), &memory.catalog());
     let removed = batch(&grace_over(&mut receiver, &memory)).unwrap();
@@ -161,18 +167,18 @@ fn few_missing_resources_are_deleted_after_the_grace_period() {
 
 #[test]
 fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
-    memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
+    memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(3..10)), ("Mesh", vec![])]);
     assert!(
         receiver
             .deletions()
             .values()
-            .all(|h| h.wait == Wait::Operator && !h.keys.is_empty())
+            .all(|h| h.wait == DeletionHoldReason::Operator && !h.keys.is_empty())
     );
     assert!(batch(&grace_over(&mut receiver, &memory)).is_none(), "time alone is not enough");
-    let removed = batch(&receiver.handle(Event::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(
         delete_keys(&removed),
         ["a2", "a1", "a0", "default"],
@@ -183,8 +189,8 @@ fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
 #[test]
 fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
     for (before, now, removes) in [(Some("one"), "one", true), (Some("one"), "two", false), (None, "one", false)] {
-        let memory = Memory::new(Role::Zone, 1);
-        memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
+        let memory = Memory::new(ControlPlaneRole::Zone, 1);
+        memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
         if let Some(id) = before {
             let key = key(Kind::Config, "", "kuma-cluster-id");
             memory.put_with(key, labels_of(&[(ORIGIN, "global")]), json!({ "config": id }));
@@ -201,14 +207,14 @@ fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
 
 #[test]
 fn pending_deletion_waits_while_the_resource_is_being_resent() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let other = GlobalRevision {
         history: HistoryId(1),
         revision: 1,
     };
-    let mut receiver = receiver(Site::Zone, true, Some(other));
-    receiver.handle(Event::Start, &memory.catalog());
+    let mut receiver = receiver(ReceiverRole::Zone, true, Some(other));
+    receiver.handle(ReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", addresses(2..10), &[]), &memory.catalog());
     let actions = receiver.handle(marker(5, "2"), &memory.catalog());
     assert!(batch(&actions).is_none(), "not even its revision is stored");
@@ -223,16 +229,16 @@ fn pending_deletion_waits_while_the_resource_is_being_resent() {
         batch(&grace_over(&mut receiver, &memory)).is_none(),
         "time removes nothing for another history"
     );
-    let removed = batch(&receiver.handle(Event::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["a1"]);
     assert_eq!(removed.global, None, "no revision is claimed by it");
 }
 
 /// Opens a stream from a peer that reports progress. The peer sends the MeshZoneAddresses `names`, and then a marker for `revision`.
 /// Returns the receiver and the stored batch.
-fn stream(memory: &Memory, known: Option<GlobalRevision>, names: std::ops::Range<usize>, revision: u64) -> (Receiver, Batch) {
-    let mut receiver = receiver(Site::Zone, true, known);
-    receiver.handle(Event::Start, &memory.catalog());
+fn stream(memory: &Memory, known: Option<GlobalRevision>, names: std::ops::Range<usize>, revision: u64) -> (KdsReceiver, ReceivedBatch) {
+    let mut receiver = receiver(ReceiverRole::Zone, true, known);
+    receiver.handle(ReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", addresses(names), &[]), &memory.catalog());
     let actions = receiver.handle(marker(revision, "2"), &memory.catalog());
     let batch = batch(&actions).unwrap_or_default();
@@ -241,7 +247,7 @@ fn stream(memory: &Memory, known: Option<GlobalRevision>, names: std::ops::Range
     (receiver, batch)
 }
 
-fn next_marker(receiver: &mut Receiver, memory: &Memory, revision: u64) -> Batch {
+fn next_marker(receiver: &mut KdsReceiver, memory: &Memory, revision: u64) -> ReceivedBatch {
     let batch = batch(&receiver.handle(marker(revision, "9"), &memory.catalog())).unwrap_or_default();
     store(memory, &batch);
     receiver.handle(stored(), &memory.catalog());
@@ -251,7 +257,7 @@ fn next_marker(receiver: &mut Receiver, memory: &Memory, revision: u64) -> Batch
 #[test]
 fn pending_deletions_survive_reconnects() {
     let before = |history, revision| {
-        let memory = Memory::new(Role::Zone, 1);
+        let memory = Memory::new(ControlPlaneRole::Zone, 1);
         stored_addresses(&memory, 0..10);
         let history = HistoryId(history);
         memory.change(each(vec![], Some(GlobalRevision { history, revision })));
@@ -283,7 +289,7 @@ fn pending_deletions_survive_reconnects() {
                 }
                 // The operator confirms the pending deletions.
                 1 => {
-                    let removed = batch(&receiver.handle(Event::Confirmed(None), &memory.catalog())).unwrap();
+                    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
                     assert_eq!(delete_keys(&removed).len(), 4);
                     store(&memory, &removed);
                     receiver.handle(stored(), &memory.catalog());
@@ -309,7 +315,7 @@ fn pending_deletions_survive_reconnects() {
 
 #[test]
 fn few_pending_deletions_expire_across_reconnects() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     for revision in [5, 6] {
         let (_, batch) = stream(&memory, memory.view().global(), 1..10, revision);
@@ -327,7 +333,7 @@ fn few_pending_deletions_expire_across_reconnects() {
 
 #[test]
 fn global_records_a_zones_history_only_without_pending_deletions() {
-    let memory = Memory::new(Role::Global, 1);
+    let memory = Memory::new(ControlPlaneRole::Global, 1);
     for name in ["a", "b"] {
         let labels = labels_of(&[(ORIGIN, "zone"), (ZONE, "east")]);
         memory.put_with(
@@ -341,12 +347,12 @@ fn global_records_a_zones_history_only_without_pending_deletions() {
         revision: 0,
     };
     let mut receiver = receiver(global_site(), true, Some(other));
-    receiver.handle(Event::Start, &memory.catalog());
+    receiver.handle(ReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", vec![], &[]), &memory.catalog());
     let actions = receiver.handle(marker(5, "2"), &memory.catalog());
     assert!(batch(&actions).is_none(), "nothing to store, and nothing to remember");
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].keys.len(), 2);
-    let removed = batch(&receiver.handle(Event::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(removed.peer, None);
     store(&memory, &removed);
     receiver.handle(stored(), &memory.catalog());
@@ -382,10 +388,10 @@ mod properties {
             1 => Just(Step::Confirm),
             3 => Just(Step::Stored),
         ], 0..30)) {
-            let memory = Memory::new(Role::Zone, 1);
+            let memory = Memory::new(ControlPlaneRole::Zone, 1);
             stored_addresses(&memory, 0..10);
             let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(lacking..10))]);
-            let (mut nonce, mut storing) = (1, None::<Batch>);
+            let (mut nonce, mut storing) = (1, None::<ReceivedBatch>);
             // `named` records what the peer last did with each resource: `true` if it sent the resource, `false` if it deleted it by name.
             // `grace` and `confirmed` record whether pending deletions may have been carried out.
             let mut named: BTreeMap<usize, bool> = (lacking..10).map(|i| (i, true)).collect();
@@ -398,8 +404,8 @@ mod properties {
                         named.insert(i, false);
                         response("MeshZoneAddress", &nonce.to_string(), vec![], &[&format!("a{i}.default")])
                     }
-                    Step::Grace => { grace = true; Event::GraceOver(all_held(&receiver)) }
-                    Step::Confirm => { confirmed = true; Event::Confirmed(None) }
+                    Step::Grace => { grace = true; ReceiverEvent::GraceOver(all_held(&receiver)) }
+                    Step::Confirm => { confirmed = true; ReceiverEvent::Confirmed(None) }
                     Step::Stored => {
                         let Some(batch) = storing.take() else { continue };
                         store(&memory, &batch);
@@ -427,20 +433,20 @@ mod properties {
 /// grace period must not delete these resources in the zone.
 #[test]
 fn grace_period_deletes_nothing_if_the_global_has_another_history() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let id = key(Kind::Config, "", "kuma-cluster-id");
     memory.put_with(id, labels_of(&[(ORIGIN, "global")]), json!({ "config": "one" }));
     let history = HistoryId(1);
     memory.change(each(vec![], Some(GlobalRevision { history, revision: 10 })));
-    let mut receiver = receiver(Site::Zone, true, memory.view().global());
-    receiver.handle(Event::Start, &memory.catalog());
+    let mut receiver = receiver(ReceiverRole::Zone, true, memory.view().global());
+    receiver.handle(ReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("Config", "1", vec![cluster_id("one")], &[]), &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "2", addresses(1..10), &[]), &memory.catalog());
     receiver.handle(marker(5, "3"), &memory.catalog());
     assert_eq!(all_held(&receiver).len(), 1);
-    assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, Wait::OtherHistory);
+    assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, DeletionHoldReason::OtherHistory);
     assert!(batch(&grace_over(&mut receiver, &memory)).is_none());
-    let removed = batch(&receiver.handle(Event::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["a0"]);
 }

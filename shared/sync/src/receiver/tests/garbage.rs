@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn garbage_ends_the_stream_and_keeps_nothing() {
-    let memory = Memory::new(Role::Zone, 1);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
     let any = |type_url: &str, value: &[u8]| Resource {
         name: "x.default".into(),
         resource: Some(ursa_proto::Any {
@@ -44,10 +44,10 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
         response("MeshZoneAddress", "1", vec![bad_json], &[]),
         response(PROGRESS_TYPE_URL, "1", vec![], &[]),
     ] {
-        let mut receiver = receiver(Site::Zone, true, None);
+        let mut receiver = receiver(ReceiverRole::Zone, true, None);
         let actions = receiver.handle(event.clone(), &memory.catalog());
         assert!(
-            matches!(actions.last(), Some(Action::Close(Close::Protocol(_)))),
+            matches!(actions.last(), Some(ReceiverAction::Close(StreamCloseReason::Protocol(_)))),
             "{event:?}: {actions:?}"
         );
         assert!(batch(&actions).is_none());
@@ -56,17 +56,20 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
             "a closed receiver does nothing any more"
         );
     }
-    let mut stock = receiver(Site::Zone, false, None);
+    let mut stock = receiver(ReceiverRole::Zone, false, None);
     assert!(
-        matches!(stock.handle(marker(1, "1"), &memory.catalog()).last(), Some(Action::Close(_))),
+        matches!(
+            stock.handle(marker(1, "1"), &memory.catalog()).last(),
+            Some(ReceiverAction::Close(_))
+        ),
         "a marker that was not asked for"
     );
 }
 
 #[test]
 fn name_that_cannot_be_stored_is_refused_alone() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, false, None);
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let big = "x".repeat(70_000);
     let resources = vec![
         address("UPPER", "global"),
@@ -87,9 +90,9 @@ fn name_that_cannot_be_stored_is_refused_alone() {
 
 #[test]
 fn peer_that_never_sends_a_marker_is_disconnected() {
-    let memory = Memory::new(Role::Zone, 1);
-    let mut receiver = receiver(Site::Zone, true, None);
-    let size = |receiver: &Receiver| receiver.open.bytes;
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(ReceiverRole::Zone, true, None);
+    let size = |receiver: &KdsReceiver| receiver.open.bytes;
     receiver.handle(response("Mesh", "1", vec![], &[]), &memory.catalog());
     let empty = size(&receiver);
     assert!(empty >= pending::COST, "a response costs something though it holds nothing");
@@ -97,5 +100,8 @@ fn peer_that_never_sends_a_marker_is_disconnected() {
     assert!(size(&receiver) >= empty + 3 * pending::COST);
     receiver.open.bytes = MAX_UNMARKED;
     let last = receiver.handle(response("Mesh", "3", vec![], &[]), &memory.catalog()).pop();
-    assert!(matches!(last, Some(Action::Close(Close::Protocol(_)))), "{last:?}");
+    assert!(
+        matches!(last, Some(ReceiverAction::Close(StreamCloseReason::Protocol(_)))),
+        "{last:?}"
+    );
 }

@@ -16,8 +16,8 @@ fn data(memory: &Memory, name: &str) -> Option<String> {
 /// Creates the store of a standalone zone. It has the resources that every control plane creates at its first start, and Secrets that a
 /// user created.
 fn alone() -> Memory {
-    let memory = Memory::new(Role::Zone, 1);
-    let site = WriteSite::Zone("east");
+    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let site = WritingControlPlane::Zone("east");
     memory.put(site, Kind::Mesh, "", "default", json!({}));
     memory.put(site, Kind::Config, "", CLUSTER_ID, json!({"config": "of-east"}));
     memory.put(site, Kind::Secret, "default", KEY, json!({"data": "b3du"}));
@@ -29,7 +29,7 @@ fn alone() -> Memory {
 #[test]
 fn joining_zone_adopts_global_resources_and_keeps_its_secrets() {
     let memory = alone();
-    let mut receiver = receiver(Site::Zone, false, None);
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let config = resource(Kind::Config, CLUSTER_ID, &[(ORIGIN, "global")], json!({"config": "of-global"}));
     for message in [
         response(
@@ -66,8 +66,14 @@ fn joining_zone_adopts_global_resources_and_keeps_its_secrets() {
 fn global_cannot_overwrite_a_zone_owned_resource() {
     let memory = alone();
     let own = json!({"address": "127.0.0.1", "port": 1});
-    memory.put(WriteSite::Zone("east"), Kind::MeshZoneAddress, "default", "a", own.clone());
-    let mut receiver = receiver(Site::Zone, false, None);
+    memory.put(
+        WritingControlPlane::Zone("east"),
+        Kind::MeshZoneAddress,
+        "default",
+        "a",
+        own.clone(),
+    );
+    let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let actions = receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),

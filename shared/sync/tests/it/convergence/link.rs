@@ -15,15 +15,15 @@ pub struct Link {
     pub progress: bool,
     pub source: Memory,
     pub target: Memory,
-    pub distributor: Distributor,
-    pub sender: Sender,
-    pub receiver: Receiver,
-    pub fed: Option<Distribution>,
+    pub distributor: KdsSnapshotBuilder,
+    pub sender: KdsSender,
+    pub receiver: KdsReceiver,
+    pub fed: Option<KdsSnapshot>,
     /// Content of each revision that was given to the sender.
     pub told: BTreeMap<u64, Content>,
     pub to_receiver: VecDeque<DeltaDiscoveryResponse>,
     pub to_sender: VecDeque<DeltaDiscoveryRequest>,
-    pub storing: Option<Batch>,
+    pub storing: Option<ReceivedBatch>,
     pub first: BTreeSet<String>,
     pub known: Option<GlobalRevision>,
     pub closed: bool,
@@ -35,42 +35,42 @@ pub struct Link {
     pub rollouts: rollout::Rollouts,
 }
 
-pub fn class(way: Way) -> Class {
+pub fn class(way: Way) -> PeerClass {
     match way {
-        Way::Down => Class::ToZones {
+        Way::Down => PeerClass::ToZones {
             hash_suffix: true,
             line: ReleaseLine::OURS,
         },
-        Way::Up => Class::ToGlobal {
+        Way::Up => PeerClass::ToGlobal {
             zone: "east".parse().unwrap(),
         },
     }
 }
 
 /// Describes the receiving peer for a direction of sync. If `progress` is false, the peer has the features of stock Kuma.
-pub fn recipient(way: Way, progress: bool) -> Recipient {
-    let stock = Features::HASH_SUFFIX
-        .with(Features::HG_MZ_SELECTOR)
-        .with(Features::PRODUCER_POLICY_FLOW);
+pub fn recipient(way: Way, progress: bool) -> SyncRecipient {
+    let stock = PeerFeatures::HASH_SUFFIX
+        .with(PeerFeatures::HG_MZ_SELECTOR)
+        .with(PeerFeatures::PRODUCER_POLICY_FLOW);
     match way {
-        Way::Down => Recipient {
+        Way::Down => SyncRecipient {
             zone: Some("east".into()),
-            features: if progress { Features::OURS_IN_NODE } else { stock },
+            features: if progress { PeerFeatures::OURS_IN_NODE } else { stock },
         },
-        Way::Up => Recipient::default(),
+        Way::Up => SyncRecipient::default(),
     }
 }
 
-pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (Sender, Receiver) {
+pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (KdsSender, KdsReceiver) {
     let kinds: Vec<Kind> = class(way).kinds().collect();
     let site = match way {
-        Way::Down => Site::Zone,
-        Way::Up => Site::Global {
+        Way::Down => ReceiverRole::Zone,
+        Way::Up => ReceiverRole::Global {
             zone: "east".parse().unwrap(),
             prefix_names: false,
         },
     };
-    let sender = sender::Config {
+    let sender = sender::KdsSenderConfig {
         identifier: "x".into(),
         recipient: recipient(way, progress),
         kinds: kinds.iter().copied().collect(),
@@ -79,32 +79,32 @@ pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (Sen
         chunk_bytes: 700,
         stock_bytes: STOCK_BYTES,
     };
-    let receiver = receiver::Config {
+    let receiver = receiver::KdsReceiverConfig {
         site,
-        identity: Identity {
+        identity: LocalNodeInfo {
             zone: "east".into(),
-            ..Identity::default()
+            ..LocalNodeInfo::default()
         },
         kinds,
         progress,
         known,
     };
-    let mut sender = Sender::new(sender);
+    let mut sender = KdsSender::new(sender);
     sender.pace();
-    (sender, Receiver::new(receiver))
+    (sender, KdsReceiver::new(receiver))
 }
 
 impl Link {
     pub fn new(way: Way, progress: bool) -> Self {
         let (source_role, target_role) = match way {
-            Way::Down => (Role::Global, Role::Zone),
-            Way::Up => (Role::Zone, Role::Global),
+            Way::Down => (ControlPlaneRole::Global, ControlPlaneRole::Zone),
+            Way::Up => (ControlPlaneRole::Zone, ControlPlaneRole::Global),
         };
         let source = Memory::new(source_role, SOURCE_HISTORY);
         let target = Memory::new(target_role, 0xb);
         for zone in ["east", "west", "north"] {
             for memory in [&source, &target] {
-                memory.put(WriteSite::Global, Kind::Zone, "", zone, json!({"enabled": true}));
+                memory.put(WritingControlPlane::Global, Kind::Zone, "", zone, json!({"enabled": true}));
             }
         }
         let (sender, receiver) = machines(way, progress, None);
@@ -113,7 +113,7 @@ impl Link {
             progress,
             source,
             target,
-            distributor: Distributor::new(class(way)),
+            distributor: KdsSnapshotBuilder::new(class(way)),
             sender,
             receiver,
             fed: None,
@@ -129,7 +129,7 @@ impl Link {
             resumed: false,
             rollouts: rollout::Rollouts::default(),
         };
-        link.receive(receiver::Event::Start);
+        link.receive(receiver::ReceiverEvent::Start);
         link
     }
 
@@ -140,7 +140,7 @@ impl Link {
                 if key.kind() == Kind::DataplaneInsight {
                     self.source.observed.apply(
                         Timestamp(1),
-                        [Observation::Put {
+                        [ObservedChange::Put {
                             key,
                             labels,
                             spec: spec.into(),
@@ -154,13 +154,15 @@ impl Link {
             }
             Step::Delete(n) => {
                 let (key, ..) = slot(self.way, n, 0);
-                self.source.observed.apply(Timestamp(1), [Observation::Delete(key.clone())]);
-                self.source.ops(vec![ursa_state::Op::delete(key)]);
+                self.source.observed.apply(Timestamp(1), [ObservedChange::Delete(key.clone())]);
+                self.source.ops(vec![ursa_state::WriteOp::delete(key)]);
             }
             Step::Advance | Step::Abort if self.way == Way::Up => {}
             Step::Advance => self.rollouts.advance(&self.source),
             Step::Abort => self.rollouts.abort(&self.source),
-            Step::Switch(on) => self.source.put(WriteSite::Global, Kind::Zone, "", "west", json!({"enabled": on})),
+            Step::Switch(on) => self
+                .source
+                .put(WritingControlPlane::Global, Kind::Zone, "", "west", json!({"enabled": on})),
             Step::Local(n) => {
                 let origin = if self.way == Way::Down { "zone" } else { "global" };
                 let labels = labels_of(&[(ORIGIN, origin)]);
@@ -176,10 +178,10 @@ impl Link {
             Step::Stored => self.stored(),
             Step::Failed => {
                 if self.storing.take().is_some() {
-                    self.receive(receiver::Event::Failed("as the script says".into()));
+                    self.receive(receiver::ReceiverEvent::Failed("as the script says".into()));
                 }
             }
-            Step::Retry => self.send(sender::Event::Retry),
+            Step::Retry => self.send(sender::SenderEvent::Retry),
             Step::Grace => {
                 let deletions = self
                     .receiver
@@ -187,9 +189,9 @@ impl Link {
                     .values()
                     .flat_map(|deletions| deletions.keys.iter().cloned())
                     .collect();
-                self.receive(receiver::Event::GraceOver(deletions));
+                self.receive(receiver::ReceiverEvent::GraceOver(deletions));
             }
-            Step::Heartbeat => self.send(sender::Event::Heartbeat),
+            Step::Heartbeat => self.send(sender::SenderEvent::Heartbeat),
             Step::Corrupt(n, gone) => self.corrupt(n, gone),
             Step::Break { stored } => self.reconnect(stored),
         }
@@ -208,7 +210,7 @@ impl Link {
         let (key, (mut labels, spec)) = covered[n % covered.len()].clone();
         self.corrupted = true;
         if gone {
-            self.target.ops(vec![ursa_state::Op::delete(key)]);
+            self.target.ops(vec![ursa_state::WriteOp::delete(key)]);
         } else {
             labels.insert("corrupt".into(), "yes".into());
             self.target.put_with(key, labels, spec);
@@ -229,7 +231,7 @@ impl Link {
         self.resumed = false;
         (self.sender, self.receiver) = machines(self.way, self.progress, self.known);
         self.try_to_resume();
-        self.receive(receiver::Event::Start);
+        self.receive(receiver::ReceiverEvent::Start);
         assert_eq!(before, self.held_by_target(), "the end of a stream deletes nothing");
     }
 
@@ -238,11 +240,11 @@ impl Link {
         let (Way::Down, true, Some(at)) = (self.way, self.progress, self.target.view().global()) else {
             return;
         };
-        let mut tally = StoredDigests::new(Site::Zone);
+        let mut tally = StoredDigests::new(ReceiverRole::Zone);
         tally.update(&self.target.catalog());
         let claimed = tally.total(class(self.way).kinds());
         // Use a new distributor, like a node that has only seen the newest state.
-        let mut distributor = Distributor::new(class(self.way));
+        let mut distributor = KdsSnapshotBuilder::new(class(self.way));
         distributor.update(self.source.catalog());
         let Some(shown) = distributor.at(at, 1000) else { return };
         let recipient = recipient(self.way, self.progress);
@@ -262,9 +264,9 @@ impl Link {
     pub fn feed(&mut self) {
         let content = self.distributor.update(self.source.catalog());
         // The distributor that was updated step by step must equal a new one.
-        let fresh = Distributor::new(class(self.way)).update(self.source.catalog());
+        let fresh = KdsSnapshotBuilder::new(class(self.way)).update(self.source.catalog());
         for kind in class(self.way).kinds() {
-            let facts = |d: &Distribution| {
+            let facts = |d: &KdsSnapshot| {
                 d.of_kind(kind)
                     .map(|(_, e)| (e.name.clone(), e.version.clone(), e.source.clone(), e.needs))
                     .collect::<Vec<_>>()
@@ -274,18 +276,18 @@ impl Link {
         let expected = self.expected(&content);
         self.told.insert(content.at().revision, expected);
         self.fed = Some(content.seen_by(&recipient(self.way, self.progress)));
-        self.send(sender::Event::Content(content));
+        self.send(sender::SenderEvent::Content(content));
     }
 
-    pub fn send(&mut self, event: sender::Event) {
+    pub fn send(&mut self, event: sender::SenderEvent) {
         for action in self.sender.handle(event) {
             match action {
-                sender::Action::Send(message) => {
+                sender::SenderAction::Send(message) => {
                     self.check_sent(&message);
                     self.to_receiver.push_back(message);
                 }
-                sender::Action::Report(sender::Report::Nacked { .. }) => self.refusals += 1,
-                sender::Action::Report(_) => {}
+                sender::SenderAction::Report(sender::SenderReport::Nacked { .. }) => self.refusals += 1,
+                sender::SenderAction::Report(_) => {}
             }
         }
         for kind in ALL {
@@ -321,38 +323,38 @@ impl Link {
         if self.receiver.has_room()
             && let Some(message) = self.to_receiver.pop_front()
         {
-            self.receive(receiver::Event::Response(message));
+            self.receive(receiver::ReceiverEvent::Response(message));
         }
         if self.to_receiver.is_empty() {
-            self.send(sender::Event::Room);
+            self.send(sender::SenderEvent::Room);
         }
     }
 
     pub fn deliver_up(&mut self) {
         if let Some(message) = self.to_sender.pop_front() {
-            self.send(sender::Event::Request(message));
+            self.send(sender::SenderEvent::Request(message));
         }
     }
 
-    pub fn receive(&mut self, event: receiver::Event) {
+    pub fn receive(&mut self, event: receiver::ReceiverEvent) {
         for action in self.receiver.handle(event, &self.target.catalog()) {
             match action {
-                receiver::Action::Send(mut message) => {
+                receiver::ReceiverAction::Send(mut message) => {
                     assert!(message.node.is_some(), "every request carries a node");
                     if !self.progress {
-                        message.node = Some(Identity::default().bare_node());
+                        message.node = Some(LocalNodeInfo::default().bare_node());
                     }
                     self.to_sender.push_back(message);
                 }
-                receiver::Action::Apply(batch) => assert!(self.storing.replace(*batch).is_none(), "one batch at a time"),
-                receiver::Action::Report(report) => {
+                receiver::ReceiverAction::Apply(batch) => assert!(self.storing.replace(*batch).is_none(), "one batch at a time"),
+                receiver::ReceiverAction::Report(report) => {
                     assert!(
-                        self.corrupted || !matches!(report, receiver::Report::Differs { .. }),
+                        self.corrupted || !matches!(report, receiver::ReceiverReport::Differs { .. }),
                         "{report:?}: nothing differs unless somebody meddles"
                     );
                 }
-                receiver::Action::Close(receiver::Close::Store(_)) => self.closed = true,
-                receiver::Action::Close(close) => panic!("{close}"),
+                receiver::ReceiverAction::Close(receiver::StreamCloseReason::Store(_)) => self.closed = true,
+                receiver::ReceiverAction::Close(close) => panic!("{close}"),
             }
         }
     }
@@ -391,7 +393,7 @@ impl Link {
                 assert_eq!(self.target.view().global(), Some(at));
             }
         }
-        self.receive(receiver::Event::Stored { refused });
+        self.receive(receiver::ReceiverEvent::Stored { refused });
     }
 
     /// Checks that the receiver's store has exactly the content of the revision that the receiver acknowledges.
@@ -417,7 +419,7 @@ impl Link {
     }
 
     /// The content that the receiver should have after it has processed this distribution.
-    pub fn expected(&self, content: &Distribution) -> Content {
+    pub fn expected(&self, content: &KdsSnapshot) -> Content {
         let mut out = Content::default();
         let recipient = recipient(self.way, self.progress);
         let content = content.seen_by(&recipient);
@@ -458,7 +460,7 @@ impl Link {
     /// Delivers all messages and completes all writes, until nothing changes.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
-            let sequence = self.fed.as_ref().map(Distribution::sequence);
+            let sequence = self.fed.as_ref().map(KdsSnapshot::sequence);
             self.feed();
             while self.receiver.has_room() && !self.to_receiver.is_empty() {
                 self.deliver_down();
@@ -471,7 +473,7 @@ impl Link {
                 self.reconnect(true);
             }
             let quiet = self.to_receiver.is_empty() && self.to_sender.is_empty() && self.storing.is_none();
-            if quiet && sequence == self.fed.as_ref().map(Distribution::sequence) {
+            if quiet && sequence == self.fed.as_ref().map(KdsSnapshot::sequence) {
                 return;
             }
         }

@@ -2,7 +2,7 @@
 //! stores, and reconnects; the link between them keeps the order of messages, but may break.
 //!
 //! For every script, both ends must finish with the same content, and every acknowledgement must be true. The checks at each step are in
-//! `link::Link`. The state machines, the mapping and the `State` are the real ones.
+//! `link::SyncLink`. The state machines, the mapping and the `StoreState` are the real ones.
 
 mod link;
 mod rollout;
@@ -16,19 +16,19 @@ use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, ResourceKey, Timestamp,
     kind::ALL,
-    labels::{DISPLAY_NAME, ORIGIN, Site as WriteSite, ZONE},
+    labels::{DISPLAY_NAME, ORIGIN, WritingControlPlane, ZONE},
     wire,
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use ursa_state::{GlobalRevision, HistoryId, OpResult, Role, observed::Observation};
+use ursa_state::{ControlPlaneRole, GlobalRevision, HistoryId, OpResult, observed::ObservedChange};
 use ursa_sync::{
     digest::{StoredDigests, is_covered},
-    distribution::{Distribution, Distributor},
-    mapping::{Class, Recipient},
-    peer::{Features, Identity, ReleaseLine},
-    receiver::{self, Batch, Receiver},
-    scope::Site,
-    sender::{self, MAX_ROUNDS, STOCK_BYTES, Sender},
+    distribution::{KdsSnapshot, KdsSnapshotBuilder},
+    mapping::{PeerClass, SyncRecipient},
+    peer::{LocalNodeInfo, PeerFeatures, ReleaseLine},
+    receiver::{self, KdsReceiver, ReceivedBatch},
+    scope::ReceiverRole,
+    sender::{self, KdsSender, MAX_ROUNDS, STOCK_BYTES},
 };
 
 use link::*;
@@ -69,7 +69,7 @@ fn play(way: Way, progress: bool, script: &[Step]) {
         link.receiver
             .deletions()
             .values()
-            .all(|h| h.keys.is_empty() || h.wait == receiver::Wait::Operator)
+            .all(|h| h.keys.is_empty() || h.wait == receiver::DeletionHoldReason::Operator)
     );
     let deletions: BTreeSet<ResourceKey> = link.receiver.deletions().values().flat_map(|h| h.keys.iter().cloned()).collect();
     assert!(!progress || deletions.is_empty(), "a peer that is known is believed: {deletions:?}");

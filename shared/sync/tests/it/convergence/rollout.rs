@@ -1,7 +1,7 @@
 //! The rollout steps of a script, and checks of what a zone may hold during a rollout.
 
 use ursa_model::share;
-use ursa_state::Op;
+use ursa_state::WriteOp;
 
 use super::*;
 use crate::testing::{made_at, put_op};
@@ -56,20 +56,20 @@ impl Rollouts {
     }
 
     fn labels(&self, kind: Kind) -> Labels {
-        let mut labels = made_at(WriteSite::Global, &key(kind, "default", NAME));
+        let mut labels = made_at(WritingControlPlane::Global, &key(kind, "default", NAME));
         labels.insert(NUMBER.into(), self.number.to_string());
         labels
     }
 
-    fn resource(&self, phase: &str) -> Op {
+    fn resource(&self, phase: &str) -> WriteOp {
         let changes = KINDS.map(|kind| json!({"type": kind, "name": NAME, "labels": self.labels(kind), "spec": spec(kind)}));
         let waves = json!([{"zones": ["west"], "percent": 100}, {"zones": ["east"], "percent": 10}, {"percent": 100}]);
         let spec = json!({"changes": changes, "waves": waves, "bake": "1m", "minCalls": 1});
-        let Op::Put(mut put) = put_op(key(Kind::Rollout, "default", &format!("r{}", self.number)), Labels::new(), spec) else {
+        let WriteOp::Put(mut put) = put_op(key(Kind::Rollout, "default", &format!("r{}", self.number)), Labels::new(), spec) else {
             unreachable!()
         };
         put.status = Some(json!({"phase": phase, "wave": self.wave}));
-        Op::Put(put)
+        WriteOp::Put(put)
     }
 
     /// Checks that zone east has the policies of the current wave. If east is a stock Kuma zone (`is_ours` is false), it keeps the old

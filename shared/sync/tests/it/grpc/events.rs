@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use ursa_proto::peer::{EventReport, EventReports, events_client::EventsClient};
-use ursa_sync::events::Listener;
+use ursa_sync::events::ZoneEventListener;
 
 use super::*;
 
@@ -10,8 +10,8 @@ use super::*;
 #[derive(Default)]
 struct Kept(Mutex<Vec<(String, String)>>);
 
-impl Listener for Kept {
-    fn record(&self, report: ursa_state::events::Report) {
+impl ZoneEventListener for Kept {
+    fn record(&self, report: ursa_state::events::NewEvent) {
         self.0.lock().push((report.zone, report.message));
     }
 
@@ -64,7 +64,7 @@ async fn global_emits_an_event_when_it_rejects_a_zone_resource() {
     global.server.keep_events(kept.clone());
     let west = Zone::start(&global, "west", 0xa1);
     let invalid = serde_json::json!({"address": "127.0.0.1", "port": 0});
-    let site = ursa_model::labels::Site::Zone("west");
+    let site = ursa_model::labels::WritingControlPlane::Zone("west");
     west.memory.put(site, Kind::MeshZoneAddress, "default", "ingress", invalid);
     wait::until("the event", async || !kept.0.lock().is_empty()).await;
     let (zone, message) = kept.0.lock().remove(0);
@@ -77,9 +77,13 @@ async fn zone_insight_lists_a_refused_resource_until_it_is_corrected() {
     let west = Zone::start(&global, "west", 0xa1);
     west.caught_up(&global).await;
     let refused_after = async |spec: Value| {
-        global
-            .memory
-            .put(ursa_model::labels::Site::Global, Kind::MeshTrafficPermission, "default", "p", spec);
+        global.memory.put(
+            ursa_model::labels::WritingControlPlane::Global,
+            Kind::MeshTrafficPermission,
+            "default",
+            "p",
+            spec,
+        );
         let revision = global.memory.view().revision().to_string();
         let progress = || global.insight("west").ursa_progress.unwrap_or_default();
         wait::until("the zone has the revision", async || progress().stored.as_ref() == Some(&revision)).await;

@@ -63,7 +63,12 @@ async fn wrong_zone_token_is_rejected_with_a_reason() {
     let interval = answer.into_inner().interval.unwrap();
     assert_eq!(interval.seconds, 10);
     // Our client with a wrong token reports the reason, and keeps trying.
-    let zone = Zone::with(Memory::new(Role::Zone, 1), &global, "east", Token::Text(other.clone().into()));
+    let zone = Zone::with(
+        Memory::new(ControlPlaneRole::Zone, 1),
+        &global,
+        "east",
+        ZoneTokenSource::Text(other.clone().into()),
+    );
     wait::until("the client says why", async || {
         zone.status
             .borrow()
@@ -80,8 +85,8 @@ async fn wrong_zone_token_is_rejected_with_a_reason() {
 async fn wrong_server_error_names_the_zone_setting() {
     let global = Global::start().await;
     let told = async |addresses: &Global, address: String, wanted: &str| {
-        let token = Token::Text(global.token("east").into());
-        let zone = Zone::at(Memory::new(Role::Zone, 1), addresses, vec![address], "east", token);
+        let token = ZoneTokenSource::Text(global.token("east").into());
+        let zone = Zone::at(Memory::new(ControlPlaneRole::Zone, 1), addresses, vec![address], "east", token);
         wait::until(wanted, async || {
             zone.status.borrow().last_error.as_ref().is_some_and(|e| e.contains(wanted))
         })
@@ -94,7 +99,7 @@ async fn wrong_server_error_names_the_zone_setting() {
         let (config, owner) = (global.tls.server_config(protocols), global.tasks.clone());
         global.tasks.spawn("api", OnExit::Shutdown, |cancel| {
             let router = axum::Router::new().fallback(answer);
-            serve::https(listener, config, router, serve::Limits::default(), owner, cancel)
+            serve::https(listener, config, router, serve::ListenerLimits::default(), owner, cancel)
         });
         let wanted = format!("{address} is not the zone sync port of a global control plane; by default that is 5685");
         told(&global, address, &wanted).await;
@@ -180,7 +185,7 @@ async fn garbage_gets_a_typed_status_and_changes_nothing() {
         .unwrap()
         .into_inner();
     let ask = |type_url: &str| DeltaDiscoveryRequest {
-        node: Some(Identity::default().full_node()),
+        node: Some(LocalNodeInfo::default().full_node()),
         type_url: type_url.into(),
         ..Default::default()
     };

@@ -35,7 +35,7 @@ use tonic::{
 use ursa_model::{
     Kind,
     kind::{secret::Secret as SecretSpec, zone_insight::ZoneInsight},
-    labels::{DISPLAY_NAME, ORIGIN, Site, ZONE},
+    labels::{DISPLAY_NAME, ORIGIN, WritingControlPlane, ZONE},
     wire,
 };
 use ursa_pki::token::{SigningKey, ZoneClaims, issue};
@@ -43,21 +43,21 @@ use ursa_proto::{
     discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource},
     kds::{ZoneHealthCheckRequest, global_kds_service_client::GlobalKdsServiceClient, kds_sync_service_client::KdsSyncServiceClient},
 };
-use ursa_runtime::{OnExit, Stages, Tasks, serve, tls};
-use ursa_state::{Applied, Changeset, GlobalRevision, Role};
+use ursa_runtime::{OnExit, PropagationLog, TaskGroup, serve, tls};
+use ursa_state::{ApplyOutcome, Changeset, ControlPlaneRole, GlobalRevision};
 use ursa_sync::{
-    Claims, ClientConfig, ClientParts, ClientStatus, Group, KdsClient, KdsServer, MAX_DECODED_BYTES, Metrics, PROGRESS_TYPE_URL, Quorum,
-    ServerConfig, ServerParts, Sink, SinkError, Source, TokenAuth,
-    client::{EventsToGlobal, SharedQuotas, Token, ZoneAcks},
-    peer::Identity,
+    ChangesetSink, ClientConfig, ClientParts, ClientStatus, GlobalNodeGroup, KdsClient, KdsServer, MAX_DECODED_BYTES, PROGRESS_TYPE_URL,
+    QuorumMonitor, ResourceSource, ServerConfig, ServerParts, SinkError, StreamClaims, SyncMetrics, TokenAuth,
+    client::{EventUploader, SharedQuotas, ZoneAcks, ZoneTokenSource},
+    peer::LocalNodeInfo,
 };
 use ursa_test_kit::{network, patience, wait};
 
 #[derive(Clone)]
 struct MemorySink(Memory);
 
-impl Sink for MemorySink {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+impl ChangesetSink for MemorySink {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
         self.0.store(set).map(|r| r.map_err(SinkError::Unavailable)).boxed()
     }
 
@@ -75,8 +75,8 @@ struct Way {
 
 struct WaySink(Memory, Way);
 
-impl Sink for WaySink {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, SinkError>> {
+impl ChangesetSink for WaySink {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
         async move {
             self.1.begun.fetch_add(1, Ordering::SeqCst);
             let free = self.1.free.read().await;
@@ -96,7 +96,7 @@ impl Sink for WaySink {
 #[derive(Default)]
 struct FakeQuorum(AtomicU64);
 
-impl Quorum for FakeQuorum {
+impl QuorumMonitor for FakeQuorum {
     fn since_contact(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::SeqCst))
     }
@@ -107,29 +107,29 @@ struct Global {
     name: &'static str,
     memory: Memory,
     server: KdsServer,
-    stages: Stages,
-    tasks: Tasks,
+    stages: PropagationLog,
+    tasks: TaskGroup,
     address: SocketAddr,
     tls: tls::ServerTls,
     signing: SigningKey,
     quorum: Arc<FakeQuorum>,
-    claims: Claims,
+    claims: StreamClaims,
     way: Way,
     dir: Arc<tempfile::TempDir>,
 }
 
-fn source(memory: &Memory) -> Source {
-    Source::new(memory.role, memory.views(), memory.observed.clone())
+fn source(memory: &Memory) -> ResourceSource {
+    ResourceSource::new(memory.role, memory.views(), memory.observed.clone())
 }
 
 impl Global {
     async fn start() -> Self {
         tls::install_provider();
-        let memory = Memory::new(Role::Global, 0xa);
+        let memory = Memory::new(ControlPlaneRole::Global, 0xa);
         let signing = SigningKey::generate().unwrap();
         let pem = serde_json::to_value(SecretSpec::of(signing.private_pem().as_bytes())).unwrap();
-        memory.put(Site::Global, Kind::GlobalSecret, "", "zone-token-signing-key-1", pem);
-        memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
+        memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", "zone-token-signing-key-1", pem);
+        memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let tls = tls::ServerTls::load_or_create(dir.path(), &tls::local_names()).unwrap();
         let listener = TcpListener::bind(network::next_address()).await.unwrap();
@@ -154,13 +154,13 @@ impl Global {
         listener: TcpListener,
         address: SocketAddr,
     ) -> Self {
-        let (tasks, stages, way) = (Tasks::new(), Stages::default(), Way::default());
+        let (tasks, stages, way) = (TaskGroup::new(), PropagationLog::default(), Way::default());
         let parts = ServerParts {
             source: source(&memory),
             sink: Arc::new(WaySink(memory.clone(), way.clone())),
             auth: Arc::new(TokenAuth::required(memory.views())),
             stages: stages.clone(),
-            metrics: Metrics::default(),
+            metrics: SyncMetrics::default(),
             tasks: tasks.clone(),
         };
         let config = ServerConfig {
@@ -168,17 +168,24 @@ impl Global {
             version: "0.1.0".into(),
             health_check_interval: Duration::from_secs(10),
         };
-        let (quorum, claims) = (Arc::new(FakeQuorum::default()), Claims::new(name));
-        let group = Group {
+        let (quorum, claims) = (Arc::new(FakeQuorum::default()), StreamClaims::new(name));
+        let group = GlobalNodeGroup {
             quorum: quorum.clone(),
             claims: claims.clone(),
         };
         let server = KdsServer::in_group(config, parts, group);
         tasks.spawn("kds", OnExit::Shutdown, |cancel| server.clone().run(cancel));
         let router = server.router();
-        let (tls_config, listener_tasks) = (tls.server_config_for(&["h2"], tls::Versions::Tls12AndTls13), tasks.clone());
+        let (tls_config, listener_tasks) = (tls.server_config_for(&["h2"], tls::TlsVersions::Tls12AndTls13), tasks.clone());
         tasks.spawn("kds-port", OnExit::Shutdown, |cancel| {
-            serve::https(listener, tls_config, router, serve::Limits::default(), listener_tasks, cancel)
+            serve::https(
+                listener,
+                tls_config,
+                router,
+                serve::ListenerLimits::default(),
+                listener_tasks,
+                cancel,
+            )
         });
         Self {
             name,
@@ -276,35 +283,35 @@ struct Zone {
     status: watch::Receiver<ClientStatus>,
     zone_acks: ZoneAcks,
     quotas: SharedQuotas,
-    events: EventsToGlobal,
-    stages: Stages,
-    metrics: Metrics,
-    tasks: Tasks,
+    events: EventUploader,
+    stages: PropagationLog,
+    metrics: SyncMetrics,
+    tasks: TaskGroup,
 }
 
 impl Zone {
     fn start(global: &Global, name: &'static str, history: u128) -> Self {
         Self::with(
-            Memory::new(Role::Zone, history),
+            Memory::new(ControlPlaneRole::Zone, history),
             global,
             name,
-            Token::Text(global.token(name).into()),
+            ZoneTokenSource::Text(global.token(name).into()),
         )
     }
 
-    fn with(memory: Memory, global: &Global, name: &'static str, token: Token) -> Self {
+    fn with(memory: Memory, global: &Global, name: &'static str, token: ZoneTokenSource) -> Self {
         Self::at(memory, global, vec![format!("grpcs://{}", global.address)], name, token)
     }
 
     /// A zone that has the addresses of several nodes.
     fn across(memory: Memory, nodes: &[&Global], name: &'static str) -> Self {
         let addresses = nodes.iter().map(|n| n.address.to_string()).collect();
-        let token = Token::Text(nodes[0].token(name).into());
+        let token = ZoneTokenSource::Text(nodes[0].token(name).into());
         Self::at(memory, nodes[0], addresses, name, token)
     }
 
-    fn at(memory: Memory, global: &Global, addresses: Vec<String>, name: &'static str, token: Token) -> Self {
-        let (tasks, stages, metrics) = (Tasks::new(), Stages::default(), Metrics::default());
+    fn at(memory: Memory, global: &Global, addresses: Vec<String>, name: &'static str, token: ZoneTokenSource) -> Self {
+        let (tasks, stages, metrics) = (TaskGroup::new(), PropagationLog::default(), SyncMetrics::default());
         let config = ClientConfig {
             zone: name.parse().unwrap(),
             instance_id: uuid::Uuid::new_v4().to_string(),
@@ -340,7 +347,7 @@ impl Zone {
     }
 
     fn put(&self, kind: Kind, name: &str, spec: Value) {
-        self.memory.put(Site::Zone(self.name), kind, "default", name, spec);
+        self.memory.put(WritingControlPlane::Zone(self.name), kind, "default", name, spec);
     }
 
     async fn connected(&self) {

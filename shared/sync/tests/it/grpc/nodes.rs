@@ -50,7 +50,7 @@ impl Nodes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zone_goes_to_the_next_node_and_stays_there() {
     let nodes = Nodes::start().await;
-    let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(Memory::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let first = nodes.serving(&zone).unwrap();
@@ -61,7 +61,7 @@ async fn zone_goes_to_the_next_node_and_stays_there() {
     })
     .await;
     let second = nodes.serving(&zone).unwrap();
-    second.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
+    second.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "second", json!({}));
     zone.caught_up(second).await;
     zone.put(Kind::MeshZoneAddress, "a", address(1));
     wait::until("what the zone makes arrives", async || {
@@ -70,7 +70,7 @@ async fn zone_goes_to_the_next_node_and_stays_there() {
     .await;
     // When a node restarts, zones stay connected to their current node.
     let reconnects = zone.metrics.reconnects.get();
-    second.memory.put(Site::Global, Kind::Mesh, "", "third", json!({}));
+    second.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "third", json!({}));
     zone.caught_up(second).await;
     assert_eq!(
         (zone.metrics.reconnects.get(), nodes.serving(&zone).unwrap().name),
@@ -82,7 +82,7 @@ async fn zone_goes_to_the_next_node_and_stays_there() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zone_catches_up_when_one_node_returns_after_a_total_outage() {
     let mut nodes = Nodes::start().await;
-    let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(Memory::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let before = zone.memory.view();
@@ -94,7 +94,7 @@ async fn zone_catches_up_when_one_node_returns_after_a_total_outage() {
     wait::until("it goes round the nodes", async || zone.metrics.reconnects.get() > failures + 6).await;
     assert_eq!(changesets_since(&zone.memory, before.revision()), 0, "nothing shrinks meanwhile");
     let last = nodes.all.pop().unwrap().restart().await;
-    last.memory.put(Site::Global, Kind::Mesh, "", "after", json!({}));
+    last.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "after", json!({}));
     zone.caught_up(&last).await;
     assert!(zone.memory.get(Kind::Mesh, "", "after").is_some());
     zone.stop().await;
@@ -103,7 +103,7 @@ async fn zone_catches_up_when_one_node_returns_after_a_total_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_without_quorum_rejects_new_streams_and_closes_its_own() {
     let nodes = Nodes::start().await;
-    let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(Memory::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let first = nodes.serving(&zone).unwrap();
@@ -119,10 +119,10 @@ async fn node_without_quorum_rejects_new_streams_and_closes_its_own() {
         .unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().contains("quorum"), "{refused:?}");
-    let west = Zone::across(Memory::new(Role::Zone, 0xf), &nodes.refs(), "west");
+    let west = Zone::across(Memory::new(ControlPlaneRole::Zone, 0xf), &nodes.refs(), "west");
     west.connected().await;
     assert_ne!(nodes.serving(&west).unwrap().name, first.name);
-    first.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
+    first.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "second", json!({}));
     zone.caught_up(first).await;
     assert_eq!(nodes.serving(&zone).unwrap().name, first.name);
     // After thirty seconds without a quorum, the node ends its streams.
@@ -150,8 +150,8 @@ async fn dead_or_silent_node_is_noticed_within_seconds() {
         let pipe = Pipe::to(first.address).await;
         let addresses = vec![format!("grpcs://{}", pipe.address), format!("grpcs://{}", second.address)];
         // Choose a zone name for which the client tries the address of the TCP forwarder first.
-        let token = Token::Text(first.token("north").into());
-        let zone = Zone::at(Memory::new(Role::Zone, 0xe), first, addresses, "north", token);
+        let token = ZoneTokenSource::Text(first.token("north").into());
+        let zone = Zone::at(Memory::new(ControlPlaneRole::Zone, 0xe), first, addresses, "north", token);
         wait::until("it is connected", async || zone.status.borrow().connected.is_some()).await;
         if zone.status.borrow().connected.as_deref() != Some(format!("grpcs://{}", pipe.address).as_str()) {
             second.server.drain();
@@ -244,7 +244,7 @@ async fn late_write_of_a_partitioned_node_is_discarded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_without_leader_drops_no_stream() {
     let nodes = Nodes::start().await;
-    let zone = Zone::across(Memory::new(Role::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(Memory::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let reconnects = zone.metrics.reconnects.get();
@@ -259,7 +259,7 @@ async fn store_without_leader_drops_no_stream() {
     .await;
     global.memory.failing.store(false, Ordering::SeqCst);
     wait::until("it arrives", async || global.memory.view().list(Kind::MeshZoneAddress).count() == 1).await;
-    global.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
+    global.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "second", json!({}));
     zone.caught_up(global).await;
     assert_eq!(zone.metrics.reconnects.get(), reconnects, "no stream was dropped");
 }

@@ -3,23 +3,23 @@
 use super::*;
 use ursa_model::Resource;
 use ursa_proto::kds::{StatsResponse, XdsConfigResponse, stats_response, xds_config_response};
-use ursa_questions::question::{Answer, NoAnswer, Question, Respondent};
+use ursa_questions::question::{DiagnosticQuery, QueryError, QueryHandler, ReplyFuture};
 use ursa_sync::server::NameInZone;
 
 /// Answers with the Dataplane's name and the question.
 pub(super) struct Echo;
 
-impl Respondent for Echo {
-    fn ask(&self, dataplane: &Resource, question: Question) -> Answer {
+impl QueryHandler for Echo {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
         let answer: Result<bytes::Bytes, _> = match question {
-            Question::Clusters { .. } => Err(NoAnswer::unanswered("its Envoy is busy")),
+            DiagnosticQuery::Clusters { .. } => Err(QueryError::unanswered("its Envoy is busy")),
             question => Ok(format!("{}: {question:?}", dataplane.name()).into()),
         };
         Box::pin(std::future::ready(answer))
     }
 }
 
-async fn ask(global: &Global, zone: &str, name: &str, question: Question) -> Option<Result<String, String>> {
+async fn ask(global: &Global, zone: &str, name: &str, question: DiagnosticQuery) -> Option<Result<String, String>> {
     let proxy = NameInZone {
         mesh: "default".into(),
         name: name.into(),
@@ -33,14 +33,14 @@ async fn ask(global: &Global, zone: &str, name: &str, question: Question) -> Opt
 }
 
 /// Asks the zone, and retries until it has opened the stream for the question.
-async fn answered(global: &Global, zone: &str, name: &str, question: Question) -> Result<String, String> {
+async fn answered(global: &Global, zone: &str, name: &str, question: DiagnosticQuery) -> Result<String, String> {
     wait::until(&format!("a stream for {question:?}"), async || {
         ask(global, zone, name, question.clone()).await
     })
     .await
 }
 
-const STATS: Question = Question::Stats {
+const STATS: DiagnosticQuery = DiagnosticQuery::Stats {
     json: true,
     used_only: false,
 };
@@ -56,13 +56,13 @@ async fn zone_answers_admin_queries_or_gives_a_reason() {
         "web",
         json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 80}]}}),
     );
-    let dump = Question::ConfigDump { include_endpoints: true };
-    let config = Question::Config { shadow: true, diff: false };
-    for question in [STATS, dump, config, Question::Certificates] {
+    let dump = DiagnosticQuery::ConfigDump { include_endpoints: true };
+    let config = DiagnosticQuery::Config { shadow: true, diff: false };
+    for question in [STATS, dump, config, DiagnosticQuery::Certificates] {
         let said = answered(&global, "west", "web", question.clone()).await;
         assert_eq!(said, Ok(format!("web: {question:?}")));
     }
-    let refused = answered(&global, "west", "web", Question::Clusters { json: false }).await;
+    let refused = answered(&global, "west", "web", DiagnosticQuery::Clusters { json: false }).await;
     assert_eq!(refused, Err("its Envoy is busy".to_owned()));
     let unknown = ask(&global, "west", "nobody", STATS).await.unwrap().unwrap_err();
     assert!(unknown.contains("no Dataplane \"nobody\""), "{unknown}");
@@ -108,7 +108,7 @@ async fn kuma_zone_answers_only_the_queries_kuma_supports() {
         xds_config_response::Result::Config("{}".into()),
         xds_config_response::Result::Error("no such Dataplane".into()),
     ] {
-        let (said, ()) = tokio::join!(ask(&global, "stock", "web", Question::Certificates), async {
+        let (said, ()) = tokio::join!(ask(&global, "stock", "web", DiagnosticQuery::Certificates), async {
             let question = wait::within("the question", about.message()).await.unwrap().unwrap();
             let answer = XdsConfigResponse {
                 request_id: question.request_id,

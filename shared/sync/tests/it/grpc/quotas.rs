@@ -2,15 +2,15 @@
 
 use parking_lot::Mutex;
 use ursa_proto::peer::{QuotaAnswer, QuotaAsk, QuotaRequest, quotas_client::QuotasClient};
-use ursa_sync::quotas::{Ledger, Quotas};
+use ursa_sync::quotas::{QuotaGrantor, QuotaLedger};
 
 use super::*;
 
 /// A ledger that records which zones asked.
 #[derive(Default)]
-struct Leader(Mutex<(Ledger, Vec<String>)>);
+struct Leader(Mutex<(QuotaLedger, Vec<String>)>);
 
-impl Quotas for Leader {
+impl QuotaGrantor for Leader {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>> {
         let mut leader = self.0.lock();
         leader.1.push(request.zone.clone());

@@ -6,9 +6,13 @@ use super::*;
 async fn zone_survives_an_outage_of_the_global_and_catches_up() {
     let global = Global::start().await;
     let zone = Zone::start(&global, "east", 0xe);
-    global
-        .memory
-        .put(Site::Global, Kind::MeshTrafficPermission, "default", "p", permission());
+    global.memory.put(
+        WritingControlPlane::Global,
+        Kind::MeshTrafficPermission,
+        "default",
+        "p",
+        permission(),
+    );
     zone.connected().await;
     zone.caught_up(&global).await;
     zone.put(Kind::MeshZoneAddress, "a", address(1));
@@ -24,7 +28,7 @@ async fn zone_survives_an_outage_of_the_global_and_catches_up() {
     let same = |kind| zone.memory.view().list(kind).count() == before.list(kind).count();
     assert!(same(Kind::Mesh) && same(Kind::MeshTrafficPermission));
     // Both ends change while disconnected: a Mesh is deleted, and the zone loses an address.
-    global.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
+    global.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "second", json!({}));
     global.memory.delete(Kind::Mesh, "", "default");
     global.memory.delete(Kind::MeshTrafficPermission, "default", "p");
     zone.memory.delete(Kind::MeshZoneAddress, "default", "a");
@@ -44,7 +48,7 @@ async fn zone_survives_an_outage_of_the_global_and_catches_up() {
     // Restart the zone on its existing store. The resync must not write anything to that store.
     let revision = zone.memory.view().revision();
     let memory = zone.stop().await;
-    let again = Zone::with(memory, &global, "east", Token::Text(global.token("east").into()));
+    let again = Zone::with(memory, &global, "east", ZoneTokenSource::Text(global.token("east").into()));
     again.connected().await;
     wait::until("the reconnect is through", async || {
         global
@@ -63,16 +67,18 @@ async fn zone_survives_an_outage_of_the_global_and_catches_up() {
 async fn returning_zone_gets_only_changes_and_no_full_sync() {
     let global = Global::start().await;
     for n in 0..50 {
-        global.memory.put(Site::Global, Kind::Mesh, "", &format!("m{n}"), json!({}));
+        global
+            .memory
+            .put(WritingControlPlane::Global, Kind::Mesh, "", &format!("m{n}"), json!({}));
     }
     let zone = Zone::start(&global, "east", 0xe);
     zone.caught_up(&global).await;
     let memory = zone.stop().await;
     // Restart both the global and the zone, so that each knows the other only from what it has stored.
     let global = global.restart().await;
-    global.memory.put(Site::Global, Kind::Mesh, "", "new", json!({}));
+    global.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "new", json!({}));
     global.memory.delete(Kind::Mesh, "", "m0");
-    let zone = Zone::with(memory, &global, "east", Token::Text(global.token("east").into()));
+    let zone = Zone::with(memory, &global, "east", ZoneTokenSource::Text(global.token("east").into()));
     zone.caught_up(&global).await;
     assert_eq!(zone.metrics.resumed.get(), 1);
     let received: u64 = ursa_model::kind::ALL
@@ -90,7 +96,7 @@ async fn returning_zone_gets_only_changes_and_no_full_sync() {
     assert!(zone.status.borrow().connected.is_some());
     // The zone also connects when nothing has changed.
     let memory = zone.stop().await;
-    let zone = Zone::with(memory, &global, "east", Token::Text(global.token("east").into()));
+    let zone = Zone::with(memory, &global, "east", ZoneTokenSource::Text(global.token("east").into()));
     zone.connected().await;
     assert_eq!(zone.metrics.resumed.get(), 1);
 }
@@ -99,9 +105,13 @@ async fn returning_zone_gets_only_changes_and_no_full_sync() {
 async fn zone_starts_without_any_global_and_keeps_everything() {
     let global = Global::start().await;
     let zone = Zone::start(&global, "east", 0xe);
-    global
-        .memory
-        .put(Site::Global, Kind::MeshTrafficPermission, "default", "p", permission());
+    global.memory.put(
+        WritingControlPlane::Global,
+        Kind::MeshTrafficPermission,
+        "default",
+        "p",
+        permission(),
+    );
     zone.caught_up(&global).await;
     zone.put(Kind::MeshZoneAddress, "a", address(1));
     wait::until("the address is at the global", async || {
@@ -111,7 +121,7 @@ async fn zone_starts_without_any_global_and_keeps_everything() {
     let memory = zone.stop().await;
     global.stop().await;
     let before: Vec<_> = memory.view().iter().cloned().collect();
-    let token = Token::Text(global.token("east").into());
+    let token = ZoneTokenSource::Text(global.token("east").into());
     let zone = Zone::with(memory, &global, "east", token);
     wait::until("it has tried", async || zone.metrics.reconnects.get() > 3).await;
     let now: Vec<_> = zone.memory.view().iter().cloned().collect();

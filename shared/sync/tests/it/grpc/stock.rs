@@ -15,10 +15,10 @@ async fn kuma_zone_is_served_like_a_kuma_global_would() {
     let (tx, rx) = mpsc::channel(64);
     let mut client = global.raw().await.send_compressed(CompressionEncoding::Gzip);
     let node = {
-        let mut node = Identity {
+        let mut node = LocalNodeInfo {
             zone: "stock".into(),
             version: "3.0.0".into(),
-            ..Identity::default()
+            ..LocalNodeInfo::default()
         }
         .full_node();
         let features = node.metadata.as_mut().unwrap().fields.get_mut("features").unwrap();
@@ -55,8 +55,8 @@ async fn kuma_zone_is_served_like_a_kuma_global_would() {
         [("MeshTrafficPermission", 0), ("Mesh", 1)]
     );
     // Until the zone sends an ACK, it gets nothing more of that type. Other types are still sent.
-    global.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
-    global.memory.put(Site::Global, Kind::Mesh, "", "third", json!({}));
+    global.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "second", json!({}));
+    global.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "third", json!({}));
     // The changes come in one delta, or in two if the server had not seen the second change when the ACK arrived.
     let (mut names, mut nonce) = (Vec::new(), first[1].nonce.clone());
     while names.len() < 2 {
@@ -123,10 +123,10 @@ async fn zone_of_kuma_2_gets_its_first_mesh_only_after_a_confirmation() {
     let token = global.token("old");
     let pairs = [("client-id", "old"), ("authorization", token.as_str())];
     let connect = async || {
-        let identity = Identity {
+        let identity = LocalNodeInfo {
             zone: "old".into(),
             version: "2.14.3".into(),
-            ..Identity::default()
+            ..LocalNodeInfo::default()
         };
         let first = DeltaDiscoveryRequest {
             node: Some(identity.full_node()),

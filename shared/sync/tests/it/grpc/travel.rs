@@ -13,9 +13,13 @@ async fn changes_sync_in_both_directions() {
         assert!(zone.memory.get(Kind::Mesh, "", "default").is_some());
     }
     // A change goes from the global to the zone, together with its revision.
-    global
-        .memory
-        .put(Site::Global, Kind::MeshTrafficPermission, "default", "allow-frontend", permission());
+    global.memory.put(
+        WritingControlPlane::Global,
+        Kind::MeshTrafficPermission,
+        "default",
+        "allow-frontend",
+        permission(),
+    );
     west.caught_up(&global).await;
     let hashed = "allow-frontend-9586fw9x6wd94z46";
     let stored = west.memory.get(Kind::MeshTrafficPermission, "default", hashed).unwrap();
@@ -136,7 +140,9 @@ async fn changes_during_a_slow_store_arrive_as_one_changeset() {
     let closed = zone.memory.gate.clone().write_owned().await;
     let (before, at_first) = (zone.memory.view().revision(), global.memory.view().revision());
     for n in 0..20 {
-        global.memory.put(Site::Global, Kind::Mesh, "", &format!("m{n}"), json!({}));
+        global
+            .memory
+            .put(WritingControlPlane::Global, Kind::Mesh, "", &format!("m{n}"), json!({}));
     }
     wait::until("some of it was sent", async || {
         global
@@ -159,7 +165,9 @@ async fn initial_sync_larger_than_one_message_arrives_complete() {
     let half_a_mib = "QUFB".repeat(128 * 1024);
     for n in 0..24 {
         let secret = json!({ "data": half_a_mib });
-        global.memory.put(Site::Global, Kind::Secret, "default", &format!("s{n}"), secret);
+        global
+            .memory
+            .put(WritingControlPlane::Global, Kind::Secret, "default", &format!("s{n}"), secret);
     }
     let zone = Zone::start(&global, "east", 0xe);
     zone.caught_up(&global).await;
@@ -168,7 +176,7 @@ async fn initial_sync_larger_than_one_message_arrives_complete() {
     let memory = zone.stop().await;
     global.memory.delete(Kind::Secret, "default", "s0");
     let revision = memory.view().revision();
-    let again = Zone::with(memory, &global, "east", Token::Text(global.token("east").into()));
+    let again = Zone::with(memory, &global, "east", ZoneTokenSource::Text(global.token("east").into()));
     again.caught_up(&global).await;
     assert_eq!(again.memory.view().list(Kind::Secret).count(), 23);
     assert_eq!(changesets_since(&again.memory, revision), 1, "the removal");

@@ -2,8 +2,8 @@
 
 use super::*;
 use ursa_sync::{
-    client::Unknown,
-    peer::{BEHIND_HEADER, WAIT_HEADER, Zones},
+    client::ZoneAckError,
+    peer::{BEHIND_HEADER, UnconfirmedZones, WAIT_HEADER},
 };
 
 /// Name of west's MeshZoneAddress `zone-ingress` in other zones.
@@ -18,7 +18,7 @@ fn names(zones: &[ursa_model::ZoneName]) -> Vec<&str> {
 }
 
 /// Asks until the answer is as expected, because a zone that starts slowly may at first be listed as behind.
-async fn until(zone: &Zone, own: GlobalRevision, limit: Duration, wanted: impl Fn(&Result<Zones, Unknown>) -> bool) {
+async fn until(zone: &Zone, own: GlobalRevision, limit: Duration, wanted: impl Fn(&Result<UnconfirmedZones, ZoneAckError>) -> bool) {
     let _accepted = wait::for_state("the expected answer", async || zone.zone_acks.stored(own, limit).await, wanted).await;
 }
 
@@ -46,13 +46,19 @@ async fn zone_learns_when_other_zones_have_stored_its_deletion() {
     .await;
     assert!(has_copy(&south));
     drop(slow);
-    until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
+    until(&west, own, patience::deadline(), |answer| {
+        answer == &Ok(UnconfirmedZones::default())
+    })
+    .await;
     assert!(!has_copy(&east) && !has_copy(&south), "whoever is not named has it");
 
     // A change that is not synced to other zones needs no answer from the global.
     west.put(Kind::Secret, "own", serde_json::to_value(SecretSpec::of(b"x")).unwrap());
     let own = west.memory.view().at_global();
-    until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
+    until(&west, own, patience::deadline(), |answer| {
+        answer == &Ok(UnconfirmedZones::default())
+    })
+    .await;
 
     // The response lists an offline zone, but the global does not wait for that zone.
     south.stop().await;
@@ -80,11 +86,14 @@ async fn other_zones_progress_is_unknown_while_the_global_is_down() {
     west.put(Kind::MeshZoneAddress, "zone-ingress", address(10001));
     let own = west.memory.view().at_global();
     let limit = Duration::from_millis(300);
-    until(&west, own, limit, |answer| answer == &Err(Unknown::NotConnected)).await;
+    until(&west, own, limit, |answer| answer == &Err(ZoneAckError::NotConnected)).await;
     let (confirmed, global) = tokio::join!(west.zone_acks.stored(own, patience::deadline()), global.restart());
     // East may reconnect later than west. In that case east is listed in `silent`, but never in `behind`.
     assert!(confirmed.as_ref().is_ok_and(|z| z.behind.is_empty()), "{confirmed:?}");
-    until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
+    until(&west, own, patience::deadline(), |answer| {
+        answer == &Ok(UnconfirmedZones::default())
+    })
+    .await;
     assert!(has_copy(&east));
     drop(global);
 }

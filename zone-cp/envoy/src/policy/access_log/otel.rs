@@ -10,10 +10,10 @@ use envoy_types::{
 };
 use serde::Serialize;
 use serde_json::Value;
-use ursa_model::kind::mesh_access_log::{Field, OtelBackend};
+use ursa_model::kind::mesh_access_log::{LogField, OtelLogBackend};
 
 use super::{Traffic, of_node};
-use crate::{encode::grpc, plan::Extension, policy::collectors};
+use crate::{encode::grpc, plan::FilterExtension, policy::collectors};
 
 /// Default attributes that describe the proxy. A policy may override them.
 const OWN: [(&str, &str); 3] = [("kuma.mesh", "mesh"), ("kuma.zone", "zone"), ("kuma.workload", "workload")];
@@ -27,8 +27,8 @@ struct Otel {
 }
 
 /// Builds the OpenTelemetry access logger of a backend. Returns `None` if the backend names no collector.
-pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> Option<Extension> {
-    let said: &[Field] = backend.attributes.as_deref().unwrap_or_default();
+pub(super) fn sink(backend: &OtelLogBackend, traffic: &Traffic, default: &str) -> Option<FilterExtension> {
+    let said: &[LogField] = backend.attributes.as_deref().unwrap_or_default();
     let own = OWN.iter().filter(|(key, _)| !said.iter().any(|field| field.key == *key));
     let own = own.map(|(key, field)| ((*key).to_owned(), of_node(field)));
     let mut body = backend.body.clone().unwrap_or_else(|| default.into());
@@ -42,7 +42,7 @@ pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> O
             .chain(own)
             .collect(),
     };
-    Some(Extension::new("envoy.access_loggers.open_telemetry", conf, Otel::encode))
+    Some(FilterExtension::new("envoy.access_loggers.open_telemetry", conf, Otel::encode))
 }
 
 /// Applies `change` to every string in a JSON value. Field names are not changed.

@@ -1,7 +1,7 @@
 //! Tests which access logs apply to which traffic.
 
 use serde_json::{Value as Json, json};
-use ursa_policy::Policies;
+use ursa_policy::PolicyIndex;
 
 use super::{
     super::{
@@ -17,7 +17,7 @@ fn file(plain: &str) -> Json {
 }
 
 /// Returns a handler's access logs, each as its filter and its text.
-fn logs(handler: &Handler) -> Vec<(String, String)> {
+fn logs(handler: &ConnectionHandler) -> Vec<(String, String)> {
     let shown = handler.logs().iter().map(|log| {
         let sink = serde_json::to_value(&log.sink).unwrap();
         let text = sink[1]["line"]["Text"].as_str().unwrap().to_owned();
@@ -26,8 +26,8 @@ fn logs(handler: &Handler) -> Vec<(String, String)> {
     shown.collect()
 }
 
-fn to_backend(policies: &Policies) -> Vec<(String, String)> {
-    let mut handler = Handler::Http(HttpManager::new("a"));
+fn to_backend(policies: &PolicyIndex) -> Vec<(String, String)> {
+    let mut handler = ConnectionHandler::Http(HttpManager::new("a"));
     outbound(&matched(policies), &west(), &mut handler);
     logs(&handler)
 }

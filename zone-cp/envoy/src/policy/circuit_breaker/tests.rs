@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ursa_model::kind::mesh_circuit_breaker::FailurePercentage;
+use ursa_model::kind::mesh_circuit_breaker::FailurePercentageDetector;
 
 use super::*;
 
-fn conf(v: Value) -> CircuitBreakerConf {
-    CircuitBreakerConf::from(&serde_json::from_value::<Conf>(v).unwrap())
+fn conf(v: Value) -> CircuitBreakerPlan {
+    CircuitBreakerPlan::from(&serde_json::from_value::<CircuitBreakerConf>(v).unwrap())
 }
 
 #[test]
 fn absent_fields_keep_envoys_defaults() {
-    assert_eq!(conf(json!({})), CircuitBreakerConf::default());
+    assert_eq!(conf(json!({})), CircuitBreakerPlan::default());
     assert_eq!(conf(json!({"connectionLimits": {"maxRetries": 3}})).limits.max_retries, Some(3));
     let disabled = json!({"outlierDetection": {"disabled": true, "detectors": {"totalFailures": {"consecutive": 1}}}});
     assert_eq!(conf(disabled).outliers, None);
@@ -23,10 +23,10 @@ fn absent_fields_keep_envoys_defaults() {
 fn detectors_without_a_threshold_are_disabled() {
     let got =
         conf(json!({"outlierDetection": {"interval": "5s", "detectors": {"totalFailures": {}, "gatewayFailures": {"consecutive": 2}}}}));
-    let want = Outliers {
+    let want = OutlierDetectionPlan {
         interval: Some(Duration::from_secs(5)),
         consecutive_gateway_failure: Some(2),
-        ..Outliers::default()
+        ..OutlierDetectionPlan::default()
     };
     assert_eq!(got.outliers, Some(want));
 }
@@ -41,7 +41,7 @@ fn every_outlier_detection_field_is_translated() {
             "failurePercentage": {"requestVolume": 50, "threshold": 85}
         }
     }}));
-    let want = Outliers {
+    let want = OutlierDetectionPlan {
         interval: None,
         base_ejection_time: Some(Duration::from_secs(30)),
         max_ejection_time: None,
@@ -50,12 +50,12 @@ fn every_outlier_detection_field_is_translated() {
         consecutive_5xx: Some(1),
         consecutive_gateway_failure: None,
         consecutive_local_origin_failure: Some(3),
-        success_rate: Some(SuccessRate {
+        success_rate: Some(SuccessRatePlan {
             minimum_hosts: Some(5),
             request_volume: None,
             stdev_factor: Some(1900),
         }),
-        failure_percentage: Some(FailurePercentage {
+        failure_percentage: Some(FailurePercentageDetector {
             minimum_hosts: None,
             request_volume: Some(50),
             threshold: Some(85),

@@ -1,7 +1,7 @@
 //! Tests which faults apply to which callers.
 
 use serde_json::{Value, json};
-use ursa_policy::Policies;
+use ursa_policy::PolicyIndex;
 
 use super::{
     super::{made, testing::policies},
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::plan::protocol::HttpProtocol;
 
-fn of(rules: Value) -> Policies {
+fn of(rules: Value) -> PolicyIndex {
     policies(
         Kind::MeshFaultInjection,
         [("f", json!({"targetRef": {"kind": "Dataplane"}, "rules": rules}))],
@@ -21,7 +21,7 @@ fn abort(status: u32) -> Value {
 }
 
 /// Returns the filters that each route of an inbound enables, and whether the route is for a specific caller.
-fn faults(policies: &Policies) -> Vec<(bool, Value)> {
+fn faults(policies: &PolicyIndex) -> Vec<(bool, Value)> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let routes = inbound
         .routes()
@@ -31,8 +31,8 @@ fn faults(policies: &Policies) -> Vec<(bool, Value)> {
 
 #[test]
 fn policy_changes_routes_and_never_the_listener() {
-    let (without, with) = (Policies::default(), of(json!([{"default": {"http": [abort(503)]}}])));
-    let chain = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
+    let (without, with) = (PolicyIndex::default(), of(json!([{"default": {"http": [abort(503)]}}])));
+    let chain = |policies: &PolicyIndex| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
     assert_eq!(chain(&without), chain(&with));
     assert_eq!(faults(&without), [(false, json!([]))]);
     assert_eq!(

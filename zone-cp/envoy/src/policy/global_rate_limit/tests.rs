@@ -1,7 +1,7 @@
 //! Tests which rate limits the routes request from the control plane.
 
 use serde_json::json;
-use ursa_policy::Policies;
+use ursa_policy::PolicyIndex;
 
 use super::{
     super::{made, testing::policies},
@@ -18,7 +18,7 @@ fn rate(num: u32) -> Value {
 }
 
 /// Returns the limits that an inbound's routes request, those for a specific caller first.
-fn terms(policies: &Policies) -> Vec<Option<Terms>> {
+fn terms(policies: &PolicyIndex) -> Vec<Option<RateLimitTerms>> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let filters = inbound.routes().map(|(_, route)| serde_json::to_value(&route.filters).unwrap());
     filters
@@ -29,10 +29,10 @@ fn terms(policies: &Policies) -> Vec<Option<Terms>> {
 #[test]
 fn policy_changes_routes_and_never_the_listener() {
     let (without, with) = (
-        Policies::default(),
+        PolicyIndex::default(),
         policies(Kind::MeshGlobalRateLimit, [("a", policy(json!([{"default": rate(5)}])))]),
     );
-    let chain = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
+    let chain = |policies: &PolicyIndex| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
     assert_eq!(chain(&without), chain(&with));
     assert_eq!(terms(&without), [None]);
     let told = terms(&with).remove(0).unwrap();
@@ -54,7 +54,7 @@ fn quota_is_keyed_by_the_rate_setting_rule_and_its_caller() {
             ),
         ],
     );
-    let told: Vec<Terms> = terms(&both).into_iter().flatten().collect();
+    let told: Vec<RateLimitTerms> = terms(&both).into_iter().flatten().collect();
     let shown: Vec<(bool, usize, bool, usize)> = told
         .iter()
         .map(|told| (told.caller.contains("spiffe://a/b"), told.rule, told.shadow, told.headers.len()))

@@ -7,35 +7,35 @@ use super::{
     *,
 };
 
-fn conf(conf: Value) -> Conf {
+fn conf(conf: Value) -> HealthCheckConf {
     serde_json::from_value(conf).unwrap()
 }
 
 #[test]
 fn health_check_uses_the_protocol_of_the_port() {
     let all = conf(json!({"tcp": {}, "http": {}, "grpc": {"serviceName": "a"}}));
-    let tcp = Probe::Tcp {
+    let tcp = HealthCheckProbe::Tcp {
         send: None,
         receive: Vec::new(),
     };
-    assert_eq!(Probe::of(&all, "tcp"), Some(tcp.clone()));
-    assert!(matches!(Probe::of(&all, "http"), Some(Probe::Http { path, .. }) if path == "/"));
-    assert!(matches!(Probe::of(&all, "http2"), Some(Probe::Http { .. })));
-    assert!(matches!(Probe::of(&all, "grpc"), Some(Probe::Grpc { service, .. }) if service == "a"));
+    assert_eq!(HealthCheckProbe::of(&all, "tcp"), Some(tcp.clone()));
+    assert!(matches!(HealthCheckProbe::of(&all, "http"), Some(HealthCheckProbe::Http { path, .. }) if path == "/"));
+    assert!(matches!(HealthCheckProbe::of(&all, "http2"), Some(HealthCheckProbe::Http { .. })));
+    assert!(matches!(HealthCheckProbe::of(&all, "grpc"), Some(HealthCheckProbe::Grpc { service, .. }) if service == "a"));
     let by_tcp = conf(json!({"tcp": {}, "http": {"disabled": true}}));
-    assert_eq!(Probe::of(&by_tcp, "http"), Some(tcp));
-    assert_eq!(Probe::of(&by_tcp, "grpc"), None);
-    assert_eq!(Probe::of(&conf(json!({"tcp": {"disabled": true}})), "tcp"), None);
+    assert_eq!(HealthCheckProbe::of(&by_tcp, "http"), Some(tcp));
+    assert_eq!(HealthCheckProbe::of(&by_tcp, "grpc"), None);
+    assert_eq!(HealthCheckProbe::of(&conf(json!({"tcp": {"disabled": true}})), "tcp"), None);
 }
 
 #[test]
 fn tcp_payloads_are_hex_encoded_for_envoy() {
     let tcp = conf(json!({"tcp": {"send": "Zm9v", "receive": ["", "YmFy", "not base64"]}}));
-    let want = Probe::Tcp {
+    let want = HealthCheckProbe::Tcp {
         send: Some("666f6f".into()),
         receive: vec!["626172".into(), hexadecimal(b"not base64")],
     };
-    assert_eq!(Probe::of(&tcp, "tcp"), Some(want));
+    assert_eq!(HealthCheckProbe::of(&tcp, "tcp"), Some(want));
 }
 
 #[test]

@@ -23,11 +23,11 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_model::kind::mesh_jwt::{Provider, claim_path};
+use ursa_model::kind::mesh_jwt::{JwtProviderConf, claim_path};
 
 use crate::{
     encode::text,
-    plan::{Extension, TextMatch},
+    plan::{FilterExtension, TextMatch},
 };
 
 /// Name of the RBAC filter that checks JWT claims. It must differ from the name of the traffic permission filter. With the same name, the
@@ -37,10 +37,10 @@ const FILTER: &str = "ursa.jwt_claims";
 /// The accepted values, by provider and claim.
 type Claims = BTreeMap<String, BTreeMap<String, Vec<String>>>;
 
-pub(super) fn guard<'a>(providers: impl Iterator<Item = &'a Provider>) -> Option<Extension> {
+pub(super) fn guard<'a>(providers: impl Iterator<Item = &'a JwtProviderConf>) -> Option<FilterExtension> {
     let asking = providers.filter(|provider| !provider.claims.is_empty());
     let claims: Claims = asking.map(|provider| (provider.name.clone(), provider.claims.clone())).collect();
-    (!claims.is_empty()).then(|| Extension::new(FILTER, claims, encode))
+    (!claims.is_empty()).then(|| FilterExtension::new(FILTER, claims, encode))
 }
 
 fn encode(claims: &Claims) -> Any {

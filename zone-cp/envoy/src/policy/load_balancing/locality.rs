@@ -6,17 +6,17 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
     Kind, Labels, Resource,
-    kind::mesh_load_balancing_strategy::{AffinityTag, Conf, CrossZone},
+    kind::mesh_load_balancing_strategy::{AffinityTag, CrossZoneFailover, LoadBalancingConf},
     service_labels::preferred_topology,
 };
 use ursa_policy::{
-    Backend, Destinations, Matched,
-    zones::{self, LOCAL_PRIORITY, OtherZones, SILENT_PRIORITY},
+    DestinationIndex, DestinationPort, ProxyPolicies,
+    zones::{self, CrossZoneUse, LOCAL_PRIORITY, SILENT_PRIORITY},
 };
 
 use crate::plan::{
-    Endpoints,
-    endpoint::{Endpoint, Group},
+    LoadAssignmentPlan,
+    endpoint::{EndpointPlan, LocalityGroup},
 };
 
 /// Default overprovisioning factor, in percent: failover begins when half of the endpoints are unhealthy.
@@ -32,7 +32,7 @@ pub(crate) struct Order {
     /// The caller's topology labels and their values, most preferred first. Endpoints that match one of these labels get that label's
     /// priority level. These levels come before the other endpoints in the caller's zone.
     nearest: Vec<(&'static str, String)>,
-    far: OtherZones,
+    far: CrossZoneUse,
     /// Whether groups have weights. If so, every group needs a weight, because Envoy sends nothing
     /// to a group without one.
     is_weighted: bool,
@@ -47,19 +47,19 @@ struct Near {
     weight: u32,
 }
 
-pub(super) fn tags(conf: &Conf) -> &[AffinityTag] {
+pub(super) fn tags(conf: &LoadBalancingConf) -> &[AffinityTag] {
     let local = conf.locality_awareness.as_ref().and_then(|locality| locality.local_zone.as_ref());
     local.and_then(|local| local.affinity_tags.as_deref()).unwrap_or_default()
 }
 
 /// Returns the caller's labels that policies compare with the labels of endpoints. Callers that
 /// differ in these labels may prefer different endpoints.
-pub(crate) fn compared(matched: &Matched, destinations: &Destinations, caller: &Resource) -> Labels {
+pub(crate) fn compared(matched: &ProxyPolicies, destinations: &DestinationIndex, caller: &Resource) -> Labels {
     let rules = matched.outbound.get(&Kind::MeshLoadBalancingStrategy);
     let confs = rules
         .iter()
         .flat_map(|rules| rules.iter())
-        .filter_map(|(_, rule)| rule.conf::<Conf>());
+        .filter_map(|(_, rule)| rule.conf::<LoadBalancingConf>());
     confs
         .flat_map(|conf| tags(&conf).iter().map(|tag| tag.key.clone()).collect::<Vec<_>>())
         .chain(destinations.preferred_topology().map(str::to_owned))
@@ -69,7 +69,7 @@ pub(crate) fn compared(matched: &Matched, destinations: &Destinations, caller: &
 
 impl Order {
     /// Returns the order in which this caller prefers the endpoints of a destination, or `None` if the default order applies.
-    pub(crate) fn of(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
+    pub(crate) fn of(matched: &ProxyPolicies, to: &DestinationPort<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
         let order = Self::of_policy(matched, to, caller, zone);
         let topology = preferred_topology(to.destination.service_labels()).iter();
         let nearest: Vec<_> = topology
@@ -79,7 +79,7 @@ impl Order {
         if nearest.is_empty()
             || order
                 .as_ref()
-                .is_some_and(|order| order.is_weighted || order.far == OtherZones::Alike)
+                .is_some_and(|order| order.is_weighted || order.far == CrossZoneUse::Alike)
         {
             return order;
         }
@@ -89,11 +89,11 @@ impl Order {
         })
     }
 
-    fn of_policy(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
+    fn of_policy(matched: &ProxyPolicies, to: &DestinationPort<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
         let conf = zones::strategy(matched, to)?;
         let locality = conf.locality_awareness.as_ref().filter(|_| to.destination.outside().is_none())?;
         let cross = locality.cross_zone.as_ref();
-        let far = OtherZones::of(locality, to, zone);
+        let far = CrossZoneUse::of(locality, to, zone);
         let tags = tags(&conf);
         let near = tags.iter().zip((0..tags.len()).rev()).filter_map(|(tag, after)| {
             Some(Near {
@@ -110,16 +110,16 @@ impl Order {
             is_weighted: !tags.is_empty(),
             overprovisioning: is_said.then(|| overprovisioning(cross)),
         };
-        (is_said || order.far != OtherZones::Last).then_some(order)
+        (is_said || order.far != CrossZoneUse::Last).then_some(order)
     }
 
-    pub(crate) fn arrange(&self, endpoints: &Endpoints) -> Endpoints {
-        let mut groups: BTreeMap<(u32, String, String), Group> = BTreeMap::new();
-        let mut put = |priority: u32, zone: &str, near: Option<&Near>, weight: u32, endpoint: &Endpoint| {
+    pub(crate) fn arrange(&self, endpoints: &LoadAssignmentPlan) -> LoadAssignmentPlan {
+        let mut groups: BTreeMap<(u32, String, String), LocalityGroup> = BTreeMap::new();
+        let mut put = |priority: u32, zone: &str, near: Option<&Near>, weight: u32, endpoint: &EndpointPlan| {
             let sub_zone = near.map_or_else(String::new, |near| format!("{}={}", near.label, near.value));
             let group = groups
                 .entry((priority, zone.to_owned(), sub_zone.clone()))
-                .or_insert_with(|| Group {
+                .or_insert_with(|| LocalityGroup {
                     zone: zone.to_owned(),
                     sub_zone,
                     priority,
@@ -153,7 +153,7 @@ impl Order {
                 }
             }
         }
-        Endpoints {
+        LoadAssignmentPlan {
             groups: groups.into_values().collect(),
             overprovisioning: self.overprovisioning,
         }
@@ -169,7 +169,7 @@ fn default_weight(after: usize) -> u32 {
 }
 
 /// Returns the factor, in percent, by which Envoy multiplies the share of healthy endpoints. If the product is below 100 %, some requests fail over.
-fn overprovisioning(cross: Option<&CrossZone>) -> u32 {
+fn overprovisioning(cross: Option<&CrossZoneFailover>) -> u32 {
     let threshold = cross.and_then(|cross| cross.failover_threshold.as_ref());
     let millionths = threshold.and_then(|threshold| u64::try_from(threshold.percentage.millionths()?).ok());
     let factor = match millionths {

@@ -7,7 +7,7 @@ use super::{
     *,
 };
 
-fn made(conf: Value, route: Option<Value>) -> (Cluster, Forward) {
+fn made(conf: Value, route: Option<Value>) -> (ClusterPlan, ForwardAction) {
     let of_route = json!({"kind": "MeshHTTPRoute", "labels": {"kuma.io/display-name": "r"}});
     let to = [(json!({"kind": "Mesh"}), Some(conf)), (of_route, route)].into_iter();
     let to = to.filter_map(|(target, conf)| Some(json!({"targetRef": target, "default": conf?})));
@@ -21,12 +21,12 @@ fn made(conf: Value, route: Option<Value>) -> (Cluster, Forward) {
 #[test]
 fn only_settings_of_the_chosen_balancer_type_apply() {
     let of = |conf: Value| made(json!({"loadBalancer": conf}), None).0.balancer.unwrap();
-    assert_eq!(of(json!({"type": "Random", "maglev": {"tableSize": 7}})), Balancer::Random);
+    assert_eq!(of(json!({"type": "Random", "maglev": {"tableSize": 7}})), BalancerPlan::Random);
     assert_eq!(
         of(json!({"type": "Maglev", "maglev": {"tableSize": 7}})),
-        Balancer::Maglev { table: Some(7) }
+        BalancerPlan::Maglev { table: Some(7) }
     );
-    let ring = |smallest, largest| Balancer::RingHash {
+    let ring = |smallest, largest| BalancerPlan::RingHash {
         is_murmur: false,
         smallest,
         largest,
@@ -43,8 +43,8 @@ fn only_settings_of_the_chosen_balancer_type_apply() {
 fn hash_policies_are_set_on_routes_and_overridable_per_route() {
     let header =
         |name: &str| json!([{"type": "Header", "header": {"name": name}, "terminal": true}, {"type": "Connection", "connection": {}}]);
-    let hashed = |name: &str| HashPolicy {
-        of: Hashed::Header(name.into()),
+    let hashed = |name: &str| HashPolicyPlan {
+        of: HashSource::Header(name.into()),
         terminal: true,
     };
     let (cluster, forward) = made(json!({"hashPolicies": header("x-user")}), None);

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::plan::protocol::HttpProtocol;
 
-fn of(target: &str, conf: Value) -> Policies {
+fn of(target: &str, conf: Value) -> PolicyIndex {
     policies(
         Kind::MeshTLS,
         [("t", json!({"targetRef": {"kind": target}, "rules": [{"default": conf}]}))],
@@ -20,16 +20,16 @@ fn of(target: &str, conf: Value) -> Policies {
 
 #[test]
 fn only_a_permissive_inbound_accepts_plain_text() {
-    let is_open = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).is_open;
-    assert!(!is_open(&Policies::default()));
+    let is_open = |policies: &PolicyIndex| made::inbound(policies, Some(HttpProtocol::Http1)).is_open;
+    assert!(!is_open(&PolicyIndex::default()));
     assert!(!is_open(&of("Dataplane", json!({"mode": "Strict"}))));
     assert!(is_open(&of("Dataplane", json!({"mode": "Permissive"}))));
 }
 
 #[test]
 fn tls_version_defaults_to_1_3_unless_a_policy_overrides_it() {
-    let terms = |policies: &Policies| TlsTerms::of(&matched(policies), policies);
-    assert!(terms(&Policies::default()).is_default());
+    let terms = |policies: &PolicyIndex| TlsParams::of(&matched(policies), policies);
+    assert!(terms(&PolicyIndex::default()).is_default());
     use TlsVersion::{V12, V13};
     for (version, want) in [
         (json!({}), (V13, V13)),
@@ -46,11 +46,11 @@ fn tls_version_defaults_to_1_3_unless_a_policy_overrides_it() {
 
 #[test]
 fn proxy_without_inbounds_takes_tls_versions_from_mesh_policies() {
-    let (without, with) = (Policies::default(), of("Mesh", json!({"tlsVersion": {"max": "TLS12"}})));
-    let gateway = ursa_policy::Matched {
+    let (without, with) = (PolicyIndex::default(), of("Mesh", json!({"tlsVersion": {"max": "TLS12"}})));
+    let gateway = ursa_policy::ProxyPolicies {
         inbound: Default::default(),
         ..matched(&without)
     };
-    assert!(TlsTerms::of(&gateway, &without).is_default());
-    assert_eq!(TlsTerms::of(&gateway, &with).oldest, TlsVersion::V12);
+    assert!(TlsParams::of(&gateway, &without).is_default());
+    assert_eq!(TlsParams::of(&gateway, &with).oldest, TlsVersion::V12);
 }

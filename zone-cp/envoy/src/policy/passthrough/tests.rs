@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn ways(matches: Value, ipv6: bool) -> Ways {
-    matched(&serde_json::from_value::<Vec<Match>>(matches).unwrap(), ipv6)
+    matched(&serde_json::from_value::<Vec<PassthroughMatch>>(matches).unwrap(), ipv6)
 }
 
 fn chains(ways: &Ways) -> Vec<&str> {
@@ -23,10 +23,13 @@ fn hosts(ways: &Ways, chain: &str) -> Vec<(String, String)> {
 
 #[test]
 fn passthrough_default_depends_on_whether_the_mesh_is_closed() {
-    let nothing = super::super::testing::matched(&ursa_policy::Policies::default());
-    assert_eq!((of(&nothing, false).mode(), of(&nothing, true).mode()), (Mode::All, Mode::None));
+    let nothing = super::super::testing::matched(&ursa_policy::PolicyIndex::default());
+    assert_eq!(
+        (of(&nothing, false).mode(), of(&nothing, true).mode()),
+        (PassthroughMode::All, PassthroughMode::None)
+    );
     let empty = super::super::testing::policies(Kind::MeshPassthrough, [("p", json!({"default": {}}))]);
-    assert_eq!(of(&super::super::testing::matched(&empty), true).mode(), Mode::Matched);
+    assert_eq!(of(&super::super::testing::matched(&empty), true).mode(), PassthroughMode::Matched);
 }
 
 #[test]
@@ -41,7 +44,11 @@ fn ip_matches_are_per_address_family_and_domains_in_both() {
     let names = ["meshpassthrough_tls_api.example.com_443", "meshpassthrough_tls_*.example.com_443"];
     assert_eq!(chains(&v4), [names[0], "meshpassthrough_tcp_192.0.2.1_25", names[1]]);
     assert_eq!(chains(&v6), [names[0], "meshpassthrough_tcp_2001:db8::/32_*", names[1]]);
-    assert_eq!(v4.first_bytes, Some(Ports::Only([443].into())), "a mail server may speak first");
+    assert_eq!(
+        v4.first_bytes,
+        Some(PortFilter::Only([443].into())),
+        "a mail server may speak first"
+    );
     assert_eq!(v4.clusters.len(), 3);
 }
 
@@ -75,7 +82,7 @@ fn port_chain_includes_hosts_allowed_on_all_ports() {
         hosts(&ways, "meshpassthrough_http_192.0.2.1_80"),
         [pair("meshpassthrough_http_192.0.2.1_80", "")]
     );
-    assert_eq!(ways.first_bytes, Some(Ports::AllBut([3306].into())));
+    assert_eq!(ways.first_bytes, Some(PortFilter::AllBut([3306].into())));
     assert_eq!(
         ways.clusters["meshpassthrough_http2_*.b.example_8080"]
             .http

@@ -1,7 +1,7 @@
 //! Tests the allow and deny lists of a proxy: their order, the policies that they come from, and shadow denials.
 
 use serde_json::{Value, json};
-use ursa_policy::Policies;
+use ursa_policy::PolicyIndex;
 
 use super::{
     super::{made, testing::policies},
@@ -14,8 +14,8 @@ fn id(name: &str) -> Value {
 }
 
 /// Returns the permissions of a TCP inbound. The routes of an HTTP inbound have the same ones.
-fn of(policies: &Policies) -> Permissions {
-    let Handler::Tcp(tcp) = made::inbound(policies, None).chain.handler else {
+fn of(policies: &PolicyIndex) -> RbacPlan {
+    let ConnectionHandler::Tcp(tcp) = made::inbound(policies, None).chain.handler else {
         panic!("it speaks TCP")
     };
     let of_connection = tcp.permissions.unwrap();
@@ -24,13 +24,13 @@ fn of(policies: &Policies) -> Permissions {
     of_connection
 }
 
-fn shown(list: &[Permission]) -> Vec<(String, usize)> {
+fn shown(list: &[RbacRule]) -> Vec<(String, usize)> {
     list.iter().map(|p| (p.policy.clone(), p.matches.len())).collect()
 }
 
 #[test]
 fn missing_policy_gives_empty_lists_that_deny_all() {
-    assert_eq!(of(&Policies::default()), Permissions::default());
+    assert_eq!(of(&PolicyIndex::default()), RbacPlan::default());
 }
 
 #[test]

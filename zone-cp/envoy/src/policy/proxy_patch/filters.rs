@@ -3,7 +3,7 @@
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::ServerHeaderTransformation;
 use ursa_model::{
     envoy::{self, DynamicMessage, Field, ReflectMessage},
-    kind::mesh_proxy_patch::{Change, FilterMatch, Operation, VirtualHostMatch},
+    kind::mesh_proxy_patch::{EnvoyPatch, FilterMatch, PatchOperation, VirtualHostMatch},
 };
 
 use super::{merge, text};
@@ -21,7 +21,7 @@ fn name_of(message: &Field) -> String {
 }
 
 /// Applies a modification to the network filters of all chains.
-pub(super) fn of_listener(listener: &mut DynamicMessage, change: &Change<FilterMatch>) -> Result<(), String> {
+pub(super) fn of_listener(listener: &mut DynamicMessage, change: &EnvoyPatch<FilterMatch>) -> Result<(), String> {
     for chain in list(listener, "filter_chains").iter_mut().filter_map(Field::as_message_mut) {
         filters(chain, "filters", envoy::NETWORK_FILTER, change)?;
     }
@@ -29,7 +29,7 @@ pub(super) fn of_listener(listener: &mut DynamicMessage, change: &Change<FilterM
 }
 
 /// Applies a modification to the HTTP filters of all HTTP chains.
-pub(super) fn of_http(listener: &mut DynamicMessage, change: &Change<FilterMatch>) -> Result<(), String> {
+pub(super) fn of_http(listener: &mut DynamicMessage, change: &EnvoyPatch<FilterMatch>) -> Result<(), String> {
     for chain in list(listener, "filter_chains").iter_mut().filter_map(Field::as_message_mut) {
         let managers = list(chain, "filters").iter_mut().filter(|filter| name_of(filter) == HTTP_MANAGER);
         for manager in managers.filter_map(Field::as_message_mut) {
@@ -79,7 +79,7 @@ fn in_config(filter: &mut DynamicMessage, change: impl FnOnce(&mut DynamicMessag
 
 /// Applies a modification to a list of filters. If a filter must be inserted before or after a filter that is not in the list, it is not
 /// inserted.
-fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &Change<FilterMatch>) -> Result<(), String> {
+fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &EnvoyPatch<FilterMatch>) -> Result<(), String> {
     let name = change.matching.as_ref().and_then(|matching| matching.name.as_deref());
     let is_meant = |filter: &Field| name.is_none_or(|name| name_of(filter) == name);
     let added = match &change.value {
@@ -90,21 +90,21 @@ fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &Change
         return Ok(());
     };
     let place = match change.operation {
-        Operation::AddFirst => Some(0),
-        Operation::AddLast => Some(list.len()),
-        Operation::AddBefore => list.iter().position(is_meant),
-        Operation::AddAfter => list.iter().position(is_meant).map(|at| at + 1),
-        Operation::Remove => {
+        PatchOperation::AddFirst => Some(0),
+        PatchOperation::AddLast => Some(list.len()),
+        PatchOperation::AddBefore => list.iter().position(is_meant),
+        PatchOperation::AddAfter => list.iter().position(is_meant).map(|at| at + 1),
+        PatchOperation::Remove => {
             list.retain(|filter| !is_meant(filter));
             return Ok(());
         }
-        Operation::Patch => {
+        PatchOperation::Patch => {
             for filter in list.iter_mut().filter(|filter| is_meant(filter)).filter_map(Field::as_message_mut) {
                 patch(filter, added.as_ref(), change)?;
             }
             return Ok(());
         }
-        Operation::Add => None,
+        PatchOperation::Add => None,
     };
     if let (Some(place), Some(added)) = (place, added) {
         list.insert(place, Field::Message(added));
@@ -113,7 +113,7 @@ fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &Change
 }
 
 /// Patches a filter. As in Kuma, the patch applies only to the filter's configuration.
-fn patch(filter: &mut DynamicMessage, part: Option<&DynamicMessage>, change: &Change<FilterMatch>) -> Result<(), String> {
+fn patch(filter: &mut DynamicMessage, part: Option<&DynamicMessage>, change: &EnvoyPatch<FilterMatch>) -> Result<(), String> {
     let Some(part) = part else {
         return in_config(filter, |config| merge::patch(config, None, change.json_patches.as_deref()));
     };
@@ -136,16 +136,16 @@ fn patch(filter: &mut DynamicMessage, part: Option<&DynamicMessage>, change: &Ch
 }
 
 /// Applies a modification to the virtual hosts of a route configuration.
-pub(super) fn virtual_hosts(routes: &mut DynamicMessage, change: &Change<VirtualHostMatch>) -> Result<(), String> {
+pub(super) fn virtual_hosts(routes: &mut DynamicMessage, change: &EnvoyPatch<VirtualHostMatch>) -> Result<(), String> {
     let name = change.matching.as_ref().and_then(|matching| matching.name.as_deref());
     let is_meant = |host: &Field| name.is_none_or(|name| name_of(host) == name);
     let Some(hosts) = routes.get_field_by_name_mut("virtual_hosts").and_then(Field::as_list_mut) else {
         return Ok(());
     };
     match (change.operation, &change.value) {
-        (Operation::Add, Some(value)) => hosts.push(Field::Message(envoy::from_yaml(envoy::VIRTUAL_HOST, value, false)?)),
-        (Operation::Remove, _) => hosts.retain(|host| !is_meant(host)),
-        (Operation::Patch, value) => {
+        (PatchOperation::Add, Some(value)) => hosts.push(Field::Message(envoy::from_yaml(envoy::VIRTUAL_HOST, value, false)?)),
+        (PatchOperation::Remove, _) => hosts.retain(|host| !is_meant(host)),
+        (PatchOperation::Patch, value) => {
             for host in hosts.iter_mut().filter(|host| is_meant(host)).filter_map(Field::as_message_mut) {
                 merge::patch(host, value.as_deref(), change.json_patches.as_deref())?;
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use ursa_zone_world::addresses::Socket;
+use ursa_zone_world::addresses::IpAndPort;
 
 use super::{
     super::{
@@ -14,21 +14,21 @@ use super::{
 };
 use crate::{
     encode::EncodingCache,
-    plan::{Listener, listener::Source, protocol::HttpProtocol},
+    plan::{ListenerPlan, listener::ConnectionSource, protocol::HttpProtocol},
 };
 
 const NAME: &str = "self_inbound_dp_http";
 
 /// An inbound that speaks HTTP, with these modifications.
-fn plan(modifications: Value) -> Plan {
+fn plan(modifications: Value) -> ProxyConfigPlan {
     let inbound = made::inbound(&Default::default(), Some(HttpProtocol::Http1));
-    let listener = Listener {
-        socket: Socket {
+    let listener = ListenerPlan {
+        socket: IpAndPort {
             ip: [127, 0, 0, 1].into(),
             port: 1,
         },
-        source: Source::OwnSocket,
-        direction: Direction::Inbound,
+        source: ConnectionSource::OwnSocket,
+        direction: ListenerDirection::Inbound,
         tls_inspector: false,
         crosses_zones: false,
         has_short_queue: false,
@@ -44,18 +44,18 @@ fn plan(modifications: Value) -> Plan {
         Kind::MeshProxyPatch,
         [("p", json!({"default": {"appendModifications": modifications}}))],
     );
-    let mut plan = Plan {
+    let mut plan = ProxyConfigPlan {
         listeners: BTreeMap::from([(NAME.into(), listener)]),
         clusters: BTreeMap::from([(NAME.into(), inbound.cluster)]),
         routes: inbound.routes.map(|routes| (NAME.into(), routes)).into_iter().collect(),
         patches: of(&matched(&said)),
-        ..Plan::default()
+        ..ProxyConfigPlan::default()
     };
     plan.whole_listeners = listeners(&plan).into_iter().collect();
     plan
 }
 
-fn apply_to(plan: &Plan) -> (ByType, Fallbacks, Vec<String>) {
+fn apply_to(plan: &ProxyConfigPlan) -> (ByType, ResourceFallbacks, Vec<String>) {
     let mut resources = EncodingCache::default().resources(plan);
     let (fallbacks, problems) = apply(plan, &mut resources);
     (resources, fallbacks, problems)

@@ -1,15 +1,15 @@
 //! Tests which requests and connections are limited, and how.
 
 use serde_json::{Value, json};
-use ursa_policy::Policies;
+use ursa_policy::PolicyIndex;
 
 use super::{
     super::{made, testing::policies},
     *,
 };
-use crate::plan::{listener::Handler, protocol::HttpProtocol};
+use crate::plan::{listener::ConnectionHandler, protocol::HttpProtocol};
 
-fn of(rules: Value) -> Policies {
+fn of(rules: Value) -> PolicyIndex {
     policies(
         Kind::MeshRateLimit,
         [("r", json!({"targetRef": {"kind": "Dataplane"}, "rules": rules}))],
@@ -21,7 +21,7 @@ fn requests(num: u32) -> Value {
 }
 
 /// Returns the filter configurations of each route of an inbound, and whether the route is for a specific caller.
-fn limits(policies: &Policies) -> Vec<(bool, Value)> {
+fn limits(policies: &PolicyIndex) -> Vec<(bool, Value)> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let routes = inbound
         .routes()
@@ -31,10 +31,10 @@ fn limits(policies: &Policies) -> Vec<(bool, Value)> {
 
 #[test]
 fn policy_changes_routes_and_never_the_listener() {
-    let (without, with) = (Policies::default(), of(json!([{"default": requests(5)}])));
-    let chain = |policies: &Policies| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
+    let (without, with) = (PolicyIndex::default(), of(json!([{"default": requests(5)}])));
+    let chain = |policies: &PolicyIndex| made::inbound(policies, Some(HttpProtocol::Http1)).chain;
     assert_eq!(chain(&without), chain(&with));
-    let Handler::Http(http) = chain(&without).handler else {
+    let ConnectionHandler::Http(http) = chain(&without).handler else {
         panic!("it speaks HTTP")
     };
     assert!(http.filters.iter().any(|filter| filter.name == HTTP));
@@ -81,5 +81,5 @@ fn connection_limit_is_the_first_network_filter() {
         let [filter] = chain.filters.as_slice() else { panic!("{chain:?}") };
         assert_eq!(filter.name, crate::encode::CONNECTION_LIMIT);
     }
-    assert!(made::inbound(&Policies::default(), None).chain.filters.is_empty());
+    assert!(made::inbound(&PolicyIndex::default(), None).chain.filters.is_empty());
 }

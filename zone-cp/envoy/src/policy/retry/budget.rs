@@ -2,13 +2,13 @@
 //! must not use these budgets up.
 
 use ursa_model::Kind;
-use ursa_policy::{Backend, Matched};
+use ursa_policy::{DestinationPort, ProxyPolicies};
 
 use super::{RetryPolicy, retry_policy, safe};
 use crate::{plan::circuit_breaker::RetryBudget, policy::rules_of_cluster};
 
 /// Returns the budgets of a port's cluster. `has_filter` says that the proxy's Envoy can run the filter that counts answers.
-pub(crate) fn of_cluster(matched: &Matched, to: &Backend<'_>, has_filter: bool) -> RetryBudget {
+pub(crate) fn of_cluster(matched: &ProxyPolicies, to: &DestinationPort<'_>, has_filter: bool) -> RetryBudget {
     let rules = rules_of_cluster(matched, Kind::MeshRetry, to);
     let all = Vec::from_iter(rules.filter_map(|rule| retry_policy(&rule.conf()?, &to.port.app_protocol)?));
     // The filter stops a retry with the header that this condition asks for.

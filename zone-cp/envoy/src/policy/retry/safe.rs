@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use super::{BASE_INTERVAL, BackOff, RetryPolicy};
+use super::{BASE_INTERVAL, BackOffPlan, RetryPolicy};
 use crate::plan::retry::{BROKEN_HEADER, UNDELIVERED_HEADER, present};
 
 /// The conditions for an idempotent request, without those of [`HEADERS`].
@@ -31,7 +31,7 @@ pub(in crate::policy) fn default_policy() -> RetryPolicy {
         retriable_response_headers: HEADERS.map(present).into(),
         idempotent_only: true,
         num_retries: Some(NUM_RETRIES),
-        back_off: Some(BackOff {
+        back_off: Some(BackOffPlan {
             base: BASE_INTERVAL,
             max: Some(Duration::from_millis(250)),
         }),

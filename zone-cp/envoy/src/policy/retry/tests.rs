@@ -7,7 +7,7 @@ use super::*;
 use crate::plan::retry::IDEMPOTENT_METHODS;
 
 fn policy(conf: Value, protocol: &str) -> Option<RetryPolicy> {
-    let conf: Conf = serde_json::from_value(conf).unwrap();
+    let conf: RetryConf = serde_json::from_value(conf).unwrap();
     retry_policy(&conf, protocol).flatten()
 }
 
@@ -107,7 +107,7 @@ fn back_off_is_always_valid_for_envoy() {
         (json!({"baseInterval": "3s", "maxInterval": "2s"}), ms(3000), Some(ms(3000))),
         (json!({}), ms(25), None),
     ] {
-        assert_eq!(http(json!({"backOff": conf})).back_off, Some(BackOff { base, max }), "{conf}");
+        assert_eq!(http(json!({"backOff": conf})).back_off, Some(BackOffPlan { base, max }), "{conf}");
     }
     assert_eq!(
         http(json!({"rateLimitedBackOff": {"maxInterval": "1s"}})).rate_limited_back_off,

@@ -1,7 +1,7 @@
 //! Tests MeshTimeout: defaults, inherited values, and timeouts for specific callers.
 
 use serde_json::{Value, json};
-use ursa_policy::Policies;
+use ursa_policy::PolicyIndex;
 
 use super::{
     super::{
@@ -13,7 +13,7 @@ use super::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn of_rules(rules: Value) -> Policies {
+fn of_rules(rules: Value) -> PolicyIndex {
     policies(Kind::MeshTimeout, [("t", json!({"rules": rules}))])
 }
 
@@ -26,30 +26,30 @@ fn caller(value: &str) -> Value {
 }
 
 /// Returns the connect, idle connection, request and idle stream timeouts, in seconds.
-fn seconds(cluster: &Cluster, forward: &Forward) -> [u64; 4] {
+fn seconds(cluster: &ClusterPlan, forward: &ForwardAction) -> [u64; 4] {
     let idle = cluster.http.as_ref().and_then(|http| http.idle_timeout);
     [Some(cluster.connect_timeout), idle, forward.timeout, forward.idle_timeout].map(|time| time.unwrap().as_secs())
 }
 
-fn inbound(policies: &Policies) -> [u64; 4] {
+fn inbound(policies: &PolicyIndex) -> [u64; 4] {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let (_, forward) = made::forwards(&mut inbound).pop().unwrap();
     seconds(&inbound.cluster, &forward)
 }
 
-fn outbound(policies: &Policies, over: Option<&str>) -> [u64; 4] {
+fn outbound(policies: &PolicyIndex, over: Option<&str>) -> [u64; 4] {
     let (cluster, forward) = made::outbound(policies, over);
     seconds(&cluster, &forward)
 }
 
 #[test]
 fn timeouts_default_without_policies_and_are_generous_in_a_new_mesh() {
-    assert_eq!(inbound(&Policies::default()), [5, 1, 15, 1800]);
-    assert_eq!(outbound(&Policies::default(), None), [5, 3600, 15, 1800]);
+    assert_eq!(inbound(&PolicyIndex::default()), [5, 1, 15, 1800]);
+    assert_eq!(outbound(&PolicyIndex::default(), None), [5, 3600, 15, 1800]);
     let made = ursa_policy::defaults::initial_policies("default", &[]).into_iter();
     let made = made.map(|(kind, name, spec)| policy(kind, &name, &[], spec)).collect();
     assert_eq!(inbound(&made), [10, 1, 0, 3600]);
-    let Handler::Tcp(tcp) = made::inbound(&made, None).chain.handler else {
+    let ConnectionHandler::Tcp(tcp) = made::inbound(&made, None).chain.handler else {
         panic!("it speaks TCP")
     };
     assert_eq!(tcp.idle_timeout, None, "idle pools and subscribers stay");
@@ -70,14 +70,14 @@ fn catch_all_rule_sets_the_inbound_timeouts() {
         (http.max_connection_duration, http.max_stream_duration),
         (Some(3 * SECOND), Some(6 * SECOND))
     );
-    let Handler::Http(manager) = &http1.chain.handler else {
+    let ConnectionHandler::Http(manager) = &http1.chain.handler else {
         panic!("it speaks HTTP")
     };
     assert_eq!(manager.request_headers_timeout, 5 * SECOND);
     // gRPC calls may last indefinitely.
     let grpc = of(Some(HttpProtocol::Grpc)).cluster.http.unwrap();
     assert_eq!((grpc.idle_timeout, grpc.max_stream_duration), (None, None));
-    let Handler::Tcp(tcp) = of(None).chain.handler else {
+    let ConnectionHandler::Tcp(tcp) = of(None).chain.handler else {
         panic!("it speaks TCP")
     };
     assert_eq!(tcp.idle_timeout, Some(Duration::ZERO));
@@ -145,7 +145,7 @@ fn chains_of_zone_proxies_are_chosen_by_sni() {
     let common = json!({"default": {"connectionTimeout": "9s", "idleTimeout": "8s"}});
     let of = |rules: Value, sni: &str| {
         let (chain, cluster) = made::ingress(&of_rules(rules), sni);
-        let Handler::Tcp(tcp) = chain.handler else {
+        let ConnectionHandler::Tcp(tcp) = chain.handler else {
             panic!("an ingress passes TLS through")
         };
         (cluster.connect_timeout.as_secs(), tcp.idle_timeout.map(|idle| idle.as_secs()))

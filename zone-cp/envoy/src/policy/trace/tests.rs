@@ -1,16 +1,16 @@
 //! Tests the tracing settings of listeners.
 
 use serde_json::{Value, json};
-use ursa_policy::Policies;
-use ursa_zone_world::addresses::Socket;
+use ursa_policy::PolicyIndex;
+use ursa_zone_world::addresses::IpAndPort;
 
 use super::{
     super::testing::{frontend, matched, policies},
     *,
 };
 use crate::plan::{
-    Listener,
-    listener::{FilterChain, HttpManager, Source},
+    ListenerPlan,
+    listener::{ConnectionSource, FilterChain, HttpManager},
 };
 
 fn tracer(backend: Value, more: Value) -> Result<Option<Tracer>, String> {
@@ -20,22 +20,22 @@ fn tracer(backend: Value, more: Value) -> Result<Option<Tracer>, String> {
     Tracer::of(&matched(&said), &mesh(), &frontend())
 }
 
-fn mesh() -> MeshWorld {
-    MeshWorld {
+fn mesh() -> MeshSnapshot {
+    MeshSnapshot {
         mesh: "default".into(),
         zone: "east".into(),
-        ..MeshWorld::default()
+        ..MeshSnapshot::default()
     }
 }
 
 /// Returns the tracing settings of a listener.
-fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
-    let listener = Listener {
-        socket: Socket {
+fn tracing(tracer: &Tracer, direction: ListenerDirection, name: &str) -> Value {
+    let listener = ListenerPlan {
+        socket: IpAndPort {
             ip: [127, 0, 0, 1].into(),
             port: 1,
         },
-        source: Source::OwnSocket,
+        source: ConnectionSource::OwnSocket,
         direction,
         tls_inspector: false,
         crosses_zones: false,
@@ -45,15 +45,15 @@ fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: vec![FilterChain::new(Handler::Http(HttpManager::new("a")))],
+        chains: vec![FilterChain::new(ConnectionHandler::Http(HttpManager::new("a")))],
         tags: BTreeMap::new(),
     };
-    let mut plan = Plan {
+    let mut plan = ProxyConfigPlan {
         listeners: BTreeMap::from([(name.to_owned(), listener)]),
-        ..Plan::default()
+        ..ProxyConfigPlan::default()
     };
     tracer.trace(&mut plan);
-    let Handler::Http(http) = &plan.listeners[name].chains[0].handler else {
+    let ConnectionHandler::Http(http) = &plan.listeners[name].chains[0].handler else {
         panic!("it speaks HTTP")
     };
     serde_json::to_value(&http.tracing).unwrap()
@@ -64,7 +64,7 @@ fn spans_have_the_policys_tags_and_those_of_the_proxy() {
     let more = json!({"sampling": {"random": "12.5"}, "tags": [{"name": "team", "literal": "a"}, {"name": "kuma.zone", "literal": "b"}]});
     let zipkin = json!({"type": "Zipkin", "zipkin": {"url": "http://z.test:9411/api/v2/spans"}});
     let tracer = tracer(zipkin, more).unwrap().unwrap();
-    let made = tracing(&tracer, Direction::Inbound, "a");
+    let made = tracing(&tracer, ListenerDirection::Inbound, "a");
     assert_eq!((&made["random"], &made["overall"]), (&json!(12_500_000), &json!(null)));
     let tags: Vec<(&str, &str)> = made["tags"]
         .as_array()
@@ -95,17 +95,17 @@ fn datadog_split_service_appends_direction_and_destination() {
     let datadog = json!({"type": "Datadog", "datadog": {"url": "http://d.test:8126", "splitService": true}});
     let tracer = tracer(datadog, json!({})).unwrap().unwrap();
     let service = |direction, name| tracing(&tracer, direction, name)["provider"][1][1].as_str().unwrap().to_owned();
-    assert_eq!(service(Direction::Inbound, "a"), "frontend_INBOUND");
+    assert_eq!(service(ListenerDirection::Inbound, "a"), "frontend_INBOUND");
     assert_eq!(
-        service(Direction::Outbound, "kri_msvc_default_west__backend_http"),
+        service(ListenerDirection::Outbound, "kri_msvc_default_west__backend_http"),
         "frontend_OUTBOUND_backend"
     );
-    assert_eq!(service(Direction::Unspecified, "a"), "frontend");
+    assert_eq!(service(ListenerDirection::Unspecified, "a"), "frontend");
 }
 
 #[test]
 fn without_a_backend_nothing_is_traced() {
-    assert_eq!(Tracer::of(&matched(&Policies::default()), &mesh(), &frontend()), Ok(None));
+    assert_eq!(Tracer::of(&matched(&PolicyIndex::default()), &mesh(), &frontend()), Ok(None));
     let reference = json!({"kind": "MeshOpenTelemetryBackend", "labels": {"kuma.io/display-name": "collector"}});
     let otel = json!({"type": "OpenTelemetry", "openTelemetry": {"backendRef": reference}});
     assert!(tracer(otel, json!({})).is_err(), "there is no such one");

@@ -38,7 +38,7 @@ impl Cluster {
         let kinds = [Kind::MeshGateway, Kind::MeshHTTPRoute, Kind::Secret, Kind::Config];
         let stored = kinds.into_iter().flat_map(|kind| self.state.view().list(kind));
         let read = stored.map(|resource| objects::read(resource.kind(), &objects::object(resource, place), place));
-        let ops = read.map(|seen| Op::Put(seen.unwrap().unwrap().put)).collect();
+        let ops = read.map(|seen| WriteOp::Put(seen.unwrap().unwrap().put)).collect();
         self.state = Self::new().state;
         self.store(ops);
     }
@@ -163,7 +163,7 @@ fn grants_and_routes_apply_while_a_gateway_is_not_accepted() {
         |cluster| {
             // Simulate an earlier release, which did not store the Gateway's accepted listeners in a Config resource.
             let records = cluster.state.view().list(Kind::Config);
-            let ops: Vec<Op> = records.map(|record| Op::delete(record.key.clone())).collect();
+            let ops: Vec<WriteOp> = records.map(|record| WriteOp::delete(record.key.clone())).collect();
             if !ops.is_empty() {
                 cluster.store(ops);
             }
@@ -213,10 +213,10 @@ fn unreadable_record_closes_only_a_gateway_that_is_not_accepted() {
     let typo = json!({"ursa.io/service-type": "typo"});
     for (annotations, routes, stored) in [(json!({}), 1, text), (typo, 0, "{"), (json!({}), 1, text)] {
         let record = cluster.state.view().list(Kind::Config).next().unwrap().clone();
-        let mut damaged = ursa_state::records::put(ursa_model::labels::Site::Global, record.name(), "{").unwrap();
+        let mut damaged = ursa_state::records::put(ursa_model::labels::WritingControlPlane::Global, record.name(), "{").unwrap();
         damaged.labels = record.labels.clone();
         if record.spec != damaged.spec {
-            cluster.store(vec![Op::Put(damaged)]);
+            cluster.store(vec![WriteOp::Put(damaged)]);
         }
         cluster.put_gateway(annotations, serde_json::from_str(text).unwrap());
         cluster.reconcile();

@@ -2,7 +2,7 @@
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
-use ursa_state::{Op, State, View};
+use ursa_state::{StoreState, StoreView, WriteOp};
 
 use super::*;
 use crate::pods::{
@@ -14,7 +14,7 @@ use crate::pods::{
 struct Zone {
     cluster: Cluster,
     stale: Stale,
-    view: View,
+    view: StoreView,
 }
 
 impl Zone {
@@ -22,7 +22,7 @@ impl Zone {
         Self {
             cluster: Cluster::default(),
             stale: Stale::default(),
-            view: State::default().view().clone(),
+            view: StoreState::default().view().clone(),
         }
     }
 
@@ -38,9 +38,9 @@ impl Zone {
         self.hear(WatchEvent::Services(Update::Applied(Box::new(new))));
     }
 
-    fn store(&mut self, mut ops: Vec<Op>) {
+    fn store(&mut self, mut ops: Vec<WriteOp>) {
         for op in &mut ops {
-            if let Op::Put(put) = op {
+            if let WriteOp::Put(put) = op {
                 put.owner = None;
             }
         }
@@ -117,7 +117,11 @@ fn scoped_reconcile_matches_a_full_namespace_reconcile() {
         if below(4) == 0 {
             new.annotations_mut().clear();
         }
-        let stored = zone.view.iter().nth(below(10)).map(|resource| Op::delete(resource.key.clone()));
+        let stored = zone
+            .view
+            .iter()
+            .nth(below(10))
+            .map(|resource| WriteOp::delete(resource.key.clone()));
         match below(6) {
             0 => zone.store(Vec::from_iter(stored)),
             1 => zone.hear(WatchEvent::Pods(Update::Deleted(new))),

@@ -8,16 +8,16 @@ use tonic::Status;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_zone_world::proxy::ProxyId;
 use ursa_zone_xds::{
-    machine::{Action, Event, Machine},
+    machine::{AdsAction, AdsEvent, AdsStateMachine},
     names::TRUST_BUNDLE,
-    response::Response,
-    server::Requests,
+    response::AdsResponse,
+    server::AdsRequestStream,
     snapshot::{ProxySnapshot, XdsType},
 };
 
 use super::AdsServer;
 use crate::{
-    connections::Registration,
+    connections::StreamRegistration,
     hold::{Phase, Ticket},
 };
 
@@ -28,8 +28,8 @@ const MAX_WAITING: usize = 1_000;
 pub(super) struct HeldStream<'a> {
     pub(super) server: &'a AdsServer,
     pub(super) proxy: &'a ProxyId,
-    pub(super) responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
-    pub(super) registration: &'a Registration,
+    pub(super) responses: &'a mpsc::Sender<Result<Box<AdsResponse>, Status>>,
+    pub(super) registration: &'a StreamRegistration,
     pub(super) ticket: Ticket,
 }
 
@@ -42,7 +42,7 @@ impl HeldStream<'_> {
     pub(super) async fn run(
         mut self,
         first: DeltaDiscoveryRequest,
-        requests: &mut Requests,
+        requests: &mut AdsRequestStream,
         cancel: &CancellationToken,
     ) -> Result<Vec<DeltaDiscoveryRequest>, Status> {
         let (mut waiting, mut is_sent) = (vec![first], false);
@@ -87,18 +87,18 @@ impl HeldStream<'_> {
             .clone();
         let (whole, _) = self.server.generator.generate(&world, self.proxy, None, None)?;
         let roots = [(TRUST_BUNDLE, whole.of(XdsType::Secret).get(TRUST_BUNDLE)?.clone())];
-        let mut machine = Machine::new();
-        machine.handle(Event::Snapshot(Arc::new(ProxySnapshot {
+        let mut machine = AdsStateMachine::new();
+        machine.handle(AdsEvent::Snapshot(Arc::new(ProxySnapshot {
             resources: [(XdsType::Secret, roots.into_iter().collect())].into(),
             ..ProxySnapshot::default()
         })));
-        let actions = machine.handle(Event::Request(DeltaDiscoveryRequest {
+        let actions = machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
             type_url: XdsType::Secret.type_url().into(),
             resource_names_subscribe: vec![TRUST_BUNDLE.into()],
             ..DeltaDiscoveryRequest::default()
         }));
         let response = actions.into_iter().find_map(|action| match action {
-            Action::Send { response, .. } => Some(response),
+            AdsAction::Send { response, .. } => Some(response),
             _ => None,
         })?;
         let nonce = response.head.nonce.clone();

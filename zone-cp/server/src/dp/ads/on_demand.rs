@@ -1,5 +1,5 @@
 //! Tracks the services that an Envoy requests on demand, when its application first connects to them. It also decides when those waiting
-//! connections may continue. It produces the [`Demand`] from which the Envoy's configuration is built, and the list of services that the
+//! connections may continue. It produces the [`OnDemandState`] from which the Envoy's configuration is built, and the list of services that the
 //! workload has called.
 //!
 //! Invariant: the connections to an address may continue (the address is "released") only after Envoy has acknowledged or rejected a
@@ -11,8 +11,8 @@ use ursa_model::{Kri, on_demand::FIRST_CALL};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::lease::Deadline;
 use ursa_zone_world::{
-    demand::{Chosen, Demand, MAX_POD_LOOKUPS},
-    world::MeshWorld,
+    demand::{MAX_POD_LOOKUPS, OnDemandServices, OnDemandState},
+    world::MeshSnapshot,
 };
 use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
 
@@ -26,7 +26,7 @@ const MAX_ASKED: usize = 50_000;
 /// Tracks the service addresses that the Envoy on one xDS stream has requested on demand.
 #[derive(Debug, Default)]
 pub(super) struct OnDemand {
-    demand: Demand,
+    demand: OnDemandState,
     /// The addresses of services whose connections still wait for configuration, each with the time at which its first connection times out.
     waiting: BTreeMap<IpAddr, Deadline>,
     /// The addresses in the Pods' ranges that have a cluster for their first connections, each with the time at which that can go.
@@ -60,21 +60,21 @@ fn address(cluster: &str) -> Option<IpAddr> {
 impl OnDemand {
     /// Returns the state for an Envoy that loads services, Pods or both on demand, and `None` for any other.
     pub(super) fn new(loads_services: bool, calls_pods: bool) -> Option<Self> {
-        let demand = Demand {
+        let demand = OnDemandState {
             has_all: !loads_services,
             calls_pods,
-            ..Demand::default()
+            ..OnDemandState::default()
         };
         (loads_services || calls_pods).then(|| Self { demand, ..Self::default() })
     }
 
-    pub(super) fn demand(&self) -> &Demand {
+    pub(super) fn demand(&self) -> &OnDemandState {
         &self.demand
     }
 
     /// Processes a request, and removes the on-demand cluster names from it. Those clusters are
     /// served through Envoy's wildcard subscription, like all others.
-    pub(super) fn hear(&mut self, request: &mut DeltaDiscoveryRequest, mesh: &MeshWorld) -> News {
+    pub(super) fn hear(&mut self, request: &mut DeltaDiscoveryRequest, mesh: &MeshSnapshot) -> News {
         let mut news = News::default();
         match XdsType::by_type_url(&request.type_url) {
             Some(XdsType::Cluster) => self.hear_of_clusters(request, mesh, &mut news),
@@ -92,7 +92,7 @@ impl OnDemand {
         news
     }
 
-    fn hear_of_clusters(&mut self, request: &mut DeltaDiscoveryRequest, mesh: &MeshWorld, news: &mut News) {
+    fn hear_of_clusters(&mut self, request: &mut DeltaDiscoveryRequest, mesh: &MeshSnapshot, news: &mut News) {
         news.was_unreachable = !mem::replace(&mut self.has_asked_for_clusters, true);
         let held = request.initial_resource_versions.keys().filter_map(|name| address(name));
         self.demand.released.extend(held.take(MAX_ASKED));
@@ -133,7 +133,7 @@ impl OnDemand {
 
     /// Records the services of the newest configuration. `chosen` is `None` if the configuration
     /// has every service that the proxy may call.
-    pub(super) fn built(&mut self, chosen: Option<&Chosen>) {
+    pub(super) fn built(&mut self, chosen: Option<&OnDemandServices>) {
         self.is_stale = false;
         self.pod_lookups.retain(|address, deadline| {
             let stays = !deadline.has_passed() || self.demand.waiting.contains(address);
@@ -149,20 +149,20 @@ impl OnDemand {
         if !self.demand.kept.iter().eq(chosen.services.keys()) {
             self.demand.kept = chosen.services.keys().cloned().collect();
         }
-        let Demand { asked, released, .. } = &mut self.demand;
+        let OnDemandState { asked, released, .. } = &mut self.demand;
         released.retain(|address| asked.contains(address) || chosen.pods.contains(address));
     }
 
     /// Whether any connection still waits for on-demand configuration, so that [`Self::release`] has work to do. `chosen` lists the
     /// services in the newest configuration.
-    pub(super) fn is_waiting(&self, chosen: Option<&Chosen>) -> bool {
+    pub(super) fn is_waiting(&self, chosen: Option<&OnDemandServices>) -> bool {
         let has_new_pods = chosen.is_some_and(|chosen| !chosen.pods.is_subset(&self.demand.released));
         !self.is_stale && (!self.demand.waiting.is_empty() || has_new_pods)
     }
 
     /// Lets all connections that wait for on-demand configuration continue. Returns the addresses whose connections have already timed out.
     /// Call it when Envoy has the listeners of the newest configuration.
-    pub(super) fn release(&mut self, chosen: Option<&Chosen>) -> Vec<IpAddr> {
+    pub(super) fn release(&mut self, chosen: Option<&OnDemandServices>) -> Vec<IpAddr> {
         let waiting = mem::take(&mut self.waiting);
         let pods = chosen.into_iter().flat_map(|chosen| &chosen.pods);
         self.demand.released.append(&mut self.demand.waiting);
@@ -188,11 +188,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requested_address_is_released_only_after_a_build() {
-        let (mut stream, chosen) = (OnDemand::default(), Chosen::default());
-        let news = stream.hear(&mut asks([1]), &MeshWorld::default());
+        let (mut stream, chosen) = (OnDemand::default(), OnDemandServices::default());
+        let news = stream.hear(&mut asks([1]), &MeshSnapshot::default());
         assert!(news.needs_build && !stream.is_waiting(Some(&chosen)));
         tokio::time::advance(FIRST_CALL).await;
-        stream.hear(&mut asks([1, 2]), &MeshWorld::default());
+        stream.hear(&mut asks([1, 2]), &MeshSnapshot::default());
         stream.built(Some(&chosen));
         assert!(stream.is_waiting(Some(&chosen)) && stream.demand.released.is_empty());
         assert_eq!(stream.release(Some(&chosen)), news.called);
@@ -202,9 +202,9 @@ mod tests {
     #[tokio::test]
     async fn address_scan_is_tracked_only_up_to_the_limit() {
         let (mut stream, mut request) = (OnDemand::default(), asks(0..10 * 50_000));
-        let news = stream.hear(&mut request, &MeshWorld::default());
+        let news = stream.hear(&mut request, &MeshSnapshot::default());
         assert!(news.begins_scan && request.resource_names_subscribe.is_empty());
         assert_eq!((stream.waiting.len(), stream.demand.asked.len()), (MAX_VACANT, MAX_ASKED));
-        assert_eq!(stream.hear(&mut asks([600_000]), &MeshWorld::default()), News::default());
+        assert_eq!(stream.hear(&mut asks([600_000]), &MeshSnapshot::default()), News::default());
     }
 }

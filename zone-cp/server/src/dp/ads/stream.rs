@@ -1,5 +1,5 @@
-//! Serves the stream of an authenticated proxy. It rebuilds the configuration when a new `World` snapshot affects the proxy, and drives the
-//! xDS [`Machine`].
+//! Serves the stream of an authenticated proxy. It rebuilds the configuration when a new `ZoneSnapshot` affects the proxy, and drives the
+//! xDS [`AdsStateMachine`].
 
 use std::sync::Arc;
 
@@ -10,27 +10,27 @@ use tracing::{info, warn};
 use ursa_model::{Timestamp, kri::Kri};
 use ursa_proto::discovery::{ControlPlane, DeltaDiscoveryRequest};
 use ursa_runtime::lease;
-use ursa_state::events::Reason;
-use ursa_traffic::cause::Revision;
+use ursa_state::events::EventReason;
+use ursa_traffic::cause::ChangeId;
 use ursa_zone_world::{
-    phase::Phase,
-    proxy::{Files, ProxyId},
-    world::{MeshWorld, World},
+    phase::ProxyPhase,
+    proxy::{ProxyId, SidecarFiles},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 use ursa_zone_xds::{
-    machine::{Action, Event, Machine, Report},
+    machine::{AdsAction, AdsEvent, AdsReport, AdsStateMachine},
     names,
-    response::{Response, Sent},
-    server::Requests,
+    response::{AdsResponse, SentVersions},
+    server::AdsRequestStream,
     snapshot::{ProxySnapshot, XdsType},
 };
 
 use self::{called_ports::CalledPorts, lag::LagTracker};
 use super::{AdsServer, Left, OnDemand};
 use crate::{
-    connections::{Registration, Stale},
+    connections::{Stale, StreamRegistration},
     dp::{
-        insight::Count,
+        insight::XdsStreamEvent,
         progress::{Progress, in_words},
     },
     traffic,
@@ -48,17 +48,17 @@ const MAX_LEFT_OUT_SHOWN: usize = 10;
 pub(super) struct StreamTask<'a> {
     server: &'a AdsServer,
     proxy: &'a ProxyId,
-    responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
-    registration: &'a Registration,
+    responses: &'a mpsc::Sender<Result<Box<AdsResponse>, Status>>,
+    registration: &'a StreamRegistration,
     /// The working directory and files of an unmodified `kuma-dp`. The directory contains Envoy's admin socket, and the socket through
     /// which `kuma-dp` polls Envoy for hostnames and metrics settings.
-    told_at: Option<Arc<Files>>,
+    told_at: Option<Arc<SidecarFiles>>,
     /// The services that Envoy has requested on demand. `None` if on-demand mode is off: the proxy then gets every service that it may
     /// call.
     on_demand: Option<OnDemand>,
     /// Set for an ingress that may keep uncalled ports in tables.
     called_ports: Option<Box<CalledPorts>>,
-    machine: Machine,
+    machine: AdsStateMachine,
     built: Option<Built>,
     /// Names of the listeners of the proxy's inbounds.
     inbounds: Vec<String>,
@@ -78,11 +78,11 @@ pub(super) struct StreamTask<'a> {
 struct Built {
     snapshot: Arc<ProxySnapshot>,
     /// The revision that caused the build. `None` for the first build.
-    change: Option<Revision>,
+    change: Option<ChangeId>,
 }
 
 /// Names of the listeners of a proxy's inbounds.
-fn inbounds(mesh: &MeshWorld, proxy: &ProxyId) -> Vec<String> {
+fn inbounds(mesh: &MeshSnapshot, proxy: &ProxyId) -> Vec<String> {
     let dataplane = mesh.dataplanes.get(&proxy.name);
     let inbounds = dataplane.into_iter().flat_map(|d| &d.spec.networking.inbound);
     inbounds.map(|i| names::inbound(&i.section())).collect()
@@ -92,9 +92,9 @@ impl<'a> StreamTask<'a> {
     pub(super) fn new(
         server: &'a AdsServer,
         proxy: &'a ProxyId,
-        responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
-        registration: &'a Registration,
-        told_at: Option<Arc<Files>>,
+        responses: &'a mpsc::Sender<Result<Box<AdsResponse>, Status>>,
+        registration: &'a StreamRegistration,
+        told_at: Option<Arc<SidecarFiles>>,
         on_demand: Option<OnDemand>,
     ) -> Self {
         Self {
@@ -105,7 +105,7 @@ impl<'a> StreamTask<'a> {
             told_at,
             on_demand,
             called_ports: None,
-            machine: Machine::new(),
+            machine: AdsStateMachine::new(),
             built: None,
             inbounds: Vec::new(),
             certificate: String::new(),
@@ -120,7 +120,7 @@ impl<'a> StreamTask<'a> {
     pub(super) async fn run(
         mut self,
         first: Vec<DeltaDiscoveryRequest>,
-        requests: &mut Requests,
+        requests: &mut AdsRequestStream,
         cancel: &CancellationToken,
     ) -> Result<Left, Status> {
         info!("proxy connected");
@@ -137,7 +137,7 @@ impl<'a> StreamTask<'a> {
                 () = self.registration.news() => self.news().await?,
                 () = self.progress.retry_is_due() => {
                     self.progress.retried();
-                    self.handle(Event::Retry).await?;
+                    self.handle(AdsEvent::Retry).await?;
                 }
                 request = requests.message() => match request {
                     Ok(Some(request)) => self.request(request).await?,
@@ -170,10 +170,10 @@ impl<'a> StreamTask<'a> {
             self.registration.needs_services();
             self.news().await?;
         }
-        self.handle(Event::Request(request)).await
+        self.handle(AdsEvent::Request(request)).await
     }
 
-    /// Updates the proxy's configuration to the newest `World` snapshot, if any change affects the proxy.
+    /// Updates the proxy's configuration to the newest `ZoneSnapshot`, if any change affects the proxy.
     async fn news(&mut self) -> Result<(), Status> {
         if self
             .called_ports
@@ -201,7 +201,7 @@ impl<'a> StreamTask<'a> {
                 ..built.snapshot.as_ref().clone()
             });
             let snapshot = built.snapshot.clone();
-            return self.handle(Event::Snapshot(snapshot)).await;
+            return self.handle(AdsEvent::Snapshot(snapshot)).await;
         }
         let world = self.server.worlds.borrow().clone();
         // `world` may be newer than the snapshot that marked the endpoints as stale, so other things may have changed too. Its marks are about
@@ -249,11 +249,11 @@ impl<'a> StreamTask<'a> {
             snapshot: snapshot.clone(),
             change,
         });
-        self.handle(Event::Snapshot(snapshot)).await
+        self.handle(AdsEvent::Snapshot(snapshot)).await
     }
 
     /// Builds the proxy's whole configuration, and reports any changes of its certificate, trusted CAs and warnings.
-    fn build(&mut self, world: &World, mesh: &MeshWorld) -> Result<ProxySnapshot, Status> {
+    fn build(&mut self, world: &ZoneSnapshot, mesh: &MeshSnapshot) -> Result<ProxySnapshot, Status> {
         let before = self.built.as_ref().map(|built| &*built.snapshot);
         let of_ingress = self
             .called_ports
@@ -289,7 +289,7 @@ impl<'a> StreamTask<'a> {
                 self.server.insights.certificate(self.proxy, svid, self.trusts.clone());
                 let end = u64::try_from(svid.not_after).unwrap_or(0).saturating_mul(1_000);
                 let message = format!("it has a certificate for {} until {}", svid.spiffe_id, Timestamp(end).rfc3339());
-                self.server.record_event(self.proxy, Reason::CertificateIssued, message);
+                self.server.record_event(self.proxy, EventReason::CertificateIssued, message);
             }
             Some(_) if !trusts().eq(self.trusts.iter().cloned()) => {
                 self.trusts = trusts().collect();
@@ -321,7 +321,7 @@ impl<'a> StreamTask<'a> {
         info!(warnings = text, "the configuration of the proxy is incomplete");
         self.server.record_event(
             self.proxy,
-            Reason::ConfigIncomplete,
+            EventReason::ConfigIncomplete,
             format!("its configuration is incomplete: {text}"),
         );
     }
@@ -353,12 +353,12 @@ impl<'a> StreamTask<'a> {
     fn drained(&self) -> bool {
         let world = self.server.worlds.borrow();
         let dataplane = world.mesh(&self.proxy.mesh).and_then(|m| m.dataplanes.get(&self.proxy.name));
-        dataplane.is_some_and(|d| Phase::of(&d.resource) == Phase::Draining)
+        dataplane.is_some_and(|d| ProxyPhase::of(&d.resource) == ProxyPhase::Draining)
     }
 
     /// Records which of this proxy's destinations a configuration change affects, so that a traffic alarm can name that change as its
     /// cause.
-    fn touched(&self, kind: XdsType, sent: &Sent) {
+    fn touched(&self, kind: XdsType, sent: &SentVersions) {
         let Some(Built {
             snapshot,
             change: Some(change),
@@ -386,14 +386,14 @@ impl<'a> StreamTask<'a> {
         }
     }
 
-    async fn handle(&mut self, event: Event) -> Result<(), Status> {
+    async fn handle(&mut self, event: AdsEvent) -> Result<(), Status> {
         let global = match &event {
-            Event::Snapshot(snapshot) => {
+            AdsEvent::Snapshot(snapshot) => {
                 self.registration.serves(snapshot.clone());
                 snapshot.global
             }
-            Event::Retry => None,
-            Event::Request(request) => {
+            AdsEvent::Retry => None,
+            AdsEvent::Request(request) => {
                 if let Some(kind) = XdsType::by_type_url(&request.type_url) {
                     self.progress.asked_for_secrets |= kind == XdsType::Secret;
                     if !request.initial_resource_versions.is_empty() {
@@ -407,7 +407,7 @@ impl<'a> StreamTask<'a> {
         let (metrics, insights) = (&self.server.metrics, &self.server.insights);
         for action in self.machine.handle(event) {
             match action {
-                Action::Send {
+                AdsAction::Send {
                     kind,
                     mut response,
                     unchanged,
@@ -427,7 +427,7 @@ impl<'a> StreamTask<'a> {
                         self.lag.endpoints_sent(&self.machine, built);
                     }
                     metrics.sent(kind, unchanged);
-                    insights.count(self.proxy, kind, Count::Sent);
+                    insights.count(self.proxy, kind, XdsStreamEvent::Sent);
                     self.stage("pushed", global);
                     let sent = response.sent.clone();
                     if self.responses.send(Ok(response)).await.is_err() {
@@ -436,20 +436,20 @@ impl<'a> StreamTask<'a> {
                     }
                     self.touched(kind, &sent);
                 }
-                Action::Report(Report::Acked(kind)) => {
+                AdsAction::Report(AdsReport::Acked(kind)) => {
                     self.progress.unanswered.remove(&kind);
                     self.progress.accepted.insert(kind);
                     if kind == XdsType::Endpoint {
                         self.lag.endpoints_accepted();
                     }
                     metrics.acked(kind);
-                    insights.count(self.proxy, kind, Count::Acked);
+                    insights.count(self.proxy, kind, XdsStreamEvent::Acked);
                 }
-                Action::Report(Report::Nacked { kind, names, message }) => {
+                AdsAction::Report(AdsReport::Nacked { kind, names, message }) => {
                     self.progress.unanswered.remove(&kind);
                     self.progress.refusals.insert(kind, message.clone());
                     metrics.nacked(kind);
-                    insights.count(self.proxy, kind, Count::Nacked);
+                    insights.count(self.proxy, kind, XdsStreamEvent::Nacked);
                     let last_fallback = match (&names[..], &self.built) {
                         ([name], Some(built)) => built.snapshot.fallbacks.get(&(kind, name.clone())).and_then(|all| all.last()),
                         _ => None,
@@ -462,15 +462,15 @@ impl<'a> StreamTask<'a> {
                         }
                     }
                     self.lag.refusal = Some(refusal.as_str().into());
-                    self.server.record_event(self.proxy, Reason::ConfigRefused, refusal);
+                    self.server.record_event(self.proxy, EventReason::ConfigRefused, refusal);
                     warn!(type_url = kind.type_url(), ?names, %message, "proxy refused configuration and keeps the previous one; valid resources are sent again, a refused one when it changes, and a listener whose port is in use after a delay");
                 }
-                Action::Report(Report::Settled { global, refused, .. }) => {
+                AdsAction::Report(AdsReport::Settled { global, refused, .. }) => {
                     if !refused {
                         self.stage("acked", global);
                     }
                 }
-                Action::Close(status) => return Err(status),
+                AdsAction::Close(status) => return Err(status),
             }
         }
         self.progress.plan_retry(&self.machine);

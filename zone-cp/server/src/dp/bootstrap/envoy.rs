@@ -3,19 +3,19 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, Kri, ResourceKey, kind::mesh::Destinations, labels, on_demand};
-use ursa_state::View;
+use ursa_model::{Kind, Kri, ResourceKey, kind::mesh::DestinationsMode, labels, on_demand};
+use ursa_state::StoreView;
 use ursa_zone_world::proxy::{PROXY, ProxyId};
 use ursa_zone_xds::quotas::cluster;
 
-use super::{Bootstrap, Request, overload, stats_tags};
-use crate::dp::{ads::Registered, metadata};
+use super::{BootstrapHandler, Request, overload, stats_tags};
+use crate::dp::{ads::RegisteredDataplane, metadata};
 
 /// Feature of a sidecar that keeps Envoy's token in a file, and updates it there.
 const TOKEN_SECRET: &str = "feature-token-secret";
 
 /// Returns the values that identify this proxy in its access logs.
-fn about(registered: &Registered) -> Value {
+fn about(registered: &RegisteredDataplane) -> Value {
     let label = |name: &str| registered.labels.get(name).map(String::as_str).unwrap_or_default();
     let kri = |kind: Kind, name: &str| Kri {
         short: kind.descriptor().short.into(),
@@ -70,7 +70,7 @@ fn token_filters(from: Option<&str>) -> Value {
 }
 
 /// Builds the metadata of Envoy's node.
-fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Value {
+fn node_metadata(request: &Request, registered: &RegisteredDataplane, socket: &str) -> Value {
     let mut metadata = json!({
         "version": request.version,
         "features": request.features,
@@ -192,7 +192,7 @@ fn add_switches(config: &mut Value, features: [(&str, bool); 3]) {
 /// Builds Envoy's bootstrap. Clients expect YAML, and JSON is valid YAML.
 ///
 /// `hosts` are the control plane's hosts, beginning with the one that this request called.
-pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Registered, hosts: &[String]) -> Value {
+pub(super) fn config(bootstrap: &BootstrapHandler, request: &Request, registered: &RegisteredDataplane, hosts: &[String]) -> Value {
     let ca = if request.ca_cert.is_empty() {
         bootstrap.ca_pem.as_ref()
     } else {
@@ -337,18 +337,18 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
 
 /// Whether a proxy gets its destinations on demand. The mesh must enable this mode, the sidecar must support it, and the proxy must have
 /// outbound redirection and no `reachableBackends`.
-fn is_on_demand(view: &View, request: &Request, registered: &Registered) -> bool {
+fn is_on_demand(view: &StoreView, request: &Request, registered: &RegisteredDataplane) -> bool {
     let mesh = ResourceKey::mesh_itself(&registered.proxy.mesh).ok().and_then(|key| view.get(&key));
     let proxying = registered.spec.networking.transparent_proxying.as_ref();
     request.features.iter().any(|feature| feature == on_demand::FEATURE)
         && proxying.is_some_and(|proxying| proxying.redirect_port_outbound != 0 && proxying.reachable_backends.is_none())
-        && mesh.is_some_and(|mesh| Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand))
+        && mesh.is_some_and(|mesh| DestinationsMode::of(&mesh.labels) == Ok(DestinationsMode::OnDemand))
 }
 
 /// Whether a proxy may call only a few services. Its Envoy then merges histograms every second instead of every five seconds, so that
 /// latency is reported sooner. With 1,000 services, merging every second would cost 4 % of a core. Only the services that exist when the
 /// proxy starts are counted. An ingress or egress reports no latency.
-fn calls_few(view: &View, registered: &Registered) -> bool {
+fn calls_few(view: &StoreView, registered: &RegisteredDataplane) -> bool {
     const FEW: usize = 100;
     let networking = &registered.spec.networking;
     let by_name = match networking

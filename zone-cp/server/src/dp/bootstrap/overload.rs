@@ -2,7 +2,7 @@
 //! connections. Source: Envoy, "Overload manager", and "Configuring Envoy as an edge proxy".
 
 use serde_json::{Value, json};
-use ursa_zone_world::proxy::Capacity;
+use ursa_zone_world::proxy::ProxyCapacity;
 
 use super::Resources;
 
@@ -38,7 +38,7 @@ pub(super) fn manager(is_gateway: bool, resources: &Resources) -> Option<Value> 
         fit => fit.min(MAX_GATEWAY_CONNECTIONS),
     });
     let open_files = Some(resources.max_open_files).filter(|files| *files > 0);
-    let of_files = Capacity { memory: None, open_files }.connections();
+    let of_files = ProxyCapacity { memory: None, open_files }.connections();
     if let Some(connections) = of_gateway.into_iter().chain(of_files).min() {
         monitors.push(json!({
             "name": "envoy.resource_monitors.global_downstream_max_connections",

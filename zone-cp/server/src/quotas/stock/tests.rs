@@ -1,25 +1,25 @@
 //! Tests how zones share a rate limit quota that the leader of the global control plane counts. The clock is simulated.
 
 use ursa_proto::peer::QuotaRequest;
-use ursa_sync::quotas::Ledger;
+use ursa_sync::quotas::QuotaLedger;
 
 use super::*;
 
 /// The leader's clock at the start: the beginning of a minute.
 const START: u64 = 1_800_000_000_000;
 
-fn terms(requests: u32, window_ms: u64) -> Terms {
-    Terms {
+fn terms(requests: u32, window_ms: u64) -> RateLimitTerms {
+    RateLimitTerms {
         policy: "p".into(),
         requests,
         window_ms,
-        ..Terms::default()
+        ..RateLimitTerms::default()
     }
 }
 
 struct Zone {
     name: &'static str,
-    stocks: Allowances,
+    stocks: QuotaAllowances,
     /// Number of times that the zone has requested quota from the global control plane.
     asked: u32,
 }
@@ -28,13 +28,13 @@ impl Zone {
     fn new(name: &'static str) -> Self {
         Self {
             name,
-            stocks: Allowances::new(true),
+            stocks: QuotaAllowances::new(true),
             asked: 0,
         }
     }
 
     /// Sends the zone's pending quota requests to the leader of the global control plane. `leader` is `None` if the leader is unreachable.
-    fn ask(&mut self, now: u64, leader: Option<&mut Ledger>) {
+    fn ask(&mut self, now: u64, leader: Option<&mut QuotaLedger>) {
         let (names, asks) = self.stocks.asks(now, 100);
         if asks.is_empty() {
             return;
@@ -54,13 +54,13 @@ impl Zone {
     }
 
     /// Whether one request is allowed. The leader answers immediately.
-    fn passes(&mut self, now: u64, terms: &Terms, mut leader: Option<&mut Ledger>) -> bool {
+    fn passes(&mut self, now: u64, terms: &RateLimitTerms, mut leader: Option<&mut QuotaLedger>) -> bool {
         let mut has_waited = false;
         loop {
             let verdict = self.stocks.take(now, "q", terms, has_waited).unwrap();
             self.ask(now, leader.as_deref_mut());
-            if verdict != Verdict::Wait {
-                return verdict == Verdict::Allowed;
+            if verdict != QuotaDecision::Wait {
+                return verdict == QuotaDecision::Allowed;
             }
             has_waited = true;
         }
@@ -69,7 +69,7 @@ impl Zone {
 
 #[test]
 fn small_quota_is_used_exactly_across_zones() {
-    let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
+    let (mut leader, mut a, mut b) = (QuotaLedger::default(), Zone::new("a"), Zone::new("b"));
     let of_minute = terms(10, 60_000);
     let mut passed = 0;
     for now in (0..600).step_by(10) {
@@ -84,7 +84,7 @@ fn small_quota_is_used_exactly_across_zones() {
 
 #[test]
 fn steady_load_below_the_rate_passes_with_few_quota_requests() {
-    let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
+    let (mut leader, mut a, mut b) = (QuotaLedger::default(), Zone::new("a"), Zone::new("b"));
     let of_second = terms(1000, 1000);
     let mut waited = 0;
     for now in 0..10_000 {
@@ -104,7 +104,7 @@ fn steady_load_below_the_rate_passes_with_few_quota_requests() {
 
 #[test]
 fn overloaded_zones_together_pass_only_the_configured_rate() {
-    let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
+    let (mut leader, mut a, mut b) = (QuotaLedger::default(), Zone::new("a"), Zone::new("b"));
     let of_second = terms(100, 1000);
     let mut passed = [0, 0];
     for now in 0..10_000 {
@@ -118,7 +118,7 @@ fn overloaded_zones_together_pass_only_the_configured_rate() {
 
 #[test]
 fn without_the_global_a_zone_keeps_to_its_share() {
-    let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
+    let (mut leader, mut a, mut b) = (QuotaLedger::default(), Zone::new("a"), Zone::new("b"));
     let of_second = terms(100, 1000);
     for now in 0..3000 {
         // The zones get 60 and 20 requests per second.
@@ -148,21 +148,21 @@ fn without_the_global_a_zone_keeps_to_its_share() {
 #[test]
 fn zone_local_policy_needs_no_quota_requests() {
     let mut zone = Zone::new("a");
-    let own = Terms {
+    let own = RateLimitTerms {
         own: true,
         ..terms(3, 1000)
     };
     let passed = |zone: &mut Zone, now| (0..5).filter(|_| zone.passes(now, &own, None)).count();
     assert_eq!((passed(&mut zone, 0), passed(&mut zone, 999), passed(&mut zone, 1000)), (3, 0, 3));
     assert_eq!(zone.asked, 0);
-    let mut alone = Allowances::new(false);
+    let mut alone = QuotaAllowances::new(false);
     let verdicts = [0, 1].map(|now| alone.take(now, "q", &terms(1, 1000), false).unwrap());
-    assert_eq!(verdicts, [Verdict::Allowed, Verdict::Refused { again_ms: 999 }]);
+    assert_eq!(verdicts, [QuotaDecision::Allowed, QuotaDecision::Refused { again_ms: 999 }]);
 }
 
 #[test]
 fn unused_quotas_are_forgotten() {
-    let mut stocks = Allowances::new(false);
+    let mut stocks = QuotaAllowances::new(false);
     for i in 0..10_000_u64 {
         stocks.take(i * 1000, &i.to_string(), &terms(1, 1000), false).unwrap();
     }

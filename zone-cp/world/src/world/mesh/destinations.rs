@@ -4,28 +4,28 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
     Kind, Kri, Resource, instances,
-    kind::mesh_service::{MeshService, WithoutSidecar},
+    kind::mesh_service::{MeshService, UnmeshedEndpoints},
 };
-use ursa_policy::Parsed;
-use ursa_state::View;
+use ursa_policy::ParsedResource;
+use ursa_state::StoreView;
 
-use super::{MeshWorld, Permitted, Touched, is_touched, same_list};
+use super::{MeshSnapshot, PermittedTargets, Touched, is_touched, same_list};
 use crate::{
-    changes::{Changes, Topic},
+    changes::{DependencyTopic, MeshChanges},
     directory::of_cluster,
     pods,
     services::{is_local, scales_from_zero, takes_tls},
 };
 
 /// Returns the resources of `list` that `other` lacks, or has in another version.
-fn only_in<T>(list: &[Arc<Parsed<T>>], other: &[Arc<Parsed<T>>]) -> Vec<Arc<Parsed<T>>> {
+fn only_in<T>(list: &[Arc<ParsedResource<T>>], other: &[Arc<ParsedResource<T>>]) -> Vec<Arc<ParsedResource<T>>> {
     let other: BTreeSet<_> = other.iter().map(Arc::as_ptr).collect();
     list.iter().filter(|one| !other.contains(&Arc::as_ptr(one))).cloned().collect()
 }
 
 /// Whether two versions of a service give the same proxy configuration, apart from their `state` and the labels that list their instances.
 /// The state and these labels are ignored, because they change whenever endpoints come and go, like the counts in the status.
-fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
+fn differs_at_most_in_state(a: &ParsedResource<MeshService>, b: &ParsedResource<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
         ..b.spec.clone()
@@ -41,17 +41,17 @@ fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) ->
         && a.resource.created == b.resource.created
         && takes_tls(a) == takes_tls(b)
         && of_cluster(&a.resource) == of_cluster(&b.resource)
-        && WithoutSidecar::of(&a.resource).called == WithoutSidecar::of(&b.resource).called
+        && UnmeshedEndpoints::of(&a.resource).called == UnmeshedEndpoints::of(&b.resource).called
 }
 
-impl MeshWorld {
+impl MeshSnapshot {
     /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
     /// destinations whose hostnames changed as a result.
     fn update_directory(
         &mut self,
         before: Option<&Arc<Resource>>,
         after: Option<&Arc<Resource>>,
-        changes: &mut Changes,
+        changes: &mut MeshChanges,
     ) -> BTreeSet<String> {
         let addresses =
             |mesh: &Self| [before, after].map(|resource| Some(Vec::from_iter(mesh.directory.addresses_of(&Kri::of(resource?)?))));
@@ -68,54 +68,62 @@ impl MeshWorld {
         if now != earlier {
             changes
                 .topics
-                .extend(earlier.into_iter().chain(now).flatten().flatten().map(Topic::Address));
+                .extend(earlier.into_iter().chain(now).flatten().flatten().map(DependencyTopic::Address));
         }
         others
     }
 
     /// Adds to `changes` if the hostnames outside of `mesh.local` or the Kubernetes address ranges have changed. Every sidecar depends on
     /// both, even in on-demand mode.
-    pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
+    pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut MeshChanges) {
         if self.directory.custom_changes != custom_changes {
-            changes.topics.insert(Topic::CustomNames);
+            changes.topics.insert(DependencyTopic::CustomNames);
         }
-        let is_of_cluster = |topic: &Topic| matches!(topic, Topic::Address(address) if !self.directory.virtual_ips.contains(*address));
+        let is_of_cluster =
+            |topic: &DependencyTopic| matches!(topic, DependencyTopic::Address(address) if !self.directory.virtual_ips.contains(*address));
         if changes.topics.iter().any(is_of_cluster) {
             let ranges = self.directory.cluster_ranges();
             if *ranges != *self.cluster_ranges {
                 self.cluster_ranges = ranges.into();
-                changes.topics.insert(Topic::Ranges);
+                changes.topics.insert(DependencyTopic::Ranges);
             }
         }
     }
 
     /// Applies the Mesh's on-demand setting, and indexes the permissions again if they changed since `before`.
-    pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut Changes) {
+    pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut MeshChanges) {
         let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
         if is_switched {
-            changes.topics.insert(Topic::Everything);
+            changes.topics.insert(DependencyTopic::Everything);
         }
         let permissions = |mesh: &Self| mesh.policies.of(Kind::MeshTrafficPermission).as_ptr();
         if is_on_demand && (is_switched || before.map(permissions) != Some(permissions(self))) {
-            let permitted = Permitted::new(&self.policies);
+            let permitted = PermittedTargets::new(&self.policies);
             changes.topics.extend(permitted.differences(&self.permitted));
             self.permitted = Arc::new(permitted);
         }
     }
 
-    fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut Changes) {
+    fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut MeshChanges) {
         self.rules = Arc::default();
-        changes.topics.insert(Topic::AnyDestination);
-        changes.topics.extend(names.into_iter().map(|name| Topic::Destination(name.into())));
+        changes.topics.insert(DependencyTopic::AnyDestination);
+        changes
+            .topics
+            .extend(names.into_iter().map(|name| DependencyTopic::Destination(name.into())));
     }
 
     /// Handles a service that gets its first ready proxy, or loses its last one. Most callers of the service then need only new endpoints.
     /// Endpoint changes are tracked separately, so the rest of the callers' configuration is not rebuilt.
-    fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
+    fn follow_state(
+        &mut self,
+        before: &Arc<ParsedResource<MeshService>>,
+        after: &Arc<ParsedResource<MeshService>>,
+        changes: &mut MeshChanges,
+    ) {
         if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
             changes
                 .topics
-                .extend([Topic::AnyEndpoint, Topic::Behind(after.resource.name().into())]);
+                .extend([DependencyTopic::AnyEndpoint, DependencyTopic::Behind(after.resource.name().into())]);
         }
         if before.spec.state == after.spec.state {
             return;
@@ -126,7 +134,7 @@ impl MeshWorld {
         }
     }
 
-    pub(super) fn follow_destinations(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
+    pub(super) fn follow_destinations(&mut self, view: &StoreView, touched: Option<&Touched>, changes: &mut MeshChanges) {
         for (before, after) in self.update(view, Kind::MeshService, touched, |mesh| &mut mesh.services) {
             let named = before.as_ref().or(after.as_ref());
             let behind = |mesh: &Self| mesh.selection.behind(named?.resource.name()).cloned();
@@ -139,7 +147,7 @@ impl MeshWorld {
                     for proxies in earlier.into_iter().chain(behind(self)) {
                         changes
                             .topics
-                            .extend(proxies.iter().flat_map(|proxy| pods::called_at(proxy)).map(Topic::Pod));
+                            .extend(proxies.iter().flat_map(|proxy| pods::called_at(proxy)).map(DependencyTopic::Pod));
                     }
                     let mut names = self.destinations.change(before.as_ref(), after.as_ref());
                     names.extend(self.update_directory(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));

@@ -16,11 +16,11 @@ use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 
 use super::*;
 use crate::{
-    admission::{Admission, Caller},
+    admission::{AdmittedCallers, CallerMatcher},
     guards::GUARD_TYPES,
-    machine::{Action, Event, Machine, Pending},
-    response::Response,
-    snapshot::Name,
+    machine::{AdsAction, AdsEvent, AdsStateMachine, PendingReason},
+    response::AdsResponse,
+    snapshot::XdsName,
 };
 
 const LISTENER: &str = "self_zoneegress_dp_1";
@@ -54,9 +54,9 @@ fn snapshot(kind: XdsType, callers: &str) -> Arc<ProxySnapshot> {
         ..Listener::default()
     };
     let guard = |(name, callers): (&'static str, &str)| {
-        let admission = Admission {
-            allowed: callers.chars().map(|caller| Caller::under(&caller.to_string())).collect(),
-            ..Admission::default()
+        let admission = AdmittedCallers {
+            allowed: callers.chars().map(|caller| CallerMatcher::under(&caller.to_string())).collect(),
+            ..AdmittedCallers::default()
         };
         let version = format!("{callers} {}", admission.list(1));
         (name, XdsResource::new(kind, name, version.into(), callers.into()))
@@ -76,7 +76,7 @@ fn snapshot(kind: XdsType, callers: &str) -> Arc<ProxySnapshot> {
 struct Envoy {
     /// The type of its guards.
     kind: XdsType,
-    held: BTreeMap<(XdsType, Name), XdsResource>,
+    held: BTreeMap<(XdsType, XdsName), XdsResource>,
     chains: [FilterChain; 2],
     /// The callers that have a connection at each chain.
     open: [BTreeSet<u8>; 2],
@@ -97,10 +97,10 @@ impl Envoy {
         }
     }
 
-    fn request(&self, kind: XdsType) -> Event {
+    fn request(&self, kind: XdsType) -> AdsEvent {
         let held = self.held.iter().filter(|((of, _), _)| *of == kind);
         let names = guards(kind).into_iter().filter(|_| kind == self.kind);
-        Event::Request(DeltaDiscoveryRequest {
+        AdsEvent::Request(DeltaDiscoveryRequest {
             type_url: kind.type_url().into(),
             resource_names_subscribe: names.map(Into::into).collect(),
             initial_resource_versions: held.map(|((_, name), held)| (name.to_string(), held.version.to_string())).collect(),
@@ -108,7 +108,7 @@ impl Envoy {
         })
     }
 
-    fn apply(&mut self, response: &Response) -> Event {
+    fn apply(&mut self, response: &AdsResponse) -> AdsEvent {
         let refuses = self.refuses == Some(response.kind);
         for (name, _) in response.sent.iter().filter(|_| !refuses) {
             let resource = response.snapshot.of(response.kind)[name].clone();
@@ -135,7 +135,7 @@ impl Envoy {
                     .flat_map(|guard| guard.bytes.iter()),
             );
         }
-        Event::Request(DeltaDiscoveryRequest {
+        AdsEvent::Request(DeltaDiscoveryRequest {
             type_url: response.kind.type_url().into(),
             response_nonce: response.head.nonce.clone(),
             error_detail: refuses.then(ErrorDetail::default),
@@ -144,11 +144,11 @@ impl Envoy {
     }
 
     /// Gives the machine these events, and applies at most `steps` of its responses.
-    fn run(&mut self, machine: &mut Machine, events: Vec<Event>, mut steps: usize) {
+    fn run(&mut self, machine: &mut AdsStateMachine, events: Vec<AdsEvent>, mut steps: usize) {
         let mut events = VecDeque::from(events);
         while let Some(event) = events.pop_front() {
             for action in machine.handle(event) {
-                let Action::Send { response, .. } = action else { continue };
+                let AdsAction::Send { response, .. } = action else { continue };
                 if steps == 0 {
                     return;
                 }
@@ -159,18 +159,18 @@ impl Envoy {
     }
 
     /// Connects to a new machine, which gets its snapshot after `early` of the three first requests.
-    fn connect(&mut self, callers: &str, early: usize) -> Machine {
+    fn connect(&mut self, callers: &str, early: usize) -> AdsStateMachine {
         let mut events = Vec::from([XdsType::Cluster, XdsType::Listener, self.kind].map(|kind| self.request(kind)));
-        events.insert(early, Event::Snapshot(snapshot(self.kind, callers)));
-        let mut machine = Machine::new();
+        events.insert(early, AdsEvent::Snapshot(snapshot(self.kind, callers)));
+        let mut machine = AdsStateMachine::new();
         self.run(&mut machine, events, usize::MAX);
         assert_eq!(machine.pending(), None);
         machine
     }
 
     /// Gives the machine a snapshot for each list of callers, and applies at most `steps` of its responses.
-    fn change(&mut self, machine: &mut Machine, lists: &[&str], steps: usize) {
-        let events = lists.iter().map(|callers| Event::Snapshot(snapshot(self.kind, callers)));
+    fn change(&mut self, machine: &mut AdsStateMachine, lists: &[&str], steps: usize) {
+        let events = lists.iter().map(|callers| AdsEvent::Snapshot(snapshot(self.kind, callers)));
         self.run(machine, events.collect(), steps);
     }
 
@@ -221,7 +221,7 @@ fn caller_removal_is_pending_while_envoy_rejects_the_listener() {
         let mut machine = envoy.connect("ab", 0);
         envoy.refuses = Some(XdsType::Listener);
         envoy.change(&mut machine, &["a"], usize::MAX);
-        assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(Pending::Refusal)));
+        assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(PendingReason::Refusal)));
     }
 }
 
@@ -231,7 +231,7 @@ fn refused_routes_cut_the_caller_off_when_later_routes_are_accepted() {
     let mut machine = envoy.connect("ab", 0);
     envoy.refuses = Some(XdsType::Route);
     envoy.change(&mut machine, &["a"], usize::MAX);
-    assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(Pending::Refusal)));
+    assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(PendingReason::Refusal)));
     envoy.refuses = None;
     envoy.change(&mut machine, &["ac"], usize::MAX);
     assert_eq!((envoy.callers().as_str(), machine.pending()), ("ac", None));

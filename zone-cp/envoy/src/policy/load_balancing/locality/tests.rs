@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 use ursa_model::kind::mesh_multi_zone_service::MeshMultiZoneService;
-use ursa_policy::{Destinations, Parsed, match_proxy};
-use ursa_zone_world::addresses::Socket;
+use ursa_policy::{DestinationIndex, ParsedResource, match_proxy};
+use ursa_zone_world::addresses::IpAndPort;
 
 use super::{
     super::super::testing::{MESH, dataplane, policies, resource, service},
     *,
 };
 
-fn endpoint(last: u8, node: &str) -> Endpoint {
-    Endpoint {
-        socket: Socket {
+fn endpoint(last: u8, node: &str) -> EndpointPlan {
+    EndpointPlan {
+        socket: IpAndPort {
             ip: [10, 0, 0, last].into(),
             port: 80,
         },
@@ -25,15 +25,15 @@ fn endpoint(last: u8, node: &str) -> Endpoint {
 }
 
 /// Returns two endpoints each in east, west and north, and a zone south whose ingress does not respond.
-fn endpoints() -> Endpoints {
-    let group = |priority, zone: &str, endpoints| Group {
+fn endpoints() -> LoadAssignmentPlan {
+    let group = |priority, zone: &str, endpoints| LocalityGroup {
         zone: zone.into(),
         sub_zone: String::new(),
         priority,
         weight: None,
         endpoints,
     };
-    Endpoints {
+    LoadAssignmentPlan {
         groups: vec![
             group(0, "east", vec![endpoint(1, "a"), endpoint(2, "b")]),
             group(1, "north", vec![endpoint(3, "")]),
@@ -56,16 +56,16 @@ fn order(locality: Value, spans_zones: bool) -> Option<Order> {
     );
     let ports = json!([{"port": 80, "appProtocol": "http"}]);
     let everywhere = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}}, "ports": ports});
-    let multi: Parsed<MeshMultiZoneService> =
-        Parsed::parse(Arc::new(resource(Kind::MeshMultiZoneService, "everywhere", &[], everywhere))).unwrap();
-    let destinations = Destinations::new([service("backend", "east", 1, ports)], [Arc::new(multi)]);
+    let multi: ParsedResource<MeshMultiZoneService> =
+        ParsedResource::parse(Arc::new(resource(Kind::MeshMultiZoneService, "everywhere", &[], everywhere))).unwrap();
+    let destinations = DestinationIndex::new([service("backend", "east", 1, ports)], [Arc::new(multi)]);
     let caller = dataplane(
         &[("node", "a"), ("kuma.io/zone", "east")],
         json!({"address": "10.0.0.9", "inbound": [{"port": 1}]}),
     );
     let matched = match_proxy(&policies, &destinations, &caller, MESH);
     let destination = destinations.iter().find(|d| d.spans_zones() == spans_zones).unwrap();
-    let to = Backend {
+    let to = DestinationPort {
         destination,
         port: &destination.ports()[0],
     };
@@ -163,7 +163,7 @@ fn traffic_distribution_of_a_service_puts_the_nearest_endpoints_first() {
     use ursa_model::service_labels::{TOPOLOGY, TRAFFIC_DISTRIBUTION};
     let places = [["n1", "a"], ["n2", "a"], ["n3", "b"]];
     let mut all = endpoints();
-    let at = |(last, place): (u8, [&str; 2])| Endpoint {
+    let at = |(last, place): (u8, [&str; 2])| EndpointPlan {
         tags: TOPOLOGY.map(str::to_owned).into_iter().zip(place.map(str::to_owned)).collect(),
         ..endpoint(last, "")
     };
@@ -177,10 +177,10 @@ fn traffic_distribution_of_a_service_puts_the_nearest_endpoints_first() {
             &[(TRAFFIC_DISTRIBUTION, distribution)],
             json!({"ports": [{"port": 80}]}),
         );
-        let destinations = Destinations::new([Arc::new(Parsed::parse(Arc::new(service)).unwrap())], []);
-        let matched = match_proxy(&ursa_policy::Policies::default(), &destinations, &caller, MESH);
+        let destinations = DestinationIndex::new([Arc::new(ParsedResource::parse(Arc::new(service)).unwrap())], []);
+        let matched = match_proxy(&ursa_policy::PolicyIndex::default(), &destinations, &caller, MESH);
         let destination = destinations.iter().next().unwrap();
-        let to = Backend {
+        let to = DestinationPort {
             destination,
             port: &destination.ports()[0],
         };

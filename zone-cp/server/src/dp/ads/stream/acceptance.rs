@@ -10,21 +10,21 @@ use ursa_model::{
     labels, proxy_faults,
     service_labels::{POD_PHASE, TERMINATING, is_pod},
 };
-use ursa_policy::Parsed;
+use ursa_policy::ParsedResource;
 use ursa_runtime::lease::Deadline;
 use ursa_zone_world::{
-    phase::{Phase, is_by_proxy},
+    phase::{ProxyPhase, is_by_proxy},
     proxy::ProxyId,
-    world::{MeshWorld, is_egress},
+    world::{MeshSnapshot, is_egress},
 };
-use ursa_zone_xds::{machine::Pending, snapshot::ProxySnapshot};
+use ursa_zone_xds::{machine::PendingReason, snapshot::ProxySnapshot};
 
 use super::StreamTask;
 
 /// Interval at which a held proxy is compared with the others again. Their refusals wake no other stream.
 const RECHECK: Duration = Duration::from_secs(1);
 
-type Proxy = Arc<Parsed<Dataplane>>;
+type Proxy = Arc<ParsedResource<Dataplane>>;
 
 /// Returns the namespace and workload of a gateway. The sidecar of an ingress controller does not count as a gateway.
 fn gateway_of(proxy: &Proxy) -> Option<(Option<&str>, &str)> {
@@ -34,7 +34,7 @@ fn gateway_of(proxy: &Proxy) -> Option<(Option<&str>, &str)> {
 }
 
 /// Returns the proxies that can take the calls of `own`, including itself. A sidecar has none.
-fn replicas<'a>(mesh: &'a MeshWorld, own: &Proxy) -> Vec<&'a Proxy> {
+fn replicas<'a>(mesh: &'a MeshSnapshot, own: &Proxy) -> Vec<&'a Proxy> {
     if own.spec.zone_listeners().0 {
         mesh.ingresses.iter().filter_map(|name| mesh.dataplanes.get(name)).collect()
     } else if is_egress(own) {
@@ -54,17 +54,17 @@ impl StreamTask<'_> {
     pub(super) fn publish_acceptance(&mut self, snapshot: &ProxySnapshot) {
         let pending = match self.machine.pending() {
             // Endpoints may change without a pause. Envoy had its first ones before it got its listeners.
-            Some(Pending::Answer(_)) if !self.registration.is_ready() && self.machine.awaits_only_endpoints() => None,
-            Some(Pending::Answer(_)) => return,
+            Some(PendingReason::Answer(_)) if !self.registration.is_ready() && self.machine.awaits_only_endpoints() => None,
+            Some(PendingReason::Answer(_)) => return,
             pending => pending,
         };
-        let refuses = pending == Some(Pending::Refusal);
+        let refuses = pending == Some(PendingReason::Refusal);
         let world = self.server.worlds.borrow().clone();
         let found = world
             .mesh(&self.proxy.mesh)
             .and_then(|mesh| Some((mesh, mesh.dataplanes.get(&self.proxy.name)?)));
         // An Envoy that reconnects has its earlier listeners, and has not yet refused the others again.
-        let is_doubtful = refuses || matches!(pending, Some(Pending::Endpoints(_)));
+        let is_doubtful = refuses || matches!(pending, Some(PendingReason::Endpoints(_)));
         let is_held = is_doubtful && found.is_some_and(|(mesh, own)| self.may_be_new(own) && self.has_better_replica(mesh, own));
         self.held = is_held.then(|| Deadline::after(RECHECK));
         if !is_held && !self.registration.is_serving() && self.progress.listens(snapshot, &self.inbounds) {
@@ -74,7 +74,7 @@ impl StreamTask<'_> {
             _ if found.is_some_and(|(_, own)| own.spec.zone_listeners().0) => self.registration.is_serving(),
             None => !self.progress.is_resumed || self.progress.has_all_types(snapshot),
             // No wait mends these, and the proxy's other listeners work.
-            Some(Pending::Refusal | Pending::Routes(_)) => !is_held,
+            Some(PendingReason::Refusal | PendingReason::Routes(_)) => !is_held,
             Some(_) => false,
         };
         self.registration.accepts(is_ready, self.lag.refusal.clone().filter(|_| refuses));
@@ -94,7 +94,7 @@ impl StreamTask<'_> {
 
     /// Whether another replica serves with more of the configuration. An older Envoy keeps the earlier version of a resource that this one
     /// lacks altogether. But if this one only runs fallbacks, another one that refuses is no better.
-    fn has_better_replica(&self, mesh: &MeshWorld, own: &Proxy) -> bool {
+    fn has_better_replica(&self, mesh: &MeshSnapshot, own: &Proxy) -> bool {
         let connected = self.server.connections.now();
         let is_better = |other: &Resource| match connected.get(&ProxyId::new(&self.proxy.mesh, other.name())) {
             // After a restart of this control plane, a good replica may not have connected yet. A Dataplane made by hand may have no proxy.
@@ -106,7 +106,7 @@ impl StreamTask<'_> {
             }
         };
         replicas(mesh, own).into_iter().map(|other| &*other.resource).any(|other| {
-            let stays = Phase::of(other) == Phase::Serving && other.label(POD_PHASE) != Some(TERMINATING);
+            let stays = ProxyPhase::of(other) == ProxyPhase::Serving && other.label(POD_PHASE) != Some(TERMINATING);
             other.key != own.resource.key && stays && !proxy_faults::is_disconnected(other) && is_better(other)
         })
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::lease::Deadline;
 use ursa_zone_world::{
-    demand::{Demand, OwnPorts},
+    demand::{OnDemandState, OwnPorts},
     proxy::ProxyId,
 };
 use ursa_zone_xds::{
@@ -58,7 +58,7 @@ impl CalledPorts {
     }
 
     /// Adds the ports that were just `called`, and returns the input of the next build.
-    pub(super) fn demand(&mut self, called: impl IntoIterator<Item = String>) -> Demand {
+    pub(super) fn demand(&mut self, called: impl IntoIterator<Item = String>) -> OnDemandState {
         if let Some(own) = &mut self.own {
             own.clusters.extend(called);
             if own.chains != own.clusters && self.pause.is_none_or(|pause| pause.has_passed()) {
@@ -66,10 +66,10 @@ impl CalledPorts {
                 self.pause = Some(Deadline::after(PAUSE));
             }
         }
-        Demand {
+        OnDemandState {
             has_all: true,
             ingress: self.own.clone(),
-            ..Demand::default()
+            ..OnDemandState::default()
         }
     }
 

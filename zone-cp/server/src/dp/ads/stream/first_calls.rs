@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use ursa_model::Timestamp;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
-use ursa_state::events::Reason;
+use ursa_state::events::EventReason;
 use ursa_zone_world::{
-    called::{Called, WorkloadId, day},
-    world::{MeshWorld, World},
+    called::{CalledDestinations, WorkloadId, day},
+    world::{MeshSnapshot, ZoneSnapshot},
 };
 
 use super::StreamTask;
@@ -20,7 +20,7 @@ impl StreamTask<'_> {
         let Some(on_demand) = &mut self.on_demand else { return false };
         let world = self.server.worlds.borrow().clone();
         let Some(mesh) = world.mesh(&self.proxy.mesh) else {
-            return on_demand.hear(request, &MeshWorld::default()).needs_build;
+            return on_demand.hear(request, &MeshSnapshot::default()).needs_build;
         };
         let news = on_demand.hear(request, mesh);
         let scans = on_demand.demand().scans;
@@ -29,7 +29,7 @@ impl StreamTask<'_> {
                 "its application has called more than {MAX_VACANT} addresses of the mesh's ranges that have no service; until it restarts, \
                  this proxy gets the list of all services' addresses, and each change of it"
             );
-            self.server.record_event(self.proxy, Reason::AddressesScanned, message);
+            self.server.record_event(self.proxy, EventReason::AddressesScanned, message);
         }
         if news.was_unreachable {
             self.tell_missed(&news.called, "was unreachable");
@@ -40,13 +40,13 @@ impl StreamTask<'_> {
         news.needs_build
     }
 
-    fn remember(&self, world: &World, mesh: &MeshWorld, addresses: &[IpAddr]) {
+    fn remember(&self, world: &ZoneSnapshot, mesh: &MeshSnapshot, addresses: &[IpAddr]) {
         let Some(dataplane) = mesh.dataplanes.get(&self.proxy.name) else {
             return;
         };
-        let mut calls = Called {
+        let mut calls = CalledDestinations {
             workload: WorkloadId::of(&dataplane.resource),
-            ..Called::default()
+            ..CalledDestinations::default()
         };
         let today = day(Timestamp::now());
         for address in addresses {

@@ -6,11 +6,11 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use ursa_model::{
     Timestamp,
-    kind::dataplane_insight::{BEHIND_AFTER, Behind, LagCause},
+    kind::dataplane_insight::{BEHIND_AFTER, ConfigLag, LagCause},
 };
 use ursa_runtime::lease::Deadline;
-use ursa_state::events::Reason;
-use ursa_zone_xds::machine::{Machine, Pending};
+use ursa_state::events::EventReason;
+use ursa_zone_xds::machine::{AdsStateMachine, PendingReason};
 
 use super::StreamTask;
 use crate::connections::running::{Lag, Position};
@@ -23,7 +23,7 @@ pub(super) struct LagTracker {
     pub(super) before_build: Option<Position>,
     /// The revision before the last build that changed the configuration.
     before_change: Option<Position>,
-    /// The value of [`Machine::changes`] at that build, and the build's zone revision.
+    /// The value of [`AdsStateMachine::changes`] at that build, and the build's zone revision.
     change: (u64, u64),
     /// The revision that Envoy will run once it accepts the endpoints that it was sent, and when they were sent.
     after_endpoints: Option<(Position, Instant)>,
@@ -55,7 +55,7 @@ impl LagTracker {
     }
 
     /// Records that endpoints were sent from the configuration at `built`.
-    pub(super) fn endpoints_sent(&mut self, machine: &Machine, built: Option<Position>) {
+    pub(super) fn endpoints_sent(&mut self, machine: &AdsStateMachine, built: Option<Position>) {
         self.after_endpoints = built
             .filter(|_| machine.awaits_only_endpoints())
             .map(|built| (built, Instant::now()));
@@ -70,7 +70,7 @@ impl LagTracker {
     }
 
     /// Updates the lag from the state of the stream. `built` is the zone revision of the newest configuration.
-    fn update(&mut self, machine: &Machine, built: u64) {
+    fn update(&mut self, machine: &AdsStateMachine, built: u64) {
         if self.change.0 != machine.changes() {
             (self.change, self.before_change) = ((machine.changes(), built), self.before_build);
         }
@@ -80,7 +80,7 @@ impl LagTracker {
             Lag {
                 runs,
                 since,
-                refusal: self.refusal.clone().filter(|_| pending == Pending::Refusal),
+                refusal: self.refusal.clone().filter(|_| pending == PendingReason::Refusal),
                 pending,
             }
         });
@@ -104,16 +104,16 @@ impl StreamTask<'_> {
                 let (cause, message) = (lag.cause(), lag.message());
                 warn!(cause = cause.words(), message, "the proxy does not run its newest configuration");
                 let text = format!("it does not run its newest configuration ({}): {message}", cause.words());
-                self.server.record_event(self.proxy, Reason::ProxyBehind, text);
+                self.server.record_event(self.proxy, EventReason::ProxyBehind, text);
                 let age = u64::try_from(lag.since.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let since = Timestamp(Timestamp::now().0.saturating_sub(age)).rfc3339();
-                self.server.insights.behind(self.proxy, Some(Behind { since, cause, message }));
+                self.server.insights.behind(self.proxy, Some(ConfigLag { since, cause, message }));
                 self.lag.reported = Some(cause);
             }
             (None, Some(_)) => {
                 info!("the proxy has caught up");
                 let text = "it runs its newest configuration again".to_owned();
-                self.server.record_event(self.proxy, Reason::ProxyCaughtUp, text);
+                self.server.record_event(self.proxy, EventReason::ProxyCaughtUp, text);
                 self.server.insights.behind(self.proxy, None);
                 self.lag.reported = None;
             }
@@ -127,7 +127,7 @@ mod tests {
 
     use ursa_proto::discovery::DeltaDiscoveryRequest;
     use ursa_zone_xds::{
-        machine::{Action, Event},
+        machine::{AdsAction, AdsEvent},
         snapshot::{ProxySnapshot, XdsResource, XdsType},
     };
 
@@ -136,16 +136,16 @@ mod tests {
     /// A stream whose configuration has only the endpoints `a`.
     #[derive(Default)]
     struct Stream {
-        machine: Machine,
+        machine: AdsStateMachine,
         tracker: LagTracker,
         revision: u64,
         unanswered: Vec<DeltaDiscoveryRequest>,
     }
 
     impl Stream {
-        fn handle(&mut self, event: Event) {
+        fn handle(&mut self, event: AdsEvent) {
             for action in self.machine.handle(event) {
-                let Action::Send { kind, response, .. } = action else { continue };
+                let AdsAction::Send { kind, response, .. } = action else { continue };
                 if kind == XdsType::Endpoint {
                     self.tracker.endpoints_sent(&self.machine, Some((self.revision, None)));
                 }
@@ -162,7 +162,7 @@ mod tests {
             self.tracker.before_build = (self.revision > 0).then_some((self.revision, None));
             self.revision += 1;
             let endpoints = XdsResource::new(XdsType::Endpoint, "a", self.revision.to_string().into(), Vec::new());
-            self.handle(Event::Snapshot(Arc::new(ProxySnapshot {
+            self.handle(AdsEvent::Snapshot(Arc::new(ProxySnapshot {
                 resources: [(XdsType::Endpoint, [("a", endpoints)].into_iter().collect())].into(),
                 ..ProxySnapshot::default()
             })));
@@ -173,7 +173,7 @@ mod tests {
             if answer.type_url == XdsType::Endpoint.type_url() {
                 self.tracker.endpoints_accepted();
             }
-            self.handle(Event::Request(answer));
+            self.handle(AdsEvent::Request(answer));
         }
 
         /// Returns the zone revision that Envoy runs, and whether it is behind. Returns `None` if it does not lag.
@@ -186,7 +186,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unresponsive_envoy_lags_but_one_following_constant_changes_does_not() {
         let mut stream = Stream {
-            machine: Machine::new(),
+            machine: AdsStateMachine::new(),
             ..Stream::default()
         };
         stream.change();
@@ -196,7 +196,7 @@ mod tests {
             (XdsType::Endpoint, vec!["a".to_owned()]),
             (XdsType::Listener, vec![]),
         ] {
-            stream.handle(Event::Request(DeltaDiscoveryRequest {
+            stream.handle(AdsEvent::Request(DeltaDiscoveryRequest {
                 type_url: kind.type_url().into(),
                 resource_names_subscribe: names,
                 ..DeltaDiscoveryRequest::default()
