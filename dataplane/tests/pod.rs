@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testing::{App, BODY, FakeControlPlane, Program, Reply, TOKEN, get, static_bootstrap};
+use testing::{BODY, CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use ursa_runtime::TaskGroup;
@@ -27,7 +27,7 @@ const GOAWAY: u8 = 7;
 struct Pod {
     dir: TempDir,
     _tasks: TaskGroup,
-    app: App,
+    app: FakeApp,
     arguments: Vec<String>,
     ready: SocketAddr,
     inbound: SocketAddr,
@@ -40,7 +40,7 @@ impl Pod {
     async fn new(change: impl FnOnce(&mut Value)) -> Option<Self> {
         let envoy = ursa_test_kit::envoy::find()?;
         let (dir, tasks) = (tempfile::tempdir().unwrap(), TaskGroup::new());
-        let app = App::start(&tasks).await;
+        let app = FakeApp::start(&tasks).await;
         let [ready, inbound, inbound_tcp, outbound] = [(); 4].map(|()| network::next_address());
         let socket = dir.path().join("w/admin.sock");
         let at = |address| serde_json::from_str::<Value>(&static_bootstrap(&socket, address, app.address)).unwrap();
@@ -68,7 +68,7 @@ impl Pod {
         );
         bootstrap["static_resources"]["listeners"] = json!([http, tcp, out]);
         change(&mut bootstrap);
-        let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [Reply::bootstrap(&bootstrap.to_string())]).await;
+        let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [CannedReply::bootstrap(&bootstrap.to_string())]).await;
         std::fs::write(dir.path().join("account"), "of the ServiceAccount").unwrap();
         let path = |flag: &str, path: &Path| format!("--{flag}={}", path.display());
         let fixed = ["run", "--name=web-1", "--mesh=default", "--concurrency=1", "--drain-time=1h"].map(String::from);
@@ -98,8 +98,8 @@ impl Pod {
             .is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
     }
 
-    async fn start(&self) -> Program {
-        let program = Program::start(BINARY, self.dir.path(), &self.arguments, &[]);
+    async fn start(&self) -> RunningProgram {
+        let program = RunningProgram::start(BINARY, self.dir.path(), &self.arguments, &[]);
         wait::until("ready", async || self.is_ready().await).await;
         program
     }
@@ -239,7 +239,7 @@ async fn envoy_that_dies_is_quoted_without_the_token() {
     let Some(pod) = Pod::new(|bootstrap| bootstrap["no_such_field"] = TOKEN.into()).await else {
         return;
     };
-    let mut program = Program::start(BINARY, pod.dir.path(), &pod.arguments, &[]);
+    let mut program = RunningProgram::start(BINARY, pod.dir.path(), &pod.arguments, &[]);
     assert_eq!(program.ended().await.code(), Some(1));
     let output = program.output();
     let (_, quoted) = output.split_once("its last log lines").unwrap();
@@ -271,5 +271,11 @@ async fn blocked_standard_output_stalls_neither_calls_nor_the_exit() {
     .await;
     assert!(pod.is_ready().await);
     terminate(program.id().unwrap().cast_signed());
-    assert!(wait::Wait::new("the program exits").within(program.wait()).await.unwrap().success());
+    assert!(
+        wait::ConditionWaiter::new("the program exits")
+            .within(program.wait())
+            .await
+            .unwrap()
+            .success()
+    );
 }

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testing::{App, FakeControlPlane, Program, Reply, TOKEN, get, static_bootstrap};
+use testing::{CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap};
 use ursa_proxy::admin::{AdminAddress, EnvoyAdminClient};
 use ursa_runtime::{OnExit, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
@@ -49,16 +49,16 @@ impl Site {
         self.dir.path().join("w/kuma-envoy-admin.sock")
     }
 
-    async fn control_plane(&self, reply: Reply) -> FakeControlPlane {
+    async fn control_plane(&self, reply: CannedReply) -> FakeControlPlane {
         FakeControlPlane::start(&self.tasks, &self.dir.path().join("tls"), [reply]).await
     }
 
     /// Starts the program with the flags of a typical kuma-dp unit file, and some environment variables.
-    fn run(&self, cp: &FakeControlPlane, envoy: &Path) -> Program {
+    fn run(&self, cp: &FakeControlPlane, envoy: &Path) -> RunningProgram {
         self.run_with(cp, envoy, &[])
     }
 
-    fn run_with(&self, cp: &FakeControlPlane, envoy: &Path, more: &[String]) -> Program {
+    fn run_with(&self, cp: &FakeControlPlane, envoy: &Path, more: &[String]) -> RunningProgram {
         let ca = cp.ca_file.to_string_lossy();
         let arguments = [
             "run".to_owned(),
@@ -78,7 +78,7 @@ impl Site {
             ("ENVOY_BIN", envoy.to_str().unwrap()),
             ("HOST_IP", "10.0.0.7"),
         ];
-        Program::start(BINARY, self.dir.path(), &[&arguments[..], more].concat(), &environment)
+        RunningProgram::start(BINARY, self.dir.path(), &[&arguments[..], more].concat(), &environment)
     }
 
     /// Writes a script that stands in for Envoy and only prints a version line. Returns the script's path.
@@ -94,21 +94,21 @@ impl Site {
     }
 }
 
-fn signal(program: &Program, signal: Signal) {
+fn signal(program: &RunningProgram, signal: Signal) {
     kill(Pid::from_raw(program.pid()), signal).unwrap();
 }
 
 #[tokio::test]
 async fn invalid_command_line_exits_with_an_explanation() {
     let dir = tempfile::tempdir().unwrap();
-    let mut program = Program::start(BINARY, dir.path(), &["run".into()], &[]);
+    let mut program = RunningProgram::start(BINARY, dir.path(), &["run".into()], &[]);
     assert_eq!(program.ended().await.code(), Some(1));
     assert!(
         program.output().starts_with("error: invalid configuration: who is this proxy?"),
         "{}",
         program.output()
     );
-    let mut version = Program::start(BINARY, dir.path(), &["version".into()], &[]);
+    let mut version = RunningProgram::start(BINARY, dir.path(), &["version".into()], &[]);
     assert!(version.ended().await.success());
     let is_ours = version.output().starts_with(&format!("dataplane {} (", ursa_proxy::VERSION));
     assert!(is_ours, "{}", version.output());
@@ -117,7 +117,9 @@ async fn invalid_command_line_exits_with_an_explanation() {
 #[tokio::test]
 async fn bootstrap_rejection_exits_with_the_control_planes_message() {
     let site = Site::new().await;
-    let cp = site.control_plane(Reply::new(422, "mesh: mesh \"default\" does not exist")).await;
+    let cp = site
+        .control_plane(CannedReply::new(422, "mesh: mesh \"default\" does not exist"))
+        .await;
     let mut program = site.run(&cp, &site.fake_envoy());
     assert_eq!(program.ended().await.code(), Some(1));
     let output = program.output();
@@ -146,7 +148,7 @@ async fn bootstrap_rejection_exits_with_the_control_planes_message() {
 #[tokio::test]
 async fn bootstrap_request_describes_the_traffic_redirection() {
     let site = Site::new().await;
-    let cp = site.control_plane(Reply::new(422, "no")).await;
+    let cp = site.control_plane(CannedReply::new(422, "no")).await;
     let dns = network::next_port();
     let more = [
         "--transparent-proxy-config={ipFamilyMode: ipv4, redirect: {inbound: {port: 16006}}}".to_owned(),
@@ -187,9 +189,9 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
         return;
     };
     let site = Site::new().await;
-    let (app, listen, dns) = (App::start(&site.tasks).await, network::next_address(), network::next_port());
+    let (app, listen, dns) = (FakeApp::start(&site.tasks).await, network::next_address(), network::next_port());
     let cp = site
-        .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
+        .control_plane(CannedReply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
         .await;
     let more = ["--transparent-proxy".to_owned(), format!("--dns-proxy-port={dns}")];
     let mut program = site.run_with(&cp, &envoy, &more);
@@ -221,7 +223,7 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
 #[tokio::test]
 async fn malformed_token_exits_before_any_request() {
     let site = Site::new().await;
-    let cp = site.control_plane(Reply::new(500, "")).await;
+    let cp = site.control_plane(CannedReply::new(500, "")).await;
     let (half, rest) = TOKEN.split_at(30);
     for (text, reason) in [
         (half.to_owned(), "is incomplete"),
@@ -243,7 +245,7 @@ async fn malformed_token_exits_before_any_request() {
 #[tokio::test]
 async fn comments_and_quotes_are_stripped_from_the_token() {
     let site = Site::new().await;
-    let cp = site.control_plane(Reply::new(422, "no")).await;
+    let cp = site.control_plane(CannedReply::new(422, "no")).await;
     let (half, rest) = TOKEN.split_at(30);
     std::fs::write(site.path("token"), format!("# of web-1\n'{half}\n{rest}'\n")).unwrap();
     let mut program = site.run(&cp, &site.fake_envoy());
@@ -293,7 +295,7 @@ async fn xds_rejection_reason_is_logged_by_dataplane() {
         "ads_config": {"api_type": "DELTA_GRPC", "transport_api_version": "V3",
             "grpc_services": [{"envoy_grpc": {"cluster_name": "system_ads"}}]},
     });
-    let cp = site.control_plane(Reply::bootstrap(&bootstrap.to_string())).await;
+    let cp = site.control_plane(CannedReply::bootstrap(&bootstrap.to_string())).await;
     let program = site.run(&cp, &envoy);
     wait::until("the reason", async || {
         let output = program.output();
@@ -308,9 +310,9 @@ async fn sigterm_drains_and_ends_with_zero() {
         return;
     };
     let site = Site::new().await;
-    let (app, listen) = (App::start(&site.tasks).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&site.tasks).await, network::next_address());
     let cp = site
-        .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
+        .control_plane(CannedReply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
         .await;
     let mut program = site.run(&cp, &envoy);
     wait::until("ready", async || site.is_ready().await).await;
@@ -351,9 +353,9 @@ async fn second_signal_ends_everything_at_once() {
         return;
     };
     let site = Site::new().await;
-    let (app, listen) = (App::start(&site.tasks).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&site.tasks).await, network::next_address());
     let cp = site
-        .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
+        .control_plane(CannedReply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
         .await;
     let mut program = site.run(&cp, &envoy);
     wait::until("ready", async || site.is_ready().await).await;
@@ -377,7 +379,7 @@ async fn envoy_does_not_outlive_a_killed_program() {
     let site = Site::new().await;
     let listen = network::next_address();
     let cp = site
-        .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, listen)))
+        .control_plane(CannedReply::bootstrap(&static_bootstrap(&site.socket(), listen, listen)))
         .await;
     let mut program = site.run(&cp, &envoy);
     wait::until("ready", async || site.is_ready().await).await;
@@ -397,7 +399,7 @@ async fn leftover_envoy_is_terminated_by_the_next_start() {
         return;
     };
     let site = Site::new().await;
-    let (app, listen) = (App::start(&site.tasks).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&site.tasks).await, network::next_address());
     let bootstrap = static_bootstrap(&site.socket(), listen, app.address);
     std::fs::create_dir(site.path("w")).unwrap();
     let path = site.path("w/bootstrap.yaml");
@@ -409,7 +411,7 @@ async fn leftover_envoy_is_terminated_by_the_next_start() {
         .unwrap();
     wait::until("the one before serves", async || get(listen, "/").await.is_ok()).await;
 
-    let cp = site.control_plane(Reply::bootstrap(&bootstrap)).await;
+    let cp = site.control_plane(CannedReply::bootstrap(&bootstrap)).await;
     let program = site.run(&cp, &envoy);
     wait::until("ready", async || site.is_ready().await).await;
     assert!(left.try_wait().unwrap().is_some(), "it runs on");
@@ -427,7 +429,7 @@ async fn bootstrap_that_envoy_refuses_ends_the_program_with_its_reason() {
         "admin: {{address: {{pipe: {{path: {}}}}}}}\nno_such_field: 1\n",
         site.socket().display()
     );
-    let cp = site.control_plane(Reply::bootstrap(&yaml)).await;
+    let cp = site.control_plane(CannedReply::bootstrap(&yaml)).await;
     let mut program = site.run(&cp, &envoy);
     assert_eq!(program.ended().await.code(), Some(1));
     let output = program.output();
@@ -445,7 +447,7 @@ async fn two_programs_do_not_share_a_folder() {
     let site = Site::new().await;
     let listen = network::next_address();
     let cp = site
-        .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, listen)))
+        .control_plane(CannedReply::bootstrap(&static_bootstrap(&site.socket(), listen, listen)))
         .await;
     let first = site.run(&cp, &envoy);
     wait::until("ready", async || site.is_ready().await).await;
@@ -458,7 +460,7 @@ async fn two_programs_do_not_share_a_folder() {
         format!("--cp-address={}", cp.url),
         format!("--ca-cert-file={}", cp.ca_file.display()),
     ];
-    let mut second = Program::start(BINARY, second_dir.path(), &arguments, &[]);
+    let mut second = RunningProgram::start(BINARY, second_dir.path(), &arguments, &[]);
     assert_eq!(second.ended().await.code(), Some(1));
     assert!(
         second.output().contains(&format!("is in use by process {}", first.pid())),

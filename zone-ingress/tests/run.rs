@@ -7,7 +7,7 @@ mod testing;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use testing::{FakeControlPlane, Program, Reply, get, static_bootstrap};
+use testing::{CannedReply, FakeControlPlane, RunningProgram, get, static_bootstrap};
 use ursa_runtime::TaskGroup;
 use ursa_test_kit::{network, wait};
 
@@ -16,7 +16,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_zone-ingress");
 #[tokio::test]
 async fn missing_address_flag_exits_with_an_explanation() {
     let dir = tempfile::tempdir().unwrap();
-    let mut program = Program::start(BINARY, dir.path(), &["run".into()], &[]);
+    let mut program = RunningProgram::start(BINARY, dir.path(), &["run".into()], &[]);
     assert_eq!(program.ended().await.code(), Some(1));
     assert!(program.output().contains("--address is needed"), "{}", program.output());
 }
@@ -24,7 +24,7 @@ async fn missing_address_flag_exits_with_an_explanation() {
 #[tokio::test]
 async fn missing_token_error_suggests_the_token_command() {
     let (dir, tasks, ready) = (tempfile::tempdir().unwrap(), TaskGroup::new(), network::next_address());
-    let reply = Reply::new(422, "Dataplane Token is required");
+    let reply = CannedReply::new(422, "Dataplane Token is required");
     let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [reply]).await;
     let version = "echo 'envoy  version: abc/1.40.0/Clean/RELEASE/BoringSSL'";
     let envoy = testing::script(dir.path(), "fake-envoy", version);
@@ -36,7 +36,7 @@ async fn missing_token_error_suggests_the_token_command() {
         format!("--readiness-port={}", ready.port()),
         format!("--envoy={}", envoy.display()),
     ];
-    let mut program = Program::start(BINARY, dir.path(), &arguments, &[]);
+    let mut program = RunningProgram::start(BINARY, dir.path(), &arguments, &[]);
     assert_eq!(program.ended().await.code(), Some(1));
     let command = "ursactl token dataplane --mesh default --name zone-ingress --workload zone-ingress \
                    --tag kuma.io/listener-zoneingress=enabled";
@@ -56,7 +56,7 @@ async fn ingress_starts_and_sends_its_advertised_address() {
     );
     let work_dir = dir.path().join("w");
     let socket = work_dir.join("kuma-envoy-admin.sock");
-    let reply = Reply::bootstrap(&static_bootstrap(&socket, listen, listen));
+    let reply = CannedReply::bootstrap(&static_bootstrap(&socket, listen, listen));
     let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [reply]).await;
     let config = dir.path().join("config.yaml");
     let text = format!(
@@ -74,7 +74,7 @@ async fn ingress_starts_and_sends_its_advertised_address() {
         format!("--readiness-port={}", ready.port()),
         format!("--envoy={}", envoy.display()),
     ];
-    let mut program = Program::start(BINARY, dir.path(), &arguments, &[("URSA_PROXY__ENVOY__CONCURRENCY", "1")]);
+    let mut program = RunningProgram::start(BINARY, dir.path(), &arguments, &[("URSA_PROXY__ENVOY__CONCURRENCY", "1")]);
     wait::until("ready", async || {
         get(ready, "/ready").await.is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
     })

@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Map, json};
 use tokio::time::Instant;
-use ursa_harness::client::Api;
+use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::bring_up;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::mesh::{Demo, Options, SOON, Stop, describe, echo_reply, final_checks};
-use ursa_harness::processes::wait::{POLL, Poll, wait_through, wait_until};
-use ursa_harness::report::Report;
+use ursa_harness::mesh::{DemoMesh, DemoOptions, SOON, StopSignals, describe, echo_reply, final_checks};
+use ursa_harness::processes::wait::{POLL, PollOutcome, wait_through, wait_until};
+use ursa_harness::report::ScenarioReport;
 
 use crate::{names, shop};
 
@@ -26,7 +26,7 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The variant of the demo to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Show {
+pub enum DemoVariant {
     /// The mesh on the machine's loopback addresses.
     Mesh,
     /// Calls by DNS name, in a separate network namespace.
@@ -37,11 +37,11 @@ pub enum Show {
 ///
 /// # Errors
 /// If the demo cannot be started. The error says what to do.
-pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Result<()> {
+pub async fn run(mut demo: DemoMesh, options: &DemoOptions, show: DemoVariant) -> anyhow::Result<()> {
     // Use a report that prints nothing, because the demo shows check results only with `CHECK=1`.
-    demo.report = Report::quiet("demo");
+    demo.report = ScenarioReport::quiet("demo");
     let fleet = demo.fleet.clone();
-    let mut stop = Stop::listen()?;
+    let mut stop = StopSignals::listen()?;
     let began = Instant::now();
     println!("\nStarting a mesh of two zones on this machine. This takes a few seconds.");
     let started = tokio::select! {
@@ -63,8 +63,8 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
     }
     println!("\nThe mesh is up, after {:.0} seconds.", began.elapsed().as_secs_f64());
     match show {
-        Show::Mesh => print!("{}", first_steps(&demo, options)?),
-        Show::Names => names::print_examples(&demo),
+        DemoVariant::Mesh => print!("{}", first_steps(&demo, options)?),
+        DemoVariant::Names => names::print_examples(&demo),
     }
     until_stopped(&demo, stop.asked()).await;
     final_checks::stop(&mut demo, false).await;
@@ -77,7 +77,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
 ///
 /// # Errors
 /// If a wait times out.
-pub async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Result<Option<shop::Shop>> {
+pub async fn start(demo: &mut DemoMesh, options: &DemoOptions, show: DemoVariant) -> anyhow::Result<Option<shop::DemoShop>> {
     let nodes = match demo.topology.globals.len() {
         1 => "a global control plane",
         _ => "a global control plane of three nodes",
@@ -99,7 +99,7 @@ pub async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Re
         began,
     );
     let began = Instant::now();
-    if show == Show::Names {
+    if show == DemoVariant::Names {
         names::redirect(demo).await?;
         print_progress("calls by name", began);
         return Ok(None);
@@ -118,11 +118,11 @@ pub async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Re
 ///
 /// # Errors
 /// If the wait times out.
-pub(super) async fn answers(demo: &Demo) -> anyhow::Result<()> {
-    let api = Api::new(demo.call().target);
+pub(super) async fn answers(demo: &DemoMesh) -> anyhow::Result<()> {
+    let api = TestHttpClient::new(demo.call().target);
     wait_through("the backend answers the frontend", SOON, POLL, async || {
         let answer = api.get("/").await?;
-        Ok(echo_reply(&answer).map_or_else(|_| Poll::NotYet(describe(&answer)), Poll::Ready))
+        Ok(echo_reply(&answer).map_or_else(|_| PollOutcome::NotYet(describe(&answer)), PollOutcome::Ready))
     })
     .await
     .map(drop)
@@ -133,12 +133,12 @@ fn print_progress(what: &str, since: Instant) {
 }
 
 /// Returns the path of the file that the user sources in a shell to work with the demo.
-pub(super) fn env_file(options: &Options) -> anyhow::Result<PathBuf> {
+pub(super) fn env_file(options: &DemoOptions) -> anyhow::Result<PathBuf> {
     Ok(options.out.canonicalize()?.join("env"))
 }
 
 /// Runs `ursactl login` with a configuration file in the demo's folder, so that the user's own configuration stays untouched.
-async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
+async fn log_in(demo: &DemoMesh, options: &DemoOptions) -> anyhow::Result<()> {
     let ursactl = demo.places.program("ursactl");
     anyhow::ensure!(ursactl.is_file(), "{} is missing: `make demo` builds it", ursactl.display());
     let global = demo.topology.globals.first().context("no global control plane")?.name();
@@ -172,7 +172,7 @@ async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
 }
 
 /// Writes the file from which `ursactl run` learns how to start a sidecar in each zone.
-fn describe_for_run(demo: &Demo) -> anyhow::Result<()> {
+fn describe_for_run(demo: &DemoMesh) -> anyhow::Result<()> {
     let (paths, mut zones) = (&demo.places, Map::new());
     for zone in &demo.topology.zones {
         let name = zone.control_plane();
@@ -195,7 +195,7 @@ fn quoted(path: &Path) -> String {
 }
 
 /// Returns the instructions for a new user, with the commands in the order to type them.
-fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
+fn first_steps(demo: &DemoMesh, options: &DemoOptions) -> anyhow::Result<String> {
     let here = std::env::current_dir()?;
     // Print paths relative to the current folder, because the first printed command changes into it.
     let short = |path: &Path| quoted(path.strip_prefix(&here).unwrap_or(path));
@@ -260,7 +260,7 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn addresses(demo: &Demo) -> Vec<String> {
+fn addresses(demo: &DemoMesh) -> Vec<String> {
     let mut lines = Vec::new();
     let mut add = |what: &str, address: &dyn Display| lines.push(format!("{what:<24}{address}"));
     for global in &demo.topology.globals {
@@ -283,7 +283,7 @@ fn has_program(name: &str) -> bool {
 }
 
 /// Waits for `stopped`, and reports each process that exits meanwhile.
-async fn until_stopped(demo: &Demo, stopped: impl Future<Output = &'static str>) {
+async fn until_stopped(demo: &DemoMesh, stopped: impl Future<Output = &'static str>) {
     let mut told = BTreeSet::new();
     let watch = wait_until::<(), _>("the end", YEAR, POLL_INTERVAL, async || {
         for (name, how) in demo.fleet.unasked_exits() {
@@ -294,7 +294,7 @@ async fn until_stopped(demo: &Demo, stopped: impl Future<Output = &'static str>)
                 );
             }
         }
-        Ok(Poll::NotYet(String::new()))
+        Ok(PollOutcome::NotYet(String::new()))
     });
     tokio::select! {
         _year = watch => {}

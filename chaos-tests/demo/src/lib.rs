@@ -8,7 +8,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 use anyhow::Context as _;
-use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity, topology::Topology};
+use ursa_harness::mesh::{DemoMesh, DemoOptions, bring_up, conduct, identity, topology::DemoTopology};
 
 pub mod files;
 pub mod greet;
@@ -22,33 +22,33 @@ pub mod steps;
 ///
 /// # Errors
 /// If the demo cannot start (an address is in use, a program is missing), or the report cannot be written.
-pub async fn run(options: Options) -> anyhow::Result<bool> {
-    let demo = Demo::prepare("demo", Topology::with_globals(options.nodes), &options)?;
+pub async fn run(options: DemoOptions) -> anyhow::Result<bool> {
+    let demo = DemoMesh::prepare("demo", DemoTopology::with_globals(options.nodes), &options)?;
     if options.check {
         return conduct(demo, &options, all_steps).await;
     }
-    greet::run(demo, &options, greet::Show::Mesh).await.map(|()| true)
+    greet::run(demo, &options, greet::DemoVariant::Mesh).await.map(|()| true)
 }
 
 /// Runs the demo of calls by DNS name. The process must already be in its own network namespace.
 ///
 /// # Errors
 /// If the demo cannot start, or the report cannot be written.
-pub async fn run_by_name(options: Options) -> anyhow::Result<bool> {
+pub async fn run_by_name(options: DemoOptions) -> anyhow::Result<bool> {
     names::prepare_network(&options.out)?;
-    let mut demo = Demo::prepare("calls by name", Topology::with_globals(1), &options)?;
+    let mut demo = DemoMesh::prepare("calls by name", DemoTopology::with_globals(1), &options)?;
     demo.places.by_name = true;
     if options.check {
         return conduct(demo, &options, names::act).await;
     }
-    greet::run(demo, &options, greet::Show::Names).await.map(|()| true)
+    greet::run(demo, &options, greet::DemoVariant::Names).await.map(|()| true)
 }
 
 /// Runs all steps, in order.
-async fn all_steps(demo: &mut Demo) -> anyhow::Result<()> {
+async fn all_steps(demo: &mut DemoMesh) -> anyhow::Result<()> {
     bring_up::run(demo).await.context("step 1")?;
     identity::run(demo).await.context("step 2")?;
-    let secrets = steps::secrets::Secrets::write(demo).await.context("secrets")?;
+    let secrets = steps::secrets::SecretsToScan::write(demo).await.context("secrets")?;
     steps::canary::run(demo).await.context("step 3")?;
     steps::limit::run(demo).await.context("the rate limit")?;
     steps::faults::run(demo).await.context("fault injection")?;

@@ -15,8 +15,8 @@ use anyhow::Context as _;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::process::Command;
-use ursa_harness::mesh::topology::{Topology, port};
-use ursa_harness::mesh::{Demo, Options, conduct, final_checks};
+use ursa_harness::mesh::topology::{DemoTopology, port};
+use ursa_harness::mesh::{DemoMesh, DemoOptions, conduct, final_checks};
 
 use crate::greet;
 
@@ -62,13 +62,13 @@ const ENV: &str = "source target/demo/env";
 ///
 /// # Errors
 /// If the demo cannot start, or the report cannot be written.
-pub async fn run(folder: &Path, options: &Options) -> anyhow::Result<bool> {
-    let demo = Demo::prepare("manual", Topology::with_globals(options.nodes), options)?;
+pub async fn run(folder: &Path, options: &DemoOptions) -> anyhow::Result<bool> {
+    let demo = DemoMesh::prepare("manual", DemoTopology::with_globals(options.nodes), options)?;
     conduct(demo, options, async |demo| act(demo, folder, options).await).await
 }
 
-async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Result<()> {
-    let _shop = greet::start(demo, options, greet::Show::Mesh).await?;
+async fn act(demo: &mut DemoMesh, folder: &Path, options: &DemoOptions) -> anyhow::Result<()> {
+    let _shop = greet::start(demo, options, greet::DemoVariant::Mesh).await?;
     let folder = folder.canonicalize()?;
     let terminal = Terminal {
         here: folder.parent().context("the manual's folder has no parent")?.to_owned(),
@@ -147,7 +147,7 @@ fn pages_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 /// Returns the `ursactl` options that select a zone control plane if `resource` is a Dataplane, which only a zone accepts. Returns an empty
 /// string for other resources.
-fn zone_of(demo: &Demo, resource: &str) -> String {
+fn zone_of(demo: &DemoMesh, resource: &str) -> String {
     let Some(zone) = demo.topology.zones.first().filter(|_| resource.starts_with("type: Dataplane\n")) else {
         return String::new();
     };

@@ -8,12 +8,12 @@ use std::process::Command;
 
 use anyhow::Context as _;
 use tokio::time::Instant;
-use ursa_harness::client::{Api, Mode, Target};
+use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient};
 use ursa_harness::mesh::programs::OUTSIDE;
-use ursa_harness::mesh::{Demo, SOON, answered, bring_up, describe, echo_reply};
-use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::traffic::load::{Load, Plan};
-use ursa_harness::traffic::switch::{Probe, Side};
+use ursa_harness::mesh::{DemoMesh, SOON, answered, bring_up, describe, echo_reply};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
+use ursa_harness::traffic::switch::{PolicySwitchProbe, PolicyVersionSeen};
 
 use crate::{resolve::resolve, steps};
 
@@ -77,7 +77,7 @@ pub fn in_own_network(arguments: &[String]) -> anyhow::Result<Command> {
 ///
 /// # Errors
 /// If the step cannot be started.
-pub async fn run_as_step(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run_as_step(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step("9. Calls by name, in a separate network namespace");
     let option = |name: &str, value: String| [name.to_owned(), value];
     let out = demo.places.data.join("names");
@@ -135,7 +135,7 @@ fn run_command(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Starts the mesh, and checks that applications can call services by DNS name.
-pub(crate) async fn act(demo: &mut Demo) -> anyhow::Result<()> {
+pub(crate) async fn act(demo: &mut DemoMesh) -> anyhow::Result<()> {
     bring_up::run(demo).await?;
     redirect(demo).await?;
     let name = "backend.mzsvc.mesh.local";
@@ -147,7 +147,7 @@ pub(crate) async fn act(demo: &mut Demo) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the redirection cannot be installed, or a name is not answered in time.
-pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn redirect(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.fleet.start(demo.places.outside())?;
     demo.fleet.wait_ready(OUTSIDE, SOON).await?;
     for file in RESOURCES {
@@ -171,14 +171,14 @@ pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
         let begin = Instant::now();
         let (address, _) = wait_through(&format!("{name} is answered by {instance}"), SOON, POLL, async || {
             let Ok(address) = resolve(name).await else {
-                return Ok(Poll::NotYet("there is no such name".into()));
+                return Ok(PollOutcome::NotYet("there is no such name".into()));
             };
-            Ok(match Api::new(Target::Tcp(address)).get("/").await {
+            Ok(match TestHttpClient::new(HttpTarget::Tcp(address)).get("/").await {
                 Ok(answer) => match echo_reply(&answer) {
-                    Ok(said) => Poll::when(said.instance == instance, address, || format!("{} answered", said.instance)),
-                    Err(why) => Poll::NotYet(why),
+                    Ok(said) => PollOutcome::when(said.instance == instance, address, || format!("{} answered", said.instance)),
+                    Err(why) => PollOutcome::NotYet(why),
                 },
-                Err(error) => Poll::NotYet(error.to_string()),
+                Err(error) => PollOutcome::NotYet(error.to_string()),
             })
         })
         .await?;
@@ -190,27 +190,27 @@ pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Kills the backend in the caller's zone and restarts it. No request may fail.
-async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
+async fn fail_over(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
     demo.report.step(&format!(
         "4. kill -9 of the backend in the caller's zone, under constant calls to {name}"
     ));
     let template = demo.call_to(resolve(name).await?);
-    let plan = Plan {
+    let plan = LoadPlan {
         name: name.into(),
         template: template.clone(),
         rate: RATE,
-        mode: Mode::KeptAlive,
+        mode: ConnectionMode::KeptAlive,
         judge: answered(),
     };
-    let load = Load::with_backlog(plan, RATE as usize);
+    let load = LoadGenerator::with_backlog(plan, RATE as usize);
     let side = |old: &'static str| {
-        move |answer: &ursa_harness::client::Answer| match echo_reply(answer) {
-            Ok(said) if said.zone == old => Side::Old,
-            Ok(_) => Side::New,
-            Err(_) => Side::Wrong(describe(answer)),
+        move |answer: &ursa_harness::client::TimedResponse| match echo_reply(answer) {
+            Ok(said) if said.zone == old => PolicyVersionSeen::Old,
+            Ok(_) => PolicyVersionSeen::New,
+            Err(_) => PolicyVersionSeen::Wrong(describe(answer)),
         }
     };
-    let mut probe = Probe::new(Mode::KeptAlive);
+    let mut probe = PolicySwitchProbe::new(ConnectionMode::KeptAlive);
     let died = Instant::now();
     for process in ["backend-east", "backend-east-app"] {
         demo.fleet.signal(process, nix::sys::signal::Signal::SIGKILL)?;
@@ -238,7 +238,7 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
 }
 
 /// Prints the commands that a user can try while the demo runs.
-pub fn print_examples(demo: &Demo) {
+pub fn print_examples(demo: &DemoMesh) {
     let maps = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     // If this process is in a user namespace, `nsenter` must enter that namespace too. Outside a user namespace, `uid_map` covers all
     // 4294967295 user IDs.

@@ -18,13 +18,13 @@ use axum::{
 use futures::future::{join_all, try_join_all};
 use http::Method;
 use tokio::task::JoinSet;
-use ursa_harness::client::{Api, Target};
-use ursa_harness::mesh::topology::{Proxy, port};
-use ursa_harness::mesh::{Demo, SOON, START, bring_up};
+use ursa_harness::client::{HttpTarget, TestHttpClient};
+use ursa_harness::mesh::topology::{DemoProxy, port};
+use ursa_harness::mesh::{DemoMesh, SOON, START, bring_up};
 use ursa_harness::processes::ports;
-use ursa_harness::processes::wait::{POLL, Poll, wait_through};
+use ursa_harness::processes::wait::{POLL, PollOutcome, wait_through};
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_test_kit::workloads::{Call, Caller, Code, Fault, Protocol, Server};
+use ursa_test_kit::workloads::{CallSpec, Code, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 /// A workload of the shop. Its Dataplane is `deploy/demo/dataplanes/NAME-ZONE.yaml`.
 struct Workload {
@@ -32,16 +32,16 @@ struct Workload {
     zone: &'static str,
     ip: [u8; 4],
     /// The protocol that the workload serves, and its response time in milliseconds. `None` if it serves nothing.
-    serves: Option<(Protocol, u64)>,
+    serves: Option<(WorkloadProtocol, u64)>,
     /// The protocols of its outbounds, in the order of their ports.
-    calls: &'static [Protocol],
+    calls: &'static [WorkloadProtocol],
 }
 
 const fn workload(
     (name, zone): (&'static str, &'static str),
     ip: [u8; 4],
-    serves: Option<(Protocol, u64)>,
-    calls: &'static [Protocol],
+    serves: Option<(WorkloadProtocol, u64)>,
+    calls: &'static [WorkloadProtocol],
 ) -> Workload {
     Workload {
         name,
@@ -53,22 +53,27 @@ const fn workload(
 }
 
 const WORKLOADS: [Workload; 7] = [
-    workload(("web", "east"), [127, 0, 1, 64], None, &[Protocol::Http1; 3]),
-    workload(("cart", "east"), [127, 0, 1, 61], Some((Protocol::Http1, 4)), &[Protocol::Tcp]),
-    workload(("db", "east"), [127, 0, 1, 62], Some((Protocol::Tcp, 2)), &[]),
+    workload(("web", "east"), [127, 0, 1, 64], None, &[WorkloadProtocol::Http1; 3]),
+    workload(
+        ("cart", "east"),
+        [127, 0, 1, 61],
+        Some((WorkloadProtocol::Http1, 4)),
+        &[WorkloadProtocol::Tcp],
+    ),
+    workload(("db", "east"), [127, 0, 1, 62], Some((WorkloadProtocol::Tcp, 2)), &[]),
     workload(
         ("checkout", "east"),
         [127, 0, 1, 63],
-        Some((Protocol::Http1, 10)),
-        &[Protocol::Grpc],
+        Some((WorkloadProtocol::Http1, 10)),
+        &[WorkloadProtocol::Grpc],
     ),
-    workload(("catalog", "west"), [127, 0, 2, 60], Some((Protocol::Http1, 15)), &[]),
-    workload(STOPPED, [127, 0, 1, 65], Some((Protocol::Http1, 15)), &[]),
-    workload(("pay", "west"), [127, 0, 2, 61], Some((Protocol::Grpc, 40)), &[]),
+    workload(("catalog", "west"), [127, 0, 2, 60], Some((WorkloadProtocol::Http1, 15)), &[]),
+    workload(STOPPED, [127, 0, 1, 65], Some((WorkloadProtocol::Http1, 15)), &[]),
+    workload(("pay", "west"), [127, 0, 2, 61], Some((WorkloadProtocol::Grpc, 40)), &[]),
 ];
 /// The workload that fails during the simulated outage.
 const BROKEN: &str = "pay";
-/// The workload and zone of the application that [`Outage::Catalog`] stops. It is the second instance of its service.
+/// The workload and zone of the application that [`DemoOutage::Catalog`] stops. It is the second instance of its service.
 const STOPPED: (&str, &str) = ("catalog", "east");
 /// The intervals at which `web` calls cart, catalog and checkout.
 const PERIODS: [Duration; 3] = [Duration::from_millis(400), Duration::from_millis(250), Duration::from_millis(600)];
@@ -77,7 +82,7 @@ const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(1
 
 /// An outage that the demo can stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outage {
+pub enum DemoOutage {
     /// The service `pay` answers with errors.
     Pay,
     /// The application of `catalog` stops in one of its two zones.
@@ -85,29 +90,29 @@ pub enum Outage {
 }
 
 /// The shop's applications and its load. Dropping it ends them.
-pub struct Shop {
-    _servers: Vec<Server>,
+pub struct DemoShop {
+    _servers: Vec<WorkloadServer>,
     _tasks: JoinSet<()>,
 }
 
 impl Workload {
-    fn proxy(&self) -> Proxy {
+    fn proxy(&self) -> DemoProxy {
         let number = if (self.name, self.zone) == STOPPED { 2 } else { 1 };
-        Proxy::new(self.zone, self.name, &format!("{}-{number}", self.name), self.ip)
+        DemoProxy::new(self.zone, self.name, &format!("{}-{number}", self.name), self.ip)
     }
 
     /// Returns a caller for each outbound, once a call through it has succeeded.
-    async fn callers(&self) -> anyhow::Result<Vec<Caller>> {
+    async fn callers(&self) -> anyhow::Result<Vec<WorkloadClient>> {
         let mut callers = Vec::new();
         for (port, protocol) in (port::OUTBOUND..).zip(self.calls) {
-            let caller = Caller::start(*protocol, self.proxy().at(port)).await.without_record();
+            let caller = WorkloadClient::start(*protocol, self.proxy().at(port)).await.without_record();
             let what = format!("{} can call through its port {port}", self.name);
             wait_through(&what, SOON, POLL, async || {
-                let outcome = caller.call(Call::default()).await;
+                let outcome = caller.call(CallSpec::default()).await;
                 Ok(if outcome.is_ok() {
-                    Poll::Ready(())
+                    PollOutcome::Ready(())
                 } else {
-                    Poll::NotYet(format!("{outcome:?}"))
+                    PollOutcome::NotYet(format!("{outcome:?}"))
                 })
             })
             .await?;
@@ -116,8 +121,8 @@ impl Workload {
         Ok(callers)
     }
 
-    fn usual_delay(&self) -> Fault {
-        Fault::Delay(Duration::from_millis(self.serves.map_or(0, |(_, milliseconds)| milliseconds)))
+    fn usual_delay(&self) -> ServerFault {
+        ServerFault::Delay(Duration::from_millis(self.serves.map_or(0, |(_, milliseconds)| milliseconds)))
     }
 }
 
@@ -125,7 +130,7 @@ impl Workload {
 ///
 /// # Errors
 /// If an address is in use, or a sidecar does not become ready.
-pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
+pub async fn start(demo: &mut DemoMesh) -> anyhow::Result<DemoShop> {
     let ports = [port::READINESS, port::DIAGNOSTICS, port::INBOUND, port::APPLICATION];
     let addresses = WORKLOADS.iter().flat_map(|one| ports.map(|port| (one.proxy().at(port), one.name)));
     ports::require_free(addresses.chain([(CONTROL, "the shop")]))?;
@@ -148,10 +153,10 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
                 load = callers?;
                 continue;
             };
-            let server = Server::start(one.name, protocol, one.proxy().at(port::APPLICATION)).await;
+            let server = WorkloadServer::start(one.name, protocol, one.proxy().at(port::APPLICATION)).await;
             let server = server.without_record();
             server.fail(one.usual_delay());
-            callers?.iter().for_each(|caller| server.depend_on(caller, Call::default()));
+            callers?.iter().for_each(|caller| server.depend_on(caller, CallSpec::default()));
             match (one.name, one.zone) {
                 (BROKEN, _) => control = control.route("/pay", failing(server, one.usual_delay())),
                 STOPPED => control = control.route("/catalog", stopping(server)),
@@ -166,28 +171,28 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
         tasks.spawn(async move {
             let mut ticker = heartbeat::every(period, &CancellationToken::new());
             while ticker.tick().await {
-                caller.call(Call::default().deadline(Duration::from_secs(2))).await;
+                caller.call(CallSpec::default().deadline(Duration::from_secs(2))).await;
             }
         });
     }
-    Ok(Shop {
+    Ok(DemoShop {
         _servers: servers,
         _tasks: tasks,
     })
 }
 
 /// Returns the handlers that make a server fail, and work again.
-fn failing(server: Server, usual: Fault) -> MethodRouter {
+fn failing(server: WorkloadServer, usual: ServerFault) -> MethodRouter {
     let server = Arc::new(server);
-    let set = |fault: Fault| {
+    let set = |fault: ServerFault| {
         let server = server.clone();
         move || async move { server.fail(fault) }
     };
-    put(set(Fault::GrpcStatus(Code::Internal))).delete(set(usual))
+    put(set(ServerFault::GrpcStatus(Code::Internal))).delete(set(usual))
 }
 
 /// Returns the handlers that stop a server, and start it again.
-fn stopping(server: Server) -> MethodRouter {
+fn stopping(server: WorkloadServer) -> MethodRouter {
     let server = Arc::new(tokio::sync::Mutex::new((server, true)));
     let set = |runs: bool| {
         let server = server.clone();
@@ -207,17 +212,20 @@ fn stopping(server: Server) -> MethodRouter {
 ///
 /// # Errors
 /// If no demo runs.
-pub async fn set_outage(outage: Outage, is_on: bool) -> anyhow::Result<()> {
-    let (method, api) = (if is_on { Method::PUT } else { Method::DELETE }, Api::new(Target::Tcp(CONTROL)));
+pub async fn set_outage(outage: DemoOutage, is_on: bool) -> anyhow::Result<()> {
+    let (method, api) = (
+        if is_on { Method::PUT } else { Method::DELETE },
+        TestHttpClient::new(HttpTarget::Tcp(CONTROL)),
+    );
     let answer = api
-        .call(method, if outage == Outage::Pay { "/pay" } else { "/catalog" }, None)
+        .call(method, if outage == DemoOutage::Pay { "/pay" } else { "/catalog" }, None)
         .await;
     answer.context("the demo does not run: start it with `make demo`")?.success()?;
     match is_on {
-        true if outage == Outage::Catalog => {
+        true if outage == DemoOutage::Catalog => {
             println!("The service catalog has stopped in east, so west answers. `demo outage --catalog --end` starts it again.")
         }
-        false if outage == Outage::Catalog => println!("The service catalog runs in east again."),
+        false if outage == DemoOutage::Catalog => println!("The service catalog runs in east again."),
         true => println!(
             "The service {BROKEN} now answers each call with the gRPC status INTERNAL, so checkout fails too. Within 30 seconds, the map and\n\
              `ursactl traffic` name {BROKEN} as the root. `demo outage --end` ends the outage."

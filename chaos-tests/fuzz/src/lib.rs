@@ -19,32 +19,32 @@ pub mod trial;
 
 /// A parser's result for one input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ParseOutcome {
     /// The parser accepted the input.
     Accepted,
     /// The parser rejected the input, for this reason.
     Refused(String),
 }
 
-impl Answer {
+impl ParseOutcome {
     /// Builds the answer for a rejected input.
     pub fn refused(why: impl std::fmt::Display) -> Self {
         Self::Refused(why.to_string())
     }
 }
 
-/// The result of a [`Check`]. The error describes the invariant that the parser broke.
-pub type Checked = Result<Answer, String>;
+/// The result of a [`FuzzCheck`]. The error describes the invariant that the parser broke.
+pub type FuzzCheckResult = Result<ParseOutcome, String>;
 
 /// Passes an input to a parser, and checks the invariants of the result.
-pub type Check = Box<dyn Fn(&[u8]) -> Checked>;
+pub type FuzzCheck = Box<dyn Fn(&[u8]) -> FuzzCheckResult>;
 
 /// A parser under test.
-pub struct Parser {
+pub struct FuzzTarget {
     /// Valid inputs to start from.
     pub seeds: Vec<Vec<u8>>,
     /// Keywords of the format, separated by spaces.
     pub words: &'static str,
     /// Runs the parser on an input.
-    pub check: Check,
+    pub check: FuzzCheck,
 }

@@ -146,7 +146,7 @@ fn change_member(rng: &mut StdRng, map: &mut Map<String, Value>, words: &str) {
 
 /// An input with a part that can be repeated any number of times.
 #[derive(Clone, Debug)]
-pub struct Repeated {
+pub struct RepeatableInput {
     /// The bytes before the repeated part.
     pub before: Vec<u8>,
     /// The repeated part. Never empty.
@@ -155,7 +155,7 @@ pub struct Repeated {
     pub after: Vec<u8>,
 }
 
-impl Repeated {
+impl RepeatableInput {
     /// Chooses the part to repeat: a list item if `from` is JSON with a list, otherwise some bytes. `None` if `from` is empty.
     pub fn of(rng: &mut StdRng, from: &[u8]) -> Option<Self> {
         if rng.random_bool(0.5)
@@ -240,11 +240,11 @@ mod tests {
     fn repeat_mutation_duplicates_items_and_bytes() {
         let mut rng = StdRng::seed_from_u64(1);
         let found: BTreeSet<_> = (0..500)
-            .filter_map(|_| Repeated::of(&mut rng, FROM))
+            .filter_map(|_| RepeatableInput::of(&mut rng, FROM))
             .map(|part| String::from_utf8(part.times(2)).unwrap())
             .collect();
         assert!(found.contains(r#"{"a":[1,1,1,"b"],"c":{"d":true}}"#), "{found:?}");
         assert!(found.contains(r#"{"a": [1, "bb"], "c": {"d": true}}"#), "{found:?}");
-        assert!(Repeated::of(&mut rng, b"").is_none());
+        assert!(RepeatableInput::of(&mut rng, b"").is_none());
     }
 }

@@ -15,8 +15,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 use tokio::time::Instant;
 
-use crate::mutate::{self, Repeated};
-use crate::{Answer, Checked, Parser, trial};
+use crate::mutate::{self, RepeatableInput};
+use crate::{FuzzCheckResult, FuzzTarget, ParseOutcome, trial};
 
 /// Maximum size of each pool of inputs that are kept for further mutation. Accepted and rejected inputs have separate pools.
 const MAX_KEPT: usize = 2_000;
@@ -56,7 +56,7 @@ impl Last {
         self.0.set_len(input.len() as u64)
     }
 
-    fn examine(&mut self, parser: &Parser, input: &[u8]) -> anyhow::Result<Checked> {
+    fn examine(&mut self, parser: &FuzzTarget, input: &[u8]) -> anyhow::Result<FuzzCheckResult> {
         self.note(input)?;
         Ok(trial::examine(parser, input))
     }
@@ -67,11 +67,11 @@ impl Last {
 ///
 /// # Errors
 /// If an input fails. The file `last` then holds that input.
-pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow::Result<(u64, usize)> {
+pub fn many(parser: &FuzzTarget, seed: u64, lasts: Duration, last: &Path) -> anyhow::Result<(u64, usize)> {
     let mut last = Last(std::fs::File::create(last)?);
     for seed in &parser.seeds {
         let answer = last.examine(parser, seed)?.map_err(anyhow::Error::msg)?;
-        anyhow::ensure!(answer == Answer::Accepted, "a seed is refused: {answer:?}");
+        anyhow::ensure!(answer == ParseOutcome::Accepted, "a seed is refused: {answer:?}");
     }
     let mut rng = StdRng::seed_from_u64(seed);
     // Inputs to mutate come from three pools: seeds, accepted inputs, and the first input that was rejected for each reason. Each pool is
@@ -85,12 +85,12 @@ pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow:
         let input = mutate::changed(&mut rng, from, &parser.seeds, parser.words);
         tried += 1;
         let source = match last.examine(parser, &input)? {
-            Ok(Answer::Accepted) => Some(1),
-            Ok(Answer::Refused(why)) => reasons.insert(form(&why)).then_some(2),
+            Ok(ParseOutcome::Accepted) => Some(1),
+            Ok(ParseOutcome::Refused(why)) => reasons.insert(form(&why)).then_some(2),
             Err(why) => return Err(shorten(parser, input, why, &mut last)?),
         };
         if rng.random_range(0..GROWTH_TEST_EVERY) == 0
-            && let Some(part) = Repeated::of(&mut rng, &input)
+            && let Some(part) = RepeatableInput::of(&mut rng, &input)
         {
             let (short, long) = part.short_and_long();
             last.note(&long)?;
@@ -121,7 +121,7 @@ fn form(why: &str) -> String {
 }
 
 /// Shrinks an input for as long as it still fails, and returns the failure.
-fn shorten(parser: &Parser, mut input: Vec<u8>, mut why: String, last: &mut Last) -> anyhow::Result<anyhow::Error> {
+fn shorten(parser: &FuzzTarget, mut input: Vec<u8>, mut why: String, last: &mut Last) -> anyhow::Result<anyhow::Error> {
     let start = Instant::now();
     let mut size = input.len().div_ceil(2);
     while size > 0 {
@@ -142,7 +142,7 @@ fn shorten(parser: &Parser, mut input: Vec<u8>, mut why: String, last: &mut Last
 
 /// The parsers to fuzz, and where findings go.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct FuzzPlan {
     /// The parsers, by name.
     pub parsers: Vec<String>,
     /// The random seed. Equal seeds give equal inputs.
@@ -157,7 +157,7 @@ pub struct Plan {
 ///
 /// # Errors
 /// If the folder for findings cannot be made.
-pub fn all(plan: &Plan) -> anyhow::Result<bool> {
+pub fn all(plan: &FuzzPlan) -> anyhow::Result<bool> {
     std::fs::create_dir_all(&plan.out).with_context(|| format!("cannot make {}", plan.out.display()))?;
     let count = plan.parsers.len();
     let processors = std::thread::available_parallelism().map_or(1, usize::from).min(count);
@@ -194,7 +194,7 @@ pub fn all(plan: &Plan) -> anyhow::Result<bool> {
 
 /// Fuzzes one parser in a child process. Returns the child's output. If the child finds a failing input, returns an error that describes
 /// it.
-fn search(plan: &Plan, name: &str, lasts: Duration) -> anyhow::Result<String> {
+fn search(plan: &FuzzPlan, name: &str, lasts: Duration) -> anyhow::Result<String> {
     let file = plan.out.join(format!("{name}.input"));
     let output = Command::new(std::env::current_exe()?)
         .args(["many", name, "--seed", &plan.seed.to_string()])
@@ -243,9 +243,9 @@ mod tests {
         let check = |input: &[u8]| {
             let opened = (0..input.len()).filter(|at| input[*at] == b'(');
             std::hint::black_box(opened.filter(|at| input[*at..].contains(&b')')).count());
-            Ok(Answer::Accepted)
+            Ok(ParseOutcome::Accepted)
         };
-        let parser = Parser {
+        let parser = FuzzTarget {
             seeds: vec![b"a(b)".to_vec()],
             words: "",
             check: Box::new(check),
@@ -261,12 +261,12 @@ mod tests {
         // random inputs would not find the prefix in 200,000 tries.
         let check = |input: &[u8]| match input {
             [b'%', b'{', b'[', b'(', ..] => Err("found".to_owned()),
-            [b'%', b'{', b'[', ..] => Ok(Answer::refused("third")),
-            [b'%', b'{', ..] => Ok(Answer::refused("second")),
-            [b'%', ..] => Ok(Answer::refused("first")),
-            _ => Ok(Answer::Accepted),
+            [b'%', b'{', b'[', ..] => Ok(ParseOutcome::refused("third")),
+            [b'%', b'{', ..] => Ok(ParseOutcome::refused("second")),
+            [b'%', ..] => Ok(ParseOutcome::refused("first")),
+            _ => Ok(ParseOutcome::Accepted),
         };
-        let parser = Parser {
+        let parser = FuzzTarget {
             seeds: vec![b"abcdef".to_vec()],
             words: "",
             check: Box::new(check),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::{Checked, Parser};
+use crate::{FuzzCheckResult, FuzzTarget};
 
 /// Maximum factor by which the parse time may grow when the input is ten times as long. It is above 10 to allow for caches and the
 /// allocator. Quadratic growth would give 100.
@@ -26,7 +26,7 @@ pub fn note_panics() {
 ///
 /// # Errors
 /// If the parser panics or breaks a rule.
-pub fn examine(parser: &Parser, input: &[u8]) -> Checked {
+pub fn examine(parser: &FuzzTarget, input: &[u8]) -> FuzzCheckResult {
     let checked = catch_unwind(AssertUnwindSafe(|| (parser.check)(input)));
     checked.unwrap_or_else(|_| Err(format!("it panics: {}", PANIC.lock())))
 }
@@ -35,7 +35,7 @@ pub fn examine(parser: &Parser, input: &[u8]) -> Checked {
 ///
 /// # Errors
 /// If the time grows too fast, or an input fails its check.
-pub fn compare(parser: &Parser, short: &[u8], long: &[u8]) -> Result<(), String> {
+pub fn compare(parser: &FuzzTarget, short: &[u8], long: &[u8]) -> Result<(), String> {
     let (mut for_short, mut for_long) = (Duration::MAX, Duration::MAX);
     for _ in 0..RUNS {
         for_long = for_long.min(time(parser, long)?);
@@ -58,7 +58,7 @@ pub fn compare(parser: &Parser, short: &[u8], long: &[u8]) -> Result<(), String>
 ///
 /// # Errors
 /// If the input fails its check.
-pub fn time(parser: &Parser, input: &[u8]) -> Result<Duration, String> {
+pub fn time(parser: &FuzzTarget, input: &[u8]) -> Result<Duration, String> {
     let start = processor_time();
     examine(parser, input)?;
     Ok(processor_time().saturating_sub(start))
@@ -77,10 +77,10 @@ fn processor_time() -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Answer;
+    use crate::ParseOutcome;
 
-    fn parser(check: impl Fn(&[u8]) -> Checked + 'static) -> Parser {
-        Parser {
+    fn parser(check: impl Fn(&[u8]) -> FuzzCheckResult + 'static) -> FuzzTarget {
+        FuzzTarget {
             seeds: Vec::new(),
             words: "",
             check: Box::new(check),
@@ -89,9 +89,9 @@ mod tests {
 
     #[test]
     fn panics_and_broken_rules_are_findings() {
-        let good = parser(|input| Ok(Answer::refused(input.len())));
-        assert_eq!(examine(&good, b"abc"), Ok(Answer::Refused("3".to_owned())));
-        let panics = parser(|input| Ok(Answer::refused(input[7])));
+        let good = parser(|input| Ok(ParseOutcome::refused(input.len())));
+        assert_eq!(examine(&good, b"abc"), Ok(ParseOutcome::Refused("3".to_owned())));
+        let panics = parser(|input| Ok(ParseOutcome::refused(input[7])));
         assert!(examine(&panics, b"abc").unwrap_err().starts_with("it panics"));
         let rule = parser(|_| Err("a rule".to_owned()));
         assert_eq!(examine(&rule, b"abc"), Err("a rule".to_owned()));
@@ -101,9 +101,9 @@ mod tests {
     fn linear_parse_time_passes_and_quadratic_fails() {
         let (short, long) = ([b'a'; 1_000], [b'a'; 10_000]);
         let count = |input: &[u8], least: u8| input.iter().filter(|byte| std::hint::black_box(**byte) > least).count();
-        let linear = parser(move |input| Ok(Answer::refused((0..2_000).map(|_| count(input, b'b')).sum::<usize>())));
+        let linear = parser(move |input| Ok(ParseOutcome::refused((0..2_000).map(|_| count(input, b'b')).sum::<usize>())));
         assert_eq!(compare(&linear, &short, &long), Ok(()));
-        let square = parser(move |input| Ok(Answer::refused(input.iter().map(|least| count(input, *least)).sum::<usize>())));
+        let square = parser(move |input| Ok(ParseOutcome::refused(input.iter().map(|least| count(input, *least)).sum::<usize>())));
         assert!(compare(&square, &short, &long).unwrap_err().starts_with("it takes"));
     }
 }

@@ -3,22 +3,22 @@ use std::path::PathBuf;
 
 use futures::future::LocalBoxFuture;
 use serde_json::Value;
-use ursa_test_kit::at_rest::{self, ControlPlane};
+use ursa_test_kit::at_rest::{self, InspectedControlPlane};
 
-use crate::client::{Api, Mode};
+use crate::client::{ConnectionMode, TestHttpClient};
 
 const IN_EFFECT: &str = "/_in-effect";
 const CLUSTER: &str = "/cluster";
 
 /// A client of a control plane's API.
-pub trait Client: Sync {
+pub trait ApiFetcher: Sync {
     /// Sends a GET request on a new connection, and returns the JSON of a successful response.
     fn fetch(&self, path: &str) -> impl Future<Output = anyhow::Result<Value>>;
 }
 
-impl Client for Api {
+impl ApiFetcher for TestHttpClient {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
-        Ok(self.clone().with_mode(Mode::NewConnection).get_json(path).await?)
+        Ok(self.clone().with_mode(ConnectionMode::NewConnection).get_json(path).await?)
     }
 }
 
@@ -27,12 +27,12 @@ impl Client for Api {
 ///
 /// # Errors
 /// If a proxy lags, an Envoy behind `admin_sockets` is warming, or a revision does not stand still.
-pub async fn check<C: Client>(reporting: &[C], others: &[C], admin_sockets: &[PathBuf]) -> Result<(), String> {
+pub async fn check<C: ApiFetcher>(reporting: &[C], others: &[C], admin_sockets: &[PathBuf]) -> Result<(), String> {
     let reporting = reporting.iter().map(|client| Question { client, path: IN_EFFECT });
     let questions: Vec<_> = reporting
         .chain(others.iter().map(|client| Question { client, path: CLUSTER }))
         .collect();
-    let planes: Vec<&dyn ControlPlane> = questions.iter().map(|question| question as &dyn ControlPlane).collect();
+    let planes: Vec<&dyn InspectedControlPlane> = questions.iter().map(|question| question as &dyn InspectedControlPlane).collect();
     at_rest::check(&planes, admin_sockets).await
 }
 
@@ -41,7 +41,7 @@ struct Question<'a, C> {
     path: &'static str,
 }
 
-impl<C: Client> ControlPlane for Question<'_, C> {
+impl<C: ApiFetcher> InspectedControlPlane for Question<'_, C> {
     fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
         Box::pin(async {
             let Self { client, path } = *self;

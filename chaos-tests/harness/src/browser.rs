@@ -10,8 +10,8 @@ use anyhow::Context as _;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 
-use crate::client::{Api, Target};
-use crate::processes::{Fleet, POLL, Poll, Spec, wait_through};
+use crate::client::{HttpTarget, TestHttpClient};
+use crate::processes::{POLL, PollOutcome, ProcessFleet, ProcessSpec, wait_through};
 
 const START: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const SOON: Duration = Duration::from_secs(60);
 const WIDTHS: [u32; 3] = [1440, 1180, 400];
 /// The message to show if [`driver`] does not find chromedriver.
 pub const MISSING: &str = "chromium with chromedriver is not installed (Debian: chromium-driver)";
-/// The Tab key, for [`Tab::press`].
+/// The Tab key, for [`BrowserTab::press`].
 pub const TAB: &str = "\u{e004}";
 /// The Enter key.
 pub const ENTER: &str = "\u{e007}";
@@ -37,13 +37,13 @@ pub fn driver() -> Option<PathBuf> {
 ///
 /// # Errors
 /// If `ursactl gui` prints no address.
-pub async fn serve(fleet: &Fleet, name: &str, ursactl: &Path, api: SocketAddr, ca: &Path, token: &Path) -> anyhow::Result<String> {
-    let gui = Spec::new(name, ursactl).arg("gui").opt("--address", api);
+pub async fn serve(fleet: &ProcessFleet, name: &str, ursactl: &Path, api: SocketAddr, ca: &Path, token: &Path) -> anyhow::Result<String> {
+    let gui = ProcessSpec::new(name, ursactl).arg("gui").opt("--address", api);
     fleet.start(gui.opt("--ca-file", ca.display()).opt("--token-file", token.display()))?;
     let (address, _) = wait_through("ursactl prints the address", START, POLL, async || {
         let said = std::fs::read_to_string(fleet.log(name))?;
         let address = said.lines().find(|line| line.contains("#key=")).map(str::to_owned);
-        Ok(address.map_or(Poll::NotYet(said), Poll::Ready))
+        Ok(address.map_or(PollOutcome::NotYet(said), PollOutcome::Ready))
     })
     .await?;
     Ok(address)
@@ -57,23 +57,23 @@ fn driver_port(log: &str) -> Option<u16> {
 
 /// A browser tab. Each method returns an error if the browser cannot perform the action.
 #[derive(Debug)]
-pub struct Tab {
-    driver: Api,
+pub struct BrowserTab {
+    driver: TestHttpClient,
     session: String,
 }
 
-impl Tab {
+impl BrowserTab {
     /// Starts a browser as a process of `fleet`. Dropping `fleet` kills the browser.
-    pub async fn open(fleet: &Fleet, driver: &Path) -> anyhow::Result<Self> {
+    pub async fn open(fleet: &ProcessFleet, driver: &Path) -> anyhow::Result<Self> {
         // The driver picks a free port and prints it. A port that we picked could be taken before the driver binds it.
-        fleet.start(Spec::new("driver", driver).arg("--port=0"))?;
+        fleet.start(ProcessSpec::new("driver", driver).arg("--port=0"))?;
         let (port, _) = wait_through("the driver prints its port", START, POLL, async || {
             let log = std::fs::read_to_string(fleet.log("driver"))?;
-            Ok(driver_port(&log).map_or(Poll::NotYet(log), Poll::Ready))
+            Ok(driver_port(&log).map_or(PollOutcome::NotYet(log), PollOutcome::Ready))
         })
         .await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let driver = Api::new(Target::Tcp(address)).with_deadline(START);
+        let driver = TestHttpClient::new(HttpTarget::Tcp(address)).with_deadline(START);
         // As root, Chromium needs `--no-sandbox`. The other flags stop it from contacting its vendor's servers.
         let is_root = std::fs::metadata("/proc/self")?.uid() == 0;
         let root = is_root.then_some("--no-sandbox".to_owned());
@@ -106,7 +106,7 @@ impl Tab {
         wait_through(&format!("the page shows {text:?}"), SOON, POLL, async || {
             let page = self.run("return document.body.innerText").await?;
             let page = page.as_str().unwrap_or_default();
-            Ok(Poll::when(page.contains(text), (), || page.to_owned()))
+            Ok(PollOutcome::when(page.contains(text), (), || page.to_owned()))
         })
         .await?;
         Ok(())
@@ -116,7 +116,7 @@ impl Tab {
     pub async fn returns(&self, script: &str, wanted: &Value) -> anyhow::Result<()> {
         wait_through(&format!("`{script}` returns {wanted}"), SOON, POLL, async || {
             let found = self.run(script).await?;
-            Ok(Poll::when(found == *wanted, (), || found.to_string()))
+            Ok(PollOutcome::when(found == *wanted, (), || found.to_string()))
         })
         .await?;
         Ok(())
@@ -208,7 +208,7 @@ impl Tab {
             self.resize(width, 1400).await?;
             let fits = async || {
                 let wide = self.run("return document.documentElement.scrollWidth - window.innerWidth").await?;
-                Ok(Poll::when(wide.as_i64().is_some_and(|wide| wide <= 0), (), || {
+                Ok(PollOutcome::when(wide.as_i64().is_some_and(|wide| wide <= 0), (), || {
                     format!("{wide} pixels too wide")
                 }))
             };

@@ -2,15 +2,15 @@
 //!
 //! ```ignore
 //! let mut clouds = MeshBuilder::new(paths)
-//!     .distance(Link::new(Duration::from_millis(70)))
+//!     .distance(LinkProfile::new(Duration::from_millis(70)))
 //!     .hidden_zone("west", "hub")
-//!     .older(Part::proxies("east"), last_release)
+//!     .older(MeshComponent::proxies("east"), last_release)
 //!     .start()
 //!     .await?;
 //! ```
 //!
-//! [`MeshBuilder::start`] runs the mesh on simulated hosts. A mesh on loopback describes each [`ControlPlane`] and [`Proxy`] with the
-//! builder, and runs them in a `Fleet`. In the data folder, the process `NAME` has the folder `NAME` and the files `NAME.yaml` and
+//! [`MeshBuilder::start`] runs the mesh on simulated hosts. A mesh on loopback describes each [`ControlPlaneBuilder`] and [`ProxyBuilder`] with the
+//! builder, and runs them in a `ProcessFleet`. In the data folder, the process `NAME` has the folder `NAME` and the files `NAME.yaml` and
 //! `NAME.token`.
 mod control_plane;
 pub mod port;
@@ -24,15 +24,15 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::Context as _;
-pub use control_plane::{ControlPlane, RaftGroup, merge};
-pub use proxy::Proxy;
-pub use tokens::Issuer;
+pub use control_plane::{ControlPlaneBuilder, RaftGroup, merge};
+pub use proxy::ProxyBuilder;
+pub use tokens::TokenIssuer;
 use tokio::process::Command;
-use ursa_test_kit::links::Link;
+use ursa_test_kit::links::LinkProfile;
 
 /// The absolute paths of the binaries that a test starts, and of the folder for their data.
 #[derive(Clone, Debug)]
-pub struct Paths {
+pub struct TestMeshPaths {
     /// Folder of the built programs.
     pub bin: PathBuf,
     /// The Envoy binary. Only proxies need it.
@@ -43,7 +43,7 @@ pub struct Paths {
 
 /// A part of a mesh that can run another version than the rest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum MeshComponent {
     /// All nodes of the global control plane.
     Global,
     /// The control plane of this zone.
@@ -52,7 +52,7 @@ pub enum Part {
     Proxies(String),
 }
 
-impl Part {
+impl MeshComponent {
     /// Names the control plane of a zone.
     #[must_use]
     pub fn zone(zone: &str) -> Self {
@@ -70,10 +70,10 @@ impl Part {
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub nodes: usize,
-    pub distance: Link,
+    pub distance: LinkProfile,
     /// The relay of each hidden zone.
     pub relays: BTreeMap<String, String>,
-    pub older: BTreeMap<Part, PathBuf>,
+    pub older: BTreeMap<MeshComponent, PathBuf>,
     pub token_validity: &'static str,
     /// The subfolder of the data folder that has the configuration files.
     pub config_folder: &'static str,
@@ -82,17 +82,17 @@ pub(crate) struct Options {
 /// Describes a test mesh, and prepares its processes.
 #[derive(Clone, Debug)]
 pub struct MeshBuilder {
-    pub(crate) paths: Paths,
+    pub(crate) paths: TestMeshPaths,
     pub(crate) options: Options,
 }
 
 impl MeshBuilder {
     /// Describes a mesh of the built programs, with one global node, no distance and no hidden zone.
     #[must_use]
-    pub fn new(paths: Paths) -> Self {
+    pub fn new(paths: TestMeshPaths) -> Self {
         let options = Options {
             nodes: 1,
-            distance: Link::default(),
+            distance: LinkProfile::default(),
             relays: BTreeMap::new(),
             older: BTreeMap::new(),
             token_validity: "24h",
@@ -110,7 +110,7 @@ impl MeshBuilder {
 
     /// Sets the link from each zone to the other zones and to the global control plane, for a mesh on simulated hosts.
     #[must_use]
-    pub fn distance(mut self, link: Link) -> Self {
+    pub fn distance(mut self, link: LinkProfile) -> Self {
         self.options.distance = link;
         self
     }
@@ -124,7 +124,7 @@ impl MeshBuilder {
 
     /// Runs one part of the mesh with the programs in the folder `programs`, which is an absolute path. Call it once for each part.
     #[must_use]
-    pub fn older(mut self, part: Part, programs: impl Into<PathBuf>) -> Self {
+    pub fn older(mut self, part: MeshComponent, programs: impl Into<PathBuf>) -> Self {
         self.options.older.insert(part, programs.into());
         self
     }
@@ -178,7 +178,7 @@ impl MeshBuilder {
     /// # Errors
     /// If the command fails. The error contains its message.
     pub async fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let program = self.program(&Part::Global, "global-cp");
+        let program = self.program(&MeshComponent::Global, "global-cp");
         let done = self.command(&program).args(arguments).output().await;
         let done = done.with_context(|| format!("cannot start {}", program.display()))?;
         let message = String::from_utf8_lossy(&done.stderr);
@@ -187,7 +187,7 @@ impl MeshBuilder {
     }
 
     /// Returns the path of a program in the version that `part` runs.
-    fn program(&self, part: &Part, name: &str) -> PathBuf {
+    fn program(&self, part: &MeshComponent, name: &str) -> PathBuf {
         self.options.older.get(part).unwrap_or(&self.paths.bin).join(name)
     }
 }

@@ -1,7 +1,7 @@
-//! Control planes with default settings on hosts of a [`Network`], whose links can have the delay, loss and rate of links between clouds.
+//! Control planes with default settings on hosts of a [`VirtualNetwork`], whose links can have the delay, loss and rate of links between clouds.
 //!
 //! Each node of the global control plane has its own host, and so does each of the zones `east`, `west` and `hub`. [`proxies`] adds Envoys
-//! and applications to the zones. [`MeshBuilder::start`] and [`MeshBuilder::hosts`] create a [`Clouds`].
+//! and applications to the zones. [`MeshBuilder::start`] and [`MeshBuilder::hosts`] create a [`TestMesh`].
 pub mod balancer;
 pub mod proxies;
 mod start;
@@ -17,14 +17,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
-use ursa_test_kit::at_rest::{Ending, admin_socket};
-use ursa_test_kit::links::{Host, Link, Network};
+use ursa_test_kit::at_rest::{TeardownAssertions, admin_socket};
+use ursa_test_kit::links::{LinkProfile, NamespacedHost, VirtualNetwork};
 
-pub use crate::builder::Paths;
-use crate::builder::{Issuer, MeshBuilder, Options, Part, RaftGroup, port};
-use crate::client::{Answer, Api};
+pub use crate::builder::TestMeshPaths;
+use crate::builder::{MeshBuilder, MeshComponent, Options, RaftGroup, TokenIssuer, port};
+use crate::client::{TestHttpClient, TimedResponse};
 use crate::mesh::programs::path_of;
-use crate::processes::Spec;
+use crate::processes::ProcessSpec;
 pub use crate::processes::wait::until;
 
 /// The zones that have a host.
@@ -37,8 +37,8 @@ const LOG_LINES: usize = 25;
 /// An API client that sends its requests from one host of the simulated network.
 #[derive(Clone, Debug)]
 pub struct HostApi {
-    host: Host,
-    api: Api,
+    host: NamespacedHost,
+    api: TestHttpClient,
 }
 
 impl HostApi {
@@ -46,11 +46,11 @@ impl HostApi {
     ///
     /// # Errors
     /// If there is no answer, or its status is not 2xx.
-    pub async fn call(&self, method: Method, path: &str, body: Option<Value>) -> anyhow::Result<Answer> {
+    pub async fn call(&self, method: Method, path: &str, body: Option<Value>) -> anyhow::Result<TimedResponse> {
         let (api, what) = (self.api.clone(), format!("{method} {path} at {}", self.host.address()));
         let path = path.to_owned();
         let answer = self.host.run(async move { api.call(method, &path, body.as_ref()).await }).await;
-        answer.and_then(Answer::success).context(what)
+        answer.and_then(TimedResponse::success).context(what)
     }
 
     /// Sends a GET request and parses the response body as JSON.
@@ -65,19 +65,19 @@ impl HostApi {
     ///
     /// # Errors
     /// If the resource has no valid path, there is no answer, or the status is not 2xx.
-    pub async fn put(&self, resource: Value) -> anyhow::Result<Answer> {
+    pub async fn put(&self, resource: Value) -> anyhow::Result<TimedResponse> {
         self.call(Method::PUT, &path_of(&resource)?, Some(resource)).await
     }
 }
 
-impl Issuer for HostApi {
+impl TokenIssuer for HostApi {
     async fn issue(&self, kind: &str, claims: &Value) -> anyhow::Result<String> {
         let (api, kind, claims) = (self.api.clone(), kind.to_owned(), claims.clone());
         self.host.run(async move { api.issue(&kind, &claims).await }).await
     }
 }
 
-impl crate::at_rest::Client for HostApi {
+impl crate::at_rest::ApiFetcher for HostApi {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         self.get(path).await
     }
@@ -85,18 +85,18 @@ impl crate::at_rest::Client for HostApi {
 
 /// A global control plane, its zones, and the network between them. Dropping it kills all programs. If proxies run, it
 /// first asserts that the mesh is [at rest](ursa_test_kit::at_rest), as far as its control planes run.
-pub struct Clouds {
+pub struct TestMesh {
     programs: BTreeMap<String, Child>,
     options: Options,
-    pub network: Network,
+    pub network: VirtualNetwork,
     /// The hosts of the global control plane's nodes. The first host has node 1.
-    pub nodes: Vec<Host>,
-    pub east: Host,
-    pub west: Host,
+    pub nodes: Vec<NamespacedHost>,
+    pub east: NamespacedHost,
+    pub west: NamespacedHost,
     /// The host of a third zone. Tests start this zone as the relay for a zone that is behind a NAT.
-    pub hub: Host,
-    pub paths: Paths,
-    pub ending: Ending,
+    pub hub: NamespacedHost,
+    pub paths: TestMeshPaths,
+    pub ending: TeardownAssertions,
     /// Environment variables to set for each proxy that is started later. A change does not affect running proxies.
     pub proxy_environment: Vec<(&'static str, String)>,
     /// Extra labels for each sidecar that is started later. A change does not affect running sidecars.
@@ -105,21 +105,21 @@ pub struct Clouds {
     pub sidecar_flags: Vec<&'static str>,
 }
 
-impl Clouds {
+impl TestMesh {
     /// Makes a part that ran an [older version](MeshBuilder::older) use the built programs from its next start on.
-    pub fn use_built_programs(&mut self, part: &Part) {
+    pub fn use_built_programs(&mut self, part: &MeshComponent) {
         self.options.older.remove(part);
     }
 
     /// Applies the settings `link` to all links between the nodes of the global control plane.
-    pub fn link_nodes(&self, link: Link) {
+    pub fn link_nodes(&self, link: LinkProfile) {
         for (index, a) in self.nodes.iter().enumerate() {
             self.nodes[..index].iter().for_each(|b| self.network.set_link(a, b, link));
         }
     }
 
     /// Applies the settings `link` to the network link between the zones `east` and `west`.
-    pub fn link_zones(&self, link: Link) {
+    pub fn link_zones(&self, link: LinkProfile) {
         self.network.set_link(&self.east, &self.west, link);
     }
 
@@ -131,7 +131,7 @@ impl Clouds {
         let builder = self.builder();
         let group = RaftGroup {
             pki: self.paths.data.clone(),
-            members: (1..).zip(self.nodes.iter().map(Host::address)).collect(),
+            members: (1..).zip(self.nodes.iter().map(NamespacedHost::address)).collect(),
         };
         builder.certificates("clouds", &group).await?;
         for (id, host) in (1..).zip(self.nodes.clone()) {
@@ -268,7 +268,7 @@ impl Clouds {
         Ok((succeeded, output))
     }
 
-    /// Like [`Clouds::ursactl`], but also returns the standard error.
+    /// Like [`TestMesh::ursactl`], but also returns the standard error.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -297,7 +297,7 @@ impl Clouds {
 
     /// Returns the host of zone `east`, `west` or `hub`.
     #[must_use]
-    pub fn host(&self, zone: &str) -> &Host {
+    pub fn host(&self, zone: &str) -> &NamespacedHost {
         match zone {
             "east" => &self.east,
             "hub" => &self.hub,
@@ -312,12 +312,12 @@ impl Clouds {
         }
     }
 
-    fn client(&self, host: &Host, ca_file: &Path, process: &str) -> anyhow::Result<HostApi> {
+    fn client(&self, host: &NamespacedHost, ca_file: &Path, process: &str) -> anyhow::Result<HostApi> {
         let api = self.builder().api(process, host.address(), ca_file)?;
         Ok(HostApi { host: host.clone(), api })
     }
 
-    async fn start(&mut self, host: Host, spec: Spec) -> anyhow::Result<()> {
+    async fn start(&mut self, host: NamespacedHost, spec: ProcessSpec) -> anyhow::Result<()> {
         let (name, mut command) = (spec.name, self.builder().command(&spec.program));
         command.args(spec.args).envs(spec.env);
         let log = File::options()
@@ -334,7 +334,7 @@ impl Clouds {
     }
 }
 
-impl Drop for Clouds {
+impl Drop for TestMesh {
     fn drop(&mut self) {
         for name in self.programs.keys().filter(|_| std::thread::panicking()) {
             let log = self.log(name);

@@ -5,15 +5,15 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::builder::port;
-use crate::processes::Spec;
+use crate::processes::ProcessSpec;
 
 /// The port of Kuma's REST API without TLS. Kuma treats callers from 127.0.0.1 as administrators.
 pub const API: u16 = 5681;
 
 /// Describes the process `name` as a control plane for machines, with the memory store and no Mesh. It keeps its files below `folder`.
 #[must_use]
-pub fn control_plane(program: &Path, name: &str, folder: &Path) -> Spec {
-    Spec::new(name, program)
+pub fn control_plane(program: &Path, name: &str, folder: &Path) -> ProcessSpec {
+    ProcessSpec::new(name, program)
         .arg("run")
         .env("KUMA_ENVIRONMENT", "universal")
         .env("KUMA_STORE_TYPE", "memory")

@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::client::Api;
-use crate::processes::{Poll, wait_through};
+use crate::client::TestHttpClient;
+use crate::processes::{PollOutcome, wait_through};
 
 /// Poll interval for a rollout's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -15,10 +15,12 @@ pub const ROLLOUTS: &str = "/meshes/default/rollouts";
 ///
 /// # Errors
 /// If the rollout is still running after `limit`.
-pub async fn settled(api: &Api, name: &str, limit: Duration) -> anyhow::Result<Value> {
+pub async fn settled(api: &TestHttpClient, name: &str, limit: Duration) -> anyhow::Result<Value> {
     let look = async || {
         let status = api.get_json(&format!("{ROLLOUTS}/{name}")).await?["status"].take();
-        Ok(Poll::when(status["phase"] != "Running", status.clone(), || status.to_string()))
+        Ok(PollOutcome::when(status["phase"] != "Running", status.clone(), || {
+            status.to_string()
+        }))
     };
     Ok(wait_through(&format!("rollout {name} ends"), limit, POLL_INTERVAL, look).await?.0)
 }

@@ -10,15 +10,15 @@ const LONGEST: u64 = 600_000_000;
 
 /// A histogram of durations.
 #[derive(Clone, Debug)]
-pub struct Times(Histogram<u64>);
+pub struct DurationHistogram(Histogram<u64>);
 
-impl Default for Times {
+impl Default for DurationHistogram {
     fn default() -> Self {
         Self(Histogram::new_with_bounds(1, LONGEST, 3).expect("1 < LONGEST and three digits are within the crate's limits"))
     }
 }
 
-impl Times {
+impl DurationHistogram {
     /// Adds a duration.
     pub fn record(&mut self, time: Duration) {
         self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(LONGEST));
@@ -67,14 +67,14 @@ impl Times {
 }
 
 /// A histogram is serialized as pairs of a duration in microseconds and its count.
-impl Serialize for Times {
+impl Serialize for DurationHistogram {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let counted = self.0.iter_recorded();
         serializer.collect_seq(counted.map(|step| (step.value_iterated_to(), step.count_at_value())))
     }
 }
 
-impl<'de> Deserialize<'de> for Times {
+impl<'de> Deserialize<'de> for DurationHistogram {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut times = Self::default();
         for (micros, count) in Vec::<(u64, u64)>::deserialize(deserializer)? {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_right_within_three_digits() {
-        let mut times = Times::default();
+        let mut times = DurationHistogram::default();
         assert_eq!(times.quantile(0.99), Duration::ZERO);
         for ms in 1..=1000 {
             times.record(Duration::from_millis(ms));
@@ -103,10 +103,10 @@ mod tests {
         assert!(steps.windows(2).all(|two| two[0].0 < two[1].0) && steps[0].1 == 1, "{steps:?}");
         times.record(Duration::from_secs(100_000));
         assert_eq!(times.count(), 1001);
-        let mut sum = Times::default();
+        let mut sum = DurationHistogram::default();
         sum.add(&times);
         assert_eq!(sum.count(), 1001);
-        let read: Times = serde_json::from_str(&serde_json::to_string(&sum).unwrap()).unwrap();
+        let read: DurationHistogram = serde_json::from_str(&serde_json::to_string(&sum).unwrap()).unwrap();
         assert_eq!(
             (read.count(), read.quantile(0.99), read.max()),
             (1001, sum.quantile(0.99), sum.max())

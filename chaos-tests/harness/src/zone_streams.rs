@@ -3,11 +3,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::client::Api;
+use crate::client::TestHttpClient;
 
 /// A zone's open stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stream {
+pub struct ZoneSyncStream {
     /// The stream's id, which is different for each connection.
     pub id: String,
     /// The instance id of the node that serves the stream.
@@ -18,18 +18,18 @@ pub struct Stream {
 ///
 /// # Errors
 /// If the node does not answer.
-pub async fn streams(node: &Api) -> anyhow::Result<BTreeMap<String, Stream>> {
+pub async fn streams(node: &TestHttpClient) -> anyhow::Result<BTreeMap<String, ZoneSyncStream>> {
     Ok(streams_in(&node.get_json("/zones/_overview").await?))
 }
 
-fn streams_in(overview: &Value) -> BTreeMap<String, Stream> {
+fn streams_in(overview: &Value) -> BTreeMap<String, ZoneSyncStream> {
     let list = |v: &Value| v.as_array().cloned().unwrap_or_default();
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let mut open = BTreeMap::new();
     for zone in list(&overview["items"]) {
         for subscription in list(&zone["zoneInsight"]["subscriptions"]) {
             if subscription["disconnectTime"].is_null() {
-                let stream = Stream {
+                let stream = ZoneSyncStream {
                     id: text(&subscription["id"]),
                     instance: text(&subscription["globalInstanceId"]),
                 };

@@ -2,7 +2,7 @@
 //! each control plane stands still.
 //!
 //! The first one finds a proxy that silently keeps an old configuration, and the second one an endless loop of writes. A fixture calls
-//! [`check`] when it shuts down. One that just gets dropped holds an [`Ending`], so that no test can forget the assertions.
+//! [`check`] when it shuts down. One that just gets dropped holds an [`TeardownAssertions`], so that no test can forget the assertions.
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const QUIET: Duration = Duration::from_millis(300);
 const WARMING: [&str; 2] = ["listener_manager.total_listeners_warming", "cluster_manager.warming_clusters"];
 
 /// A control plane, as [`check`] asks it.
-pub trait ControlPlane: Sync {
+pub trait InspectedControlPlane: Sync {
     /// Returns the revision of the store if every connected proxy runs what was built for it. Otherwise the error describes those that
     /// lag, or why the control plane does not answer.
     fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>>;
@@ -37,7 +37,7 @@ pub fn admin_socket(work_dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// If the mesh has not come to rest by [`patience::deadline`]. The error describes the last state.
-pub async fn check(planes: &[&dyn ControlPlane], admin_sockets: &[PathBuf]) -> Result<(), String> {
+pub async fn check(planes: &[&dyn InspectedControlPlane], admin_sockets: &[PathBuf]) -> Result<(), String> {
     check_for(QUIET, planes, admin_sockets).await
 }
 
@@ -45,7 +45,7 @@ pub async fn check(planes: &[&dyn ControlPlane], admin_sockets: &[PathBuf]) -> R
 ///
 /// # Errors
 /// If the mesh has not come to rest by [`patience::deadline`].
-pub async fn check_for(quiet: Duration, planes: &[&dyn ControlPlane], admin_sockets: &[PathBuf]) -> Result<(), String> {
+pub async fn check_for(quiet: Duration, planes: &[&dyn InspectedControlPlane], admin_sockets: &[PathBuf]) -> Result<(), String> {
     let revisions = async || try_join_all(planes.iter().map(|plane| plane.revision_in_effect())).await;
     let is_at_rest = async || {
         let before = revisions().await?;
@@ -101,11 +101,11 @@ async fn is_warm(socket: &Path) -> Result<(), String> {
 
 /// Makes the assertions in a fixture's `drop`, unless the test has said why it ends otherwise.
 #[derive(Debug, Default)]
-pub struct Ending {
+pub struct TeardownAssertions {
     exception: OnceLock<&'static str>,
 }
 
-impl Ending {
+impl TeardownAssertions {
     /// Leaves out the assertions, for a test that ends with a refused configuration or in the middle of a fault on purpose.
     pub fn not_at_rest(&self, reason: &'static str) {
         self.exception.get_or_init(|| reason);
@@ -141,7 +141,7 @@ mod tests {
     /// A control plane that answers the n-th question with the function's result for n.
     struct Scripted(AtomicU64, fn(u64) -> Result<u64, String>);
 
-    impl ControlPlane for Scripted {
+    impl InspectedControlPlane for Scripted {
         fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
             Box::pin(async { self.1(self.0.fetch_add(1, Ordering::Relaxed)) })
         }
@@ -190,9 +190,9 @@ mod tests {
     #[tokio::test]
     #[should_panic(expected = "at the end of the test, web-2 lags")]
     async fn unconverged_mesh_fails_the_test_unless_excused() {
-        let excused = Ending::default();
+        let excused = TeardownAssertions::default();
         excused.not_at_rest("the test ends with a refused listener");
         excused.assert(async || Err("web-1 lags".to_owned()));
-        Ending::default().assert(async || Err("web-2 lags".to_owned()));
+        TeardownAssertions::default().assert(async || Err("web-2 lags".to_owned()));
     }
 }

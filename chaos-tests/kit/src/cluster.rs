@@ -1,7 +1,7 @@
 //! Tests in a real Kubernetes cluster: the one of `KUBECONFIG`, in which `chaos-tests/cluster/run.sh` has installed both charts.
 //!
 //! ```ignore
-//! let cluster = Cluster::shared().await;
+//! let cluster = KubeTestCluster::shared().await;
 //! let mesh = cluster.mesh("calls").await;
 //! let shop = mesh.namespace("shop").await;
 //! shop.apply(PODS).run().await;
@@ -26,10 +26,10 @@ mod objects;
 mod polling;
 mod rest;
 
-pub use calls::{Calls, Tally};
-pub use command::{Command, Output};
-pub use connection::{Cluster, ZONE, setting};
-pub use namespace::{Mesh, Namespace};
+pub use calls::{CallTally, PodCallLoop};
+pub use command::{CommandOutput, TestCommand};
+pub use connection::{KubeTestCluster, ZONE, setting};
+pub use namespace::{KubeTestMesh, TestNamespace};
 pub use objects::{condition, wait_for, wait_for_list};
-pub use polling::{Failure, wait};
-pub use rest::Rest;
+pub use polling::{CommandFailure, wait};
+pub use rest::AdminRestClient;

@@ -6,9 +6,9 @@
 //! or is killed.
 //!
 //! ```ignore
-//! let mut network = Network::new(SEED);
+//! let mut network = VirtualNetwork::new(SEED);
 //! let (east, west) = (network.add_host(), network.add_host());
-//! network.set_link(&east, &west, Link::new(Duration::from_millis(80)).loss(0.02).megabits(20));
+//! network.set_link(&east, &west, LinkProfile::new(Duration::from_millis(80)).loss(0.02).megabits(20));
 //! let listener = west.run(TcpListener::bind(west.socket(80))).await?;
 //! let program = east.start(command).await?;
 //! ```
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Duration;
 
-pub use self::host::Host;
 use self::host::Namespace;
-pub use self::link::Link;
+pub use self::host::NamespacedHost;
+pub use self::link::LinkProfile;
 use self::router::Router;
 use self::worker::Worker;
 
@@ -31,14 +31,14 @@ mod router;
 mod worker;
 
 /// A set of hosts and the links between them. Dropping it ends the hosts' tasks and kills their programs.
-pub struct Network {
+pub struct VirtualNetwork {
     namespaces: Vec<Namespace>,
     router: Arc<Mutex<Router>>,
     /// The worker that forwards the packets. It has its own thread, so that a test that blocks does not stall the links.
     carrier: Worker,
 }
 
-impl Network {
+impl VirtualNetwork {
     /// Creates a network without hosts. Packet loss is repeatable: with the same `seed`, if a link drops its n-th packet in one run, it
     /// does so in every run.
     ///
@@ -53,11 +53,11 @@ impl Network {
         }
     }
 
-    /// Adds a host: the first has the address 10.77.0.1, the second 10.77.0.2. Its links to all other hosts start as [`Link::default`].
+    /// Adds a host: the first has the address 10.77.0.1, the second 10.77.0.2. Its links to all other hosts start as [`LinkProfile::default`].
     ///
     /// # Panics
     /// If the user may not open `/dev/net/tun`, or the program `ip` is missing.
-    pub fn add_host(&mut self) -> Host {
+    pub fn add_host(&mut self) -> NamespacedHost {
         let number = u8::try_from(self.namespaces.len() + 1).ok().filter(|number| *number < u8::MAX);
         let address = Ipv4Addr::new(10, 77, 0, number.expect("a network has at most 254 hosts"));
         let (namespace, device) = Namespace::create(address, self.carrier.handle());
@@ -69,17 +69,17 @@ impl Network {
 
     /// Applies the settings `link` to both directions between two hosts. Packets in flight keep their arrival time. A link that was cut
     /// stays cut.
-    pub fn set_link(&self, a: &Host, b: &Host, link: Link) {
+    pub fn set_link(&self, a: &NamespacedHost, b: &NamespacedHost, link: LinkProfile) {
         self.router.lock().change(a.address(), b.address(), |path| path.link = link);
     }
 
-    /// Cuts the link between two hosts. The link silently drops new packets until [`Network::restore`]. Packets in flight still arrive.
-    pub fn cut(&self, a: &Host, b: &Host) {
+    /// Cuts the link between two hosts. The link silently drops new packets until [`VirtualNetwork::restore`]. Packets in flight still arrive.
+    pub fn cut(&self, a: &NamespacedHost, b: &NamespacedHost) {
         self.router.lock().change(a.address(), b.address(), |path| path.is_cut = true);
     }
 
     /// Restores a link that was cut, with the settings that it had.
-    pub fn restore(&self, a: &Host, b: &Host) {
+    pub fn restore(&self, a: &NamespacedHost, b: &NamespacedHost) {
         self.router.lock().change(a.address(), b.address(), |path| path.is_cut = false);
     }
 
@@ -88,22 +88,22 @@ impl Network {
     /// connections that were opened before the NAT was added.
     ///
     /// The NAT tracks connections but does not rewrite addresses. It drops other protocols, such as ICMP.
-    pub fn add_nat(&self, inside: &[&Host], idle_timeout: Duration) -> Nat {
+    pub fn add_nat(&self, inside: &[&NamespacedHost], idle_timeout: Duration) -> NatControl {
         let inside = inside.iter().map(|host| host.address()).collect();
-        Nat {
+        NatControl {
             index: self.router.lock().add_nat(nat::Table::new(inside, idle_timeout)),
             router: self.router.clone(),
         }
     }
 }
 
-/// Controls a NAT of a [`Network`]. The NAT stays when this handle is dropped.
-pub struct Nat {
+/// Controls a NAT of a [`VirtualNetwork`]. The NAT stays when this handle is dropped.
+pub struct NatControl {
     router: Arc<Mutex<Router>>,
     index: usize,
 }
 
-impl Nat {
+impl NatControl {
     /// Makes the NAT forget all connections now, as if they had been idle for too long.
     pub fn forget_connections(&self) {
         self.router.lock().nat(self.index).clear();

@@ -98,18 +98,18 @@ pub fn next_address() -> SocketAddr {
 ///
 /// # Panics
 /// If [`isolate`] panics, or after 255 networks.
-pub fn next_subnet() -> Subnet {
+pub fn next_subnet() -> LoopbackSubnet {
     allocate(|allocated| {
         allocated.subnets = allocated.subnets.checked_add(1).expect("a test can have at most 255 subnets");
-        Subnet(allocated.subnets)
+        LoopbackSubnet(allocated.subnets)
     })
 }
 
 /// A /24 network of loopback addresses, from [`next_subnet`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subnet(u8);
+pub struct LoopbackSubnet(u8);
 
-impl Subnet {
+impl LoopbackSubnet {
     /// Returns the address that ends in `host`.
     pub fn host(self, host: u8) -> Ipv4Addr {
         Ipv4Addr::new(127, 1, self.0, host)

@@ -5,7 +5,7 @@
 //! let answer = wait::for_state("a 200 from the gateway", async || get(gateway).await, |answer| answer.status == 200).await;
 //! let stream = wait::until("the port opens", async || TcpStream::connect(address).await).await;
 //! let status = wait::within("the program exits", child.wait()).await;
-//! Wait::new("a leader").context(|| group.describe()).until(async || group.leader()).await;
+//! ConditionWaiter::new("a leader").context(|| group.describe()).until(async || group.leader()).await;
 //! ```
 //!
 //! In a test, wait for exactly the state that the next step needs. Write the condition so that a state from before the last change cannot
@@ -22,7 +22,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of checking an awaited condition once. `true`, `Some` and `Ok` end the wait. Prefer `Result`, because the timeout message
 /// then includes the last error.
-pub trait Outcome {
+pub trait WaitCondition {
     /// The value that the wait returns.
     type Value;
 
@@ -33,7 +33,7 @@ pub trait Outcome {
     fn into_result(self) -> Result<Self::Value, String>;
 }
 
-impl Outcome for bool {
+impl WaitCondition for bool {
     type Value = ();
 
     fn into_result(self) -> Result<(), String> {
@@ -41,7 +41,7 @@ impl Outcome for bool {
     }
 }
 
-impl<T> Outcome for Option<T> {
+impl<T> WaitCondition for Option<T> {
     type Value = T;
 
     fn into_result(self) -> Result<T, String> {
@@ -49,7 +49,7 @@ impl<T> Outcome for Option<T> {
     }
 }
 
-impl<T, E: Debug> Outcome for Result<T, E> {
+impl<T, E: Debug> WaitCondition for Result<T, E> {
     type Value = T;
 
     fn into_result(self) -> Result<T, String> {
@@ -59,31 +59,31 @@ impl<T, E: Debug> Outcome for Result<T, E> {
 
 /// Repeats `check` until it returns `true`, `Some` or `Ok`, and returns the value. Panics after [`patience::deadline`].
 #[track_caller]
-pub fn until<O: Outcome>(what: &str, check: impl AsyncFnMut() -> O) -> impl Future<Output = O::Value> {
-    Wait::new(what).until(check)
+pub fn until<O: WaitCondition>(what: &str, check: impl AsyncFnMut() -> O) -> impl Future<Output = O::Value> {
+    ConditionWaiter::new(what).until(check)
 }
 
 /// Blocks the thread and repeats `check` until it returns `true`, `Some` or `Ok`. Panics after [`patience::deadline`].
 #[track_caller]
-pub fn until_blocking<O: Outcome>(what: &str, check: impl FnMut() -> O) -> O::Value {
-    Wait::new(what).until_blocking(check)
+pub fn until_blocking<O: WaitCondition>(what: &str, check: impl FnMut() -> O) -> O::Value {
+    ConditionWaiter::new(what).until_blocking(check)
 }
 
 /// Repeats `read` until `accept` holds for the state, and returns that state. Panics after [`patience::deadline`].
 #[track_caller]
 pub fn for_state<S: Debug>(what: &str, read: impl AsyncFnMut() -> S, accept: impl FnMut(&S) -> bool) -> impl Future<Output = S> {
-    Wait::new(what).for_state(read, accept)
+    ConditionWaiter::new(what).for_state(read, accept)
 }
 
 /// Awaits `future` and returns its output. Panics after [`patience::deadline`].
 #[track_caller]
 pub fn within<F: Future>(what: &str, future: F) -> impl Future<Output = F::Output> {
-    Wait::new(what).within(future)
+    ConditionWaiter::new(what).within(future)
 }
 
 /// A wait with its own deadline, or with more context in its failure message.
 #[must_use]
-pub struct Wait<'a, C = fn() -> String> {
+pub struct ConditionWaiter<'a, C = fn() -> String> {
     what: &'a str,
     deadline: Duration,
     max_pause: Duration,
@@ -91,7 +91,7 @@ pub struct Wait<'a, C = fn() -> String> {
     context: C,
 }
 
-impl<'a> Wait<'a> {
+impl<'a> ConditionWaiter<'a> {
     /// Describes a wait for `what`, with the deadline [`patience::deadline`].
     #[track_caller]
     pub fn new(what: &'a str) -> Self {
@@ -105,7 +105,7 @@ impl<'a> Wait<'a> {
     }
 }
 
-impl<'a, C: Fn() -> String> Wait<'a, C> {
+impl<'a, C: Fn() -> String> ConditionWaiter<'a, C> {
     /// Sets the deadline to `duration` times `SLACK`.
     pub fn deadline(mut self, duration: Duration) -> Self {
         self.deadline = patience::scaled(duration);
@@ -119,8 +119,8 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
     }
 
     /// Adds text to the failure message, such as a program's log. `context` runs only when the wait gives up.
-    pub fn context<D: Fn() -> String>(self, context: D) -> Wait<'a, D> {
-        Wait {
+    pub fn context<D: Fn() -> String>(self, context: D) -> ConditionWaiter<'a, D> {
+        ConditionWaiter {
             what: self.what,
             deadline: self.deadline,
             max_pause: self.max_pause,
@@ -130,7 +130,7 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
     }
 
     /// Repeats `check` until it returns `true`, `Some` or `Ok`, and returns the value. The deadline also ends a check that hangs.
-    pub async fn until<O: Outcome>(self, mut check: impl AsyncFnMut() -> O) -> O::Value {
+    pub async fn until<O: WaitCondition>(self, mut check: impl AsyncFnMut() -> O) -> O::Value {
         let end = tokio::time::Instant::now() + self.deadline;
         let mut last = "none, the first check did not return".to_owned();
         let mut pause = self.max_pause / 10;
@@ -149,7 +149,7 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
     }
 
     /// Blocks the thread and repeats `check` until it returns `true`, `Some` or `Ok`. The deadline cannot end a check that hangs.
-    pub fn until_blocking<O: Outcome>(self, mut check: impl FnMut() -> O) -> O::Value {
+    pub fn until_blocking<O: WaitCondition>(self, mut check: impl FnMut() -> O) -> O::Value {
         let end = std::time::Instant::now() + self.deadline;
         let mut pause = self.max_pause / 10;
         loop {
@@ -204,7 +204,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     #[should_panic(expected = "waiting for: status 200\nlast state: 503\nthe log")]
     async fn timeout_names_the_goal_the_last_state_and_the_context() {
-        let wait = Wait::new("status 200").context(|| "the log".to_owned());
+        let wait = ConditionWaiter::new("status 200").context(|| "the log".to_owned());
         wait.for_state(async || 503, |status| *status == 200).await;
     }
 
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "waiting for: the file\nlast state: \"missing\"")]
     fn blocking_wait_panics_at_its_deadline() {
-        let wait = Wait::new("the file").deadline(Duration::from_millis(5));
+        let wait = ConditionWaiter::new("the file").deadline(Duration::from_millis(5));
         wait.until_blocking(|| Err::<(), _>("missing"));
     }
 }

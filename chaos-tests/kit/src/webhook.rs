@@ -18,14 +18,14 @@ struct State {
 }
 
 /// A running webhook. Dropping it stops the server.
-pub struct Webhook {
+pub struct FakeWebhook {
     /// The URL to post to.
     pub url: String,
     state: Arc<Mutex<State>>,
     _server: JoinSet<()>,
 }
 
-impl Webhook {
+impl FakeWebhook {
     /// Starts a webhook at a free loopback port.
     ///
     /// # Panics
@@ -81,7 +81,7 @@ impl Webhook {
     /// Waits for a Slack message that contains `words`, and returns its text.
     pub async fn wait_for(&self, words: &str) -> String {
         let what = format!("a message has {words:?}");
-        let wait = crate::wait::Wait::new(&what).deadline(std::time::Duration::from_secs(100));
+        let wait = crate::wait::ConditionWaiter::new(&what).deadline(std::time::Duration::from_secs(100));
         wait.context(|| format!("{:#?}", self.texts_with("")))
             .until(async || self.texts_with(words).pop())
             .await

@@ -1,23 +1,23 @@
 //! Applications for tests of a mesh: servers that fail on command, and callers that record each result.
 //!
-//! A [`Server`] is one named instance. A [`Caller`] makes a [`Call`], once or repeatedly, and records an [`Outcome`] for each. The call
-//! specifies the size of the response and how fast it is sent. A [`Fault`] sets how the server fails. Callers never retry.
+//! A [`WorkloadServer`] is one named instance. A [`WorkloadClient`] makes a [`CallSpec`], once or repeatedly, and records an [`ObservedCall`] for each. The call
+//! specifies the size of the response and how fast it is sent. A [`ServerFault`] sets how the server fails. Callers never retry.
 //!
 //! Servers and callers stay on the runtime that started them. To put one on a simulated host, start it with
-//! [`Host::run`](crate::links::Host::run).
+//! [`NamespacedHost::run`](crate::links::NamespacedHost::run).
 //!
 //! ```ignore
-//! let server = west.run(Server::start("backend-1", Protocol::Grpc, west.socket(9000))).await;
-//! let caller = east.run(Caller::start(Protocol::Grpc, server.address())).await;
-//! server.fail(Fault::GrpcStatus(Code::Internal));
-//! assert_eq!(caller.call(Call::default()).await.grpc_status, Some(Code::Internal));
+//! let server = west.run(WorkloadServer::start("backend-1", WorkloadProtocol::Grpc, west.socket(9000))).await;
+//! let caller = east.run(WorkloadClient::start(WorkloadProtocol::Grpc, server.address())).await;
+//! server.fail(ServerFault::GrpcStatus(Code::Internal));
+//! assert_eq!(caller.call(CallSpec::default()).await.grpc_status, Some(Code::Internal));
 //! ```
 pub use tonic::Code;
 
-pub use self::call::{Body, Call, Failure, Outcome};
-pub use self::caller::{Caller, SteadyCalls};
-pub use self::instance::{Fault, Request};
-pub use self::server::Server;
+pub use self::call::{BodyShape, CallFailure, CallSpec, ObservedCall};
+pub use self::caller::{SteadyCalls, WorkloadClient};
+pub use self::instance::{ReceivedRequest, ServerFault};
+pub use self::server::WorkloadServer;
 
 mod call;
 mod caller;
@@ -30,12 +30,12 @@ mod wire;
 
 /// The protocol of a server or a caller. A server for HTTP/1.1, HTTP/2 or gRPC answers all three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum WorkloadProtocol {
     /// HTTP/1.1.
     Http1,
     /// HTTP/2 without TLS, with prior knowledge.
     Http2,
-    /// gRPC. Each chunk of a [`Body`] is one message, so a body with several chunks makes a streaming call.
+    /// gRPC. Each chunk of a [`BodyShape`] is one message, so a body with several chunks makes a streaming call.
     Grpc,
     /// TCP, where the client speaks first.
     Tcp,
@@ -43,7 +43,7 @@ pub enum Protocol {
     TcpServerFirst,
 }
 
-impl Protocol {
+impl WorkloadProtocol {
     /// All protocols, for tests that iterate over them.
     pub const ALL: [Self; 5] = [Self::Http1, Self::Http2, Self::Grpc, Self::Tcp, Self::TcpServerFirst];
 

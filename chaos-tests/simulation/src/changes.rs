@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Counters of membership changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changes {
+pub struct MembershipCounters {
     /// Number of nodes that joined the Raft group and caught up with its log.
     pub joined: u64,
     pub promoted: u64,
@@ -20,7 +20,7 @@ pub struct Changes {
     pub refused: u64,
 }
 
-impl AddAssign for Changes {
+impl AddAssign for MembershipCounters {
     fn add_assign(&mut self, other: Self) {
         self.joined += other.joined;
         self.promoted += other.promoted;
@@ -32,7 +32,7 @@ impl AddAssign for Changes {
     }
 }
 
-impl fmt::Display for Changes {
+impl fmt::Display for MembershipCounters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

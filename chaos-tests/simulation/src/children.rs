@@ -8,27 +8,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::run::{Options, Report};
+use crate::run::{SimulationOptions, SimulationReport};
 
 /// Wall-clock time after which the simulation of one seed counts as hung. It is a hundred times the usual duration.
 const LONGEST: Duration = Duration::from_secs(120);
 
 /// A set of simulations to run, one for each random seed, and the settings for them.
 #[derive(Clone, Debug)]
-pub struct Batch {
+pub struct SeedBatch {
     /// Path of the `simulate` binary.
     pub program: PathBuf,
     pub seeds: std::ops::Range<u64>,
     /// Number of simulations that run at the same time.
     pub jobs: usize,
-    pub options: Options,
+    pub options: SimulationOptions,
     /// The name of the deliberate defect to enable in the store, if any. Such defects test whether the simulation catches bugs.
     pub defect: Option<String>,
 }
 
-impl Batch {
+impl SeedBatch {
     /// Runs one simulation for each seed, and passes every report to `each`. If `each` returns false, no more simulations are started.
-    pub fn run(&self, mut each: impl FnMut(Report) -> bool) {
+    pub fn run(&self, mut each: impl FnMut(SimulationReport) -> bool) {
         let (next, stop) = (AtomicU64::new(self.seeds.start), AtomicBool::new(false));
         let (sender, reports) = mpsc::channel();
         std::thread::scope(|scope| {
@@ -53,11 +53,11 @@ impl Batch {
     }
 
     /// Runs one seed in its own process.
-    pub fn one(&self, seed: u64) -> Report {
-        self.try_one(seed).unwrap_or_else(|what| Report::given_up(seed, what))
+    pub fn one(&self, seed: u64) -> SimulationReport {
+        self.try_one(seed).unwrap_or_else(|what| SimulationReport::given_up(seed, what))
     }
 
-    fn try_one(&self, seed: u64) -> Result<Report, String> {
+    fn try_one(&self, seed: u64) -> Result<SimulationReport, String> {
         let mut command = Command::new(&self.program);
         command
             .arg("one")

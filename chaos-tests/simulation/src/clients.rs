@@ -9,12 +9,12 @@ use ursa_model::{ResourceKey, Timestamp};
 use ursa_state::{ApplyOutcome, Changeset, CommitCondition, OpResult, PutOp, RequestId, Revision, StoreView, WriteOp, WritePrecondition};
 use ursa_store::{Error, LeaderWriteError};
 
-pub use self::succession::Caller;
-use crate::oracles::conditions::Condition;
-use crate::oracles::linearizable::{Action, Value};
+pub use self::succession::FailoverWriteTiming;
+use crate::oracles::conditions::WriteCondition;
+use crate::oracles::linearizable::{RegisterAction, RegisterValue};
 use crate::oracles::writes::WriteOutcome;
-use crate::recorder::Recorder;
-use crate::world::{Running, World};
+use crate::recorder::ClientRecorder;
+use crate::world::{RunningStore, SimulatedCluster};
 use crate::{ms, note, pause};
 
 /// How often a write is sent again with the same request id.
@@ -34,10 +34,10 @@ pub struct ClientBehaviour {
 }
 
 /// One client.
-pub struct Client {
+pub struct SimulatedClient {
     id: u64,
-    world: World,
-    recorder: Recorder,
+    world: SimulatedCluster,
+    recorder: ClientRecorder,
     behaviour: ClientBehaviour,
     rng: StdRng,
     at: u64,
@@ -55,7 +55,7 @@ struct OwnView {
 }
 
 /// Returns the number that is stored under `key` in the store snapshot `view`, if there is one.
-pub fn value(view: &StoreView, key: &ResourceKey) -> Value {
+pub fn value(view: &StoreView, key: &ResourceKey) -> RegisterValue {
     view.get(key)?.spec.get("n")?.as_u64()
 }
 
@@ -63,8 +63,8 @@ fn key_of(name: &str) -> Option<ResourceKey> {
     ResourceKey::mesh_itself(name).ok()
 }
 
-impl Client {
-    pub fn new(id: u64, seed: u64, world: World, recorder: Recorder, behaviour: ClientBehaviour) -> Self {
+impl SimulatedClient {
+    pub fn new(id: u64, seed: u64, world: SimulatedCluster, recorder: ClientRecorder, behaviour: ClientBehaviour) -> Self {
         let at = id % world.settings.nodes + 1;
         Self {
             id,
@@ -100,7 +100,7 @@ impl Client {
 
     /// Writes or deletes the key `name`. Half of the writes are based on the Raft leader's local state. That state is read without
     /// confirming the leadership (no read barrier), so it may be stale.
-    async fn decide_and_write(&mut self, running: Running, name: &str, delete: bool) {
+    async fn decide_and_write(&mut self, running: RunningStore, name: &str, delete: bool) {
         let early = self.sent.is_multiple_of(2);
         let own_view = if early { self.own_view(&running, name).await } else { None };
         if own_view.is_some() {
@@ -121,7 +121,7 @@ impl Client {
     }
 
     /// Waits for the node's answer, unless its process ends first. A paused process neither receives nor answers.
-    async fn ask<T, E>(running: &Running, call: impl Future<Output = Result<T, E>>) -> Option<Result<T, E>> {
+    async fn ask<T, E>(running: &RunningStore, call: impl Future<Output = Result<T, E>>) -> Option<Result<T, E>> {
         let process_pause = &running.process.process_pause;
         let call = async {
             process_pause.over().await;
@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// Asks the store to discard its history except for the newest revisions. Sometimes almost no revisions are kept.
-    async fn compact(&mut self, running: &Running) {
+    async fn compact(&mut self, running: &RunningStore) {
         let keep = self.rng.random_range(0..200_u64);
         let floor = running.store.view().revision().saturating_sub(keep);
         if let Some(Ok(_)) = Self::ask(running, Box::pin(running.store.compact(floor))).await {
@@ -142,16 +142,16 @@ impl Client {
         }
     }
 
-    async fn read(&mut self, running: &Running, name: &str) {
+    async fn read(&mut self, running: &RunningStore, name: &str) {
         let Some(key) = key_of(name) else { return };
         let newest = self.recorder.newest();
-        let nth = self.recorder.begin(name, Action::Read(None));
+        let nth = self.recorder.begin(name, RegisterAction::Read(None));
         let Some(Ok(view)) = Self::ask(running, Box::pin(running.store.read())).await else {
             return;
         };
         self.not_before(newest, view.revision(), "a read", running.process.node);
         let found = value(&view, &key);
-        self.recorder.end(name, nth, Action::Read(found));
+        self.recorder.end(name, nth, RegisterAction::Read(found));
         note!(
             self.world.trace,
             "c{} read {name} = {found:?} at {} of n{}",
@@ -185,9 +185,9 @@ impl Client {
     }
 
     /// Reads a node's local state without a read barrier, so the result may be stale.
-    async fn own_view(&self, running: &Running, name: &str) -> Option<OwnView> {
+    async fn own_view(&self, running: &RunningStore, name: &str) -> Option<OwnView> {
         let newest = self.recorder.newest();
-        let nth = self.recorder.begin(name, Action::Read(None));
+        let nth = self.recorder.begin(name, RegisterAction::Read(None));
         let lead = async { Ok::<_, Error>(running.store.provisional().await) };
         let (basis, view) = Self::ask(running, Box::pin(lead)).await?.ok()??;
         Some(OwnView { newest, nth, basis, view })
@@ -197,7 +197,7 @@ impl Client {
     /// up to date, so it is then checked like a linearizable read.
     async fn write_early(
         &mut self,
-        running: &Running,
+        running: &RunningStore,
         own_view: OwnView,
         name: &str,
         set: &Changeset,
@@ -229,7 +229,7 @@ impl Client {
                 "the picture of a write that was committed",
                 running.process.node,
             );
-            self.recorder.end(name, nth, Action::Read(found));
+            self.recorder.end(name, nth, RegisterAction::Read(found));
             self.recorder.decided_early(true);
         }
         if let Some(Err(LeaderWriteError::Deposed | LeaderWriteError::OutcomeUnknown(_))) = &answer {
@@ -239,7 +239,7 @@ impl Client {
     }
 
     /// Sends a write. If `own_view` is set, the write is based on that local state of the node.
-    async fn write(&mut self, mut running: Running, name: &str, delete: bool, mut own_view: Option<OwnView>) {
+    async fn write(&mut self, mut running: RunningStore, name: &str, delete: bool, mut own_view: Option<OwnView>) {
         let Some(key) = key_of(name) else { return };
         self.sent += 1;
         let number = self.id * 1_000_000 + self.sent;
@@ -249,7 +249,7 @@ impl Client {
             Some(own_view) => self.condition(&own_view.view, &key, true),
             None => self.condition(&running.store.view(), &key, false),
         };
-        let condition = Condition { key: key.clone(), expect };
+        let condition = WriteCondition { key: key.clone(), expect };
         let op = if delete {
             WriteOp::Delete { key, expect }
         } else {
@@ -265,7 +265,7 @@ impl Client {
         let at = Timestamp(u64::try_from(self.world.trace.now().as_millis()).unwrap_or_default());
         let mut set = Changeset::atomic(RequestId(u128::from(number)), at, vec![op]);
         set.actor.clone_from(&id);
-        let action = Action::Write((!delete).then_some(number));
+        let action = RegisterAction::Write((!delete).then_some(number));
         let nth = self.recorder.begin(name, action);
         self.recorder.asked(&id, condition);
         let patience = self.rng.random_range(1..=TRIES);

@@ -9,7 +9,7 @@ use ursa_store::disk::{DiskFile, FileSystem, is_refusal};
 use ursa_store::testing::SimDisk;
 
 use crate::effects::EffectCounter;
-use crate::network::Process;
+use crate::network::NodeProcess;
 use crate::process_pause::ProcessPause;
 
 /// File name endings of snapshots, and of snapshots that the store found damaged.
@@ -27,7 +27,7 @@ pub struct NodeDisk {
 }
 
 impl NodeDisk {
-    pub fn new(process: &Process, usual: Duration, effects: EffectCounter) -> Self {
+    pub fn new(process: &NodeProcess, usual: Duration, effects: EffectCounter) -> Self {
         Self {
             disk: process.disk.clone(),
             process_pause: process.process_pause.clone(),
@@ -160,9 +160,9 @@ mod tests {
     use super::*;
     use crate::ms;
 
-    fn disk() -> (SimDisk, Process, NodeDisk, EffectCounter) {
+    fn disk() -> (SimDisk, NodeProcess, NodeDisk, EffectCounter) {
         let (sim, effects) = (SimDisk::new(1), EffectCounter::default());
-        let process = Process {
+        let process = NodeProcess {
             node: 1,
             number: 1,
             disk: sim.clone(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Effects on nodes, disks and messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Effects {
+pub struct FaultEffectCounts {
     /// Number of node processes that were killed while their simulated machine kept running.
     pub kills: u64,
     pub power_losses: u64,
@@ -45,7 +45,7 @@ pub struct Effects {
     pub new_leaders: u64,
 }
 
-impl Effects {
+impl FaultEffectCounts {
     /// All counters with their names.
     pub fn each(&self) -> [(&'static str, u64); 18] {
         [
@@ -71,7 +71,7 @@ impl Effects {
     }
 }
 
-impl AddAssign for Effects {
+impl AddAssign for FaultEffectCounts {
     fn add_assign(&mut self, other: Self) {
         self.kills += other.kills;
         self.power_losses += other.power_losses;
@@ -94,7 +94,7 @@ impl AddAssign for Effects {
     }
 }
 
-impl fmt::Display for Effects {
+impl fmt::Display for FaultEffectCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let each: Vec<String> = self.each().iter().map(|(name, count)| format!("{count} {name}")).collect();
         write!(f, "effects: {}", each.join(", "))
@@ -103,16 +103,16 @@ impl fmt::Display for Effects {
 
 /// Counts effects. Clones share the counters.
 #[derive(Clone, Debug, Default)]
-pub struct EffectCounter(Arc<Mutex<Effects>>);
+pub struct EffectCounter(Arc<Mutex<FaultEffectCounts>>);
 
 impl EffectCounter {
     /// Counts one event: the function `of` increments the matching counter.
-    pub fn count(&self, of: impl FnOnce(&mut Effects)) {
+    pub fn count(&self, of: impl FnOnce(&mut FaultEffectCounts)) {
         of(&mut self.0.lock());
     }
 
     /// The counters so far.
-    pub fn seen(&self) -> Effects {
+    pub fn seen(&self) -> FaultEffectCounts {
         *self.0.lock()
     }
 }
@@ -121,12 +121,12 @@ impl EffectCounter {
 mod tests {
     use super::*;
 
-    /// Fails if a new field of `Effects` is missing from `each` or from the `+=` implementation.
+    /// Fails if a new field of `FaultEffectCounts` is missing from `each` or from the `+=` implementation.
     #[test]
     fn effects_sum_and_list_cover_every_field() {
-        let fields = serde_json::to_value(Effects::default()).unwrap();
+        let fields = serde_json::to_value(FaultEffectCounts::default()).unwrap();
         let ones = fields.as_object().unwrap().keys().map(|name| (name.clone(), 1.into()));
-        let one: Effects = serde_json::from_value(serde_json::Value::Object(ones.collect())).unwrap();
+        let one: FaultEffectCounts = serde_json::from_value(serde_json::Value::Object(ones.collect())).unwrap();
         let mut two = one;
         two += one;
         assert_eq!(two.each().len(), fields.as_object().unwrap().len());

@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::CancellationToken;
 
 use crate::note;
-use crate::trace::Trace;
+use crate::trace::SimulationTrace;
 
 /// Number of findings that are kept. Those after the first few rarely add information.
 const KEEP: usize = 20;
 
 /// A violation of a correctness rule that an oracle found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct OracleViolation {
     /// Name of the oracle that reported the violation.
     pub oracle: String,
     pub what: String,
@@ -21,14 +21,14 @@ pub struct Finding {
 
 /// Collects the findings of a run. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Judge {
-    trace: Trace,
-    findings: Arc<Mutex<Vec<Finding>>>,
+pub struct ViolationCollector {
+    trace: SimulationTrace,
+    findings: Arc<Mutex<Vec<OracleViolation>>>,
     failed: CancellationToken,
 }
 
-impl Judge {
-    pub fn new(trace: Trace) -> Self {
+impl ViolationCollector {
+    pub fn new(trace: SimulationTrace) -> Self {
         Self {
             trace,
             findings: Arc::default(),
@@ -42,7 +42,7 @@ impl Judge {
         note!(self.trace, "FAILED {oracle}: {what}");
         let mut findings = self.findings.lock();
         if findings.len() < KEEP {
-            findings.push(Finding {
+            findings.push(OracleViolation {
                 oracle: oracle.to_owned(),
                 what,
             });
@@ -55,7 +55,7 @@ impl Judge {
         self.failed.clone()
     }
 
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<OracleViolation> {
         self.findings.lock().clone()
     }
 }

@@ -23,13 +23,13 @@ use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_store::testing::{PeerListener, PeerTransport, SimDisk, TransportError};
 
 use self::links::Links;
-pub use self::links::{Link, LinkFault};
+pub use self::links::{LinkFault, SimulatedLink};
 use crate::effects::EffectCounter;
 use crate::note;
-use crate::oracles::votes::Votes;
+use crate::oracles::votes::VoteOracle;
 use crate::pause;
 use crate::process_pause::ProcessPause;
-use crate::trace::Trace;
+use crate::trace::SimulationTrace;
 
 /// The keep-alive timeout. If nothing arrives from a peer for this long, the connection is closed and its pending calls fail, as with the
 /// store's HTTP/2 keep-alive.
@@ -37,7 +37,7 @@ const KEEPALIVE: Duration = Duration::from_millis(2500);
 
 /// One process of a node, from its start to its end.
 #[derive(Clone, Debug)]
-pub struct Process {
+pub struct NodeProcess {
     pub node: u64,
     /// Number of the process, counted per node from 1.
     pub number: u32,
@@ -46,7 +46,7 @@ pub struct Process {
     pub process_pause: ProcessPause,
 }
 
-impl Process {
+impl NodeProcess {
     /// Whether the process has ended, or its machine is off.
     pub fn is_over(&self) -> bool {
         self.ended.is_cancelled() || !self.disk.is_on()
@@ -64,9 +64,9 @@ impl Process {
 
 /// The simulated network. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Network {
-    trace: Trace,
-    votes: Votes,
+pub struct SimulatedNetwork {
+    trace: SimulationTrace,
+    votes: VoteOracle,
     effects: EffectCounter,
     state: Arc<Mutex<State>>,
 }
@@ -75,7 +75,7 @@ pub struct Network {
 #[derive(Debug)]
 #[must_use = "it is taken away at once"]
 pub struct ActiveLinkFault {
-    network: Network,
+    network: SimulatedNetwork,
     number: u64,
 }
 
@@ -97,7 +97,7 @@ struct State {
 
 #[derive(Clone, Debug)]
 struct Port {
-    process: Process,
+    process: NodeProcess,
     /// The store's listener, or `None` while the store is being opened.
     listener: Option<PeerListener>,
     tasks: TaskGroup,
@@ -106,12 +106,12 @@ struct Port {
 /// Carries the calls of one process to the other nodes.
 #[derive(Debug)]
 struct NodeTransport {
-    network: Network,
-    process: Process,
+    network: SimulatedNetwork,
+    process: NodeProcess,
 }
 
-impl Network {
-    pub fn new(seed: u64, usual: Link, trace: Trace, votes: Votes, effects: EffectCounter) -> Self {
+impl SimulatedNetwork {
+    pub fn new(seed: u64, usual: SimulatedLink, trace: SimulationTrace, votes: VoteOracle, effects: EffectCounter) -> Self {
         Self {
             trace,
             votes,
@@ -127,7 +127,7 @@ impl Network {
     }
 
     /// Connects a process that has just started. It can send calls, but does not receive any yet.
-    pub fn plug(&self, process: &Process, tasks: &TaskGroup) -> Arc<dyn PeerTransport> {
+    pub fn plug(&self, process: &NodeProcess, tasks: &TaskGroup) -> Arc<dyn PeerTransport> {
         let port = Port {
             process: process.clone(),
             listener: None,

@@ -9,22 +9,22 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use ursa_state::{Revision, WritePrecondition};
 
-use crate::effects::Effects;
-use crate::oracles::conditions::Condition;
-use crate::oracles::linearizable::{Action, Operation};
+use crate::effects::FaultEffectCounts;
+use crate::oracles::conditions::WriteCondition;
+use crate::oracles::linearizable::{RegisterAction, RegisterOperation};
 use crate::oracles::writes::WriteOutcome;
-use crate::world::Changes;
+use crate::world::MembershipCounters;
 
 /// Everything that clients did. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Recorder(Arc<Mutex<Recorded>>);
+pub struct ClientRecorder(Arc<Mutex<Recorded>>);
 
 #[derive(Debug, Default)]
 struct Recorded {
     moment: u64,
-    histories: BTreeMap<String, Vec<Operation>>,
+    histories: BTreeMap<String, Vec<RegisterOperation>>,
     writes: BTreeMap<String, WriteOutcome>,
-    conditions: BTreeMap<String, Condition>,
+    conditions: BTreeMap<String, WriteCondition>,
     /// Newest revision that any client has seen.
     newest: Revision,
     acknowledged: u64,
@@ -55,9 +55,9 @@ pub struct RunCounters {
     pub conditional: u64,
     pub rejected: u64,
     /// Membership changes.
-    pub members: Changes,
+    pub members: MembershipCounters,
     /// What the injected faults did.
-    pub effects: Effects,
+    pub effects: FaultEffectCounts,
     /// Number of nodes that had the same state at the end of the run.
     pub agreed: u64,
 }
@@ -101,7 +101,7 @@ impl fmt::Display for RunCounters {
     }
 }
 
-impl Recorder {
+impl ClientRecorder {
     fn moment(&self) -> u64 {
         let mut recorded = self.0.lock();
         recorded.moment += 1;
@@ -112,12 +112,12 @@ impl Recorder {
         self.0.lock().newest
     }
 
-    /// Starts an operation. Its outcome is unknown until [`Recorder::end`].
-    pub(crate) fn begin(&self, key: &str, action: Action) -> usize {
+    /// Starts an operation. Its outcome is unknown until [`ClientRecorder::end`].
+    pub(crate) fn begin(&self, key: &str, action: RegisterAction) -> usize {
         let called = self.moment();
         let mut recorded = self.0.lock();
         let history = recorded.histories.entry(key.to_owned()).or_default();
-        history.push(Operation {
+        history.push(RegisterOperation {
             action,
             called,
             returned: None,
@@ -126,7 +126,7 @@ impl Recorder {
     }
 
     /// Ends an operation with this result.
-    pub(crate) fn end(&self, key: &str, nth: usize, action: Action) {
+    pub(crate) fn end(&self, key: &str, nth: usize, action: RegisterAction) {
         let returned = Some(self.moment());
         if let Some(operation) = self.0.lock().histories.get_mut(key).and_then(|history| history.get_mut(nth)) {
             (operation.action, operation.returned) = (action, returned);
@@ -136,12 +136,12 @@ impl Recorder {
     /// Records that an operation had no effect. The operation becomes a read without a response, which the linearizability check ignores.
     pub(crate) fn forget(&self, key: &str, nth: usize) {
         if let Some(operation) = self.0.lock().histories.get_mut(key).and_then(|history| history.get_mut(nth)) {
-            operation.action = Action::Read(None);
+            operation.action = RegisterAction::Read(None);
         }
     }
 
     /// Records the precondition of a write that is about to be sent.
-    pub(crate) fn asked(&self, id: &str, condition: Condition) {
+    pub(crate) fn asked(&self, id: &str, condition: WriteCondition) {
         self.0.lock().conditions.insert(id.to_owned(), condition);
         self.told(id, WriteOutcome::Nothing);
     }
@@ -180,7 +180,7 @@ impl Recorder {
         recorded.reads += 1;
     }
 
-    pub fn histories(&self) -> BTreeMap<String, Vec<Operation>> {
+    pub fn histories(&self) -> BTreeMap<String, Vec<RegisterOperation>> {
         self.0.lock().histories.clone()
     }
 
@@ -189,7 +189,7 @@ impl Recorder {
     }
 
     /// The precondition of each write.
-    pub fn conditions(&self) -> BTreeMap<String, Condition> {
+    pub fn conditions(&self) -> BTreeMap<String, WriteCondition> {
         self.0.lock().conditions.clone()
     }
 

@@ -13,17 +13,17 @@ use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_state::Revision;
 use ursa_store::{NodeTls, RaftTimings, log};
 
-use crate::clients::{Caller, Client, ClientBehaviour};
+use crate::clients::{ClientBehaviour, FailoverWriteTiming, SimulatedClient};
 use crate::effects::EffectCounter;
-use crate::judge::{Finding, Judge};
-use crate::network::{Link, Network};
-use crate::oracles::agreement::{self, Agreement};
-use crate::oracles::votes::Votes;
+use crate::judge::{OracleViolation, ViolationCollector};
+use crate::network::{SimulatedLink, SimulatedNetwork};
+use crate::oracles::agreement::{self, AgreementOracle};
+use crate::oracles::votes::VoteOracle;
 use crate::oracles::{conditions, linearizable, panics, progress, writes};
-use crate::recorder::{Recorder, RunCounters};
-use crate::trace::Trace;
-use crate::watchers::Watcher;
-use crate::world::{Settings, World};
+use crate::recorder::{ClientRecorder, RunCounters};
+use crate::trace::SimulationTrace;
+use crate::watchers::ChangeWatcher;
+use crate::world::{SimulatedCluster, SimulationSettings};
 use crate::{entropy, faults, ms, note, pause};
 
 /// Highest node id, including nodes that join later.
@@ -42,7 +42,7 @@ const STACK: usize = 8 << 20;
 
 /// Options of a simulation run that are not derived from the seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct SimulationOptions {
     /// Simulated time during which faults are injected.
     pub faults_for: Duration,
     /// Number of the most recent trace lines to keep.
@@ -51,7 +51,7 @@ pub struct Options {
     pub quiet: bool,
 }
 
-impl Default for Options {
+impl Default for SimulationOptions {
     fn default() -> Self {
         Self {
             faults_for: Duration::from_secs(12),
@@ -63,9 +63,9 @@ impl Default for Options {
 
 /// Result of the simulation run for one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Report {
+pub struct SimulationReport {
     pub seed: u64,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<OracleViolation>,
     /// Hash of the trace.
     pub hash: u64,
     /// Number of events in the trace.
@@ -76,14 +76,14 @@ pub struct Report {
     pub time: Duration,
 }
 
-impl Report {
+impl SimulationReport {
     pub fn is_good(&self) -> bool {
         self.findings.is_empty()
     }
 
     /// Report of a run that crashed or hung.
     pub fn given_up(seed: u64, what: String) -> Self {
-        let finding = Finding {
+        let finding = OracleViolation {
             oracle: ENDS.to_owned(),
             what,
         };
@@ -124,7 +124,7 @@ fn make_certificates() -> BTreeMap<u64, NodeTls> {
 }
 
 /// Runs one seed on its own thread. Call it once per process, see [`crate::children`].
-pub fn seed(seed: u64, options: Options) -> Report {
+pub fn seed(seed: u64, options: SimulationOptions) -> SimulationReport {
     let tls = certificates();
     let work = move || {
         entropy::seed_this_thread(seed);
@@ -135,7 +135,7 @@ pub fn seed(seed: u64, options: Options) -> Report {
             .build();
         match runtime {
             Ok(runtime) => runtime.block_on(Box::pin(run(seed, options, tls))),
-            Err(error) => Report::given_up(seed, format!("no runtime: {error}")),
+            Err(error) => SimulationReport::given_up(seed, format!("no runtime: {error}")),
         }
     };
     let thread = std::thread::Builder::new()
@@ -145,19 +145,19 @@ pub fn seed(seed: u64, options: Options) -> Report {
     let joined = thread.map(std::thread::JoinHandle::join);
     match joined {
         Ok(Ok(report)) => report,
-        Ok(Err(_)) => Report::given_up(seed, "the run itself panicked".to_owned()),
-        Err(error) => Report::given_up(seed, format!("no thread: {error}")),
+        Ok(Err(_)) => SimulationReport::given_up(seed, "the run itself panicked".to_owned()),
+        Err(error) => SimulationReport::given_up(seed, format!("no thread: {error}")),
     }
 }
 
 /// Chooses the random parameters of a run.
-fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, ClientBehaviour, u64) {
+fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (SimulationSettings, SimulatedLink, ClientBehaviour, u64) {
     let nodes = *[3, 3, 3, 5].choose(rng).unwrap_or(&3);
     let pick = |rng: &mut StdRng, from: &[u64]| *from.choose(rng).unwrap_or(&1);
     let sync = pick(rng, &[1, 2, 5]);
     let snapshot_every = pick(rng, &[15, 40, 150, 1000]);
     let segment_bytes = pick(rng, &[2 << 10, 16 << 10, 1 << 20]);
-    let settings = Settings {
+    let settings = SimulationSettings {
         nodes,
         timings: RaftTimings {
             snapshot_every,
@@ -174,7 +174,7 @@ fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, 
         encrypted: true,
         tls,
     };
-    let link = Link {
+    let link = SimulatedLink {
         cut: false,
         delay: Duration::from_micros(100)..ms(pick(rng, &[1, 3, 8])),
         loss: 0.0,
@@ -199,10 +199,10 @@ fn round_trip(seed: u64) -> Duration {
     }
 }
 
-async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> Report {
-    let trace = Trace::new(options.keep);
-    let judge = Judge::new(trace.clone());
-    let votes = Votes::new(judge.clone());
+async fn run(seed: u64, options: SimulationOptions, tls: Arc<BTreeMap<u64, NodeTls>>) -> SimulationReport {
+    let trace = SimulationTrace::new(options.keep);
+    let judge = ViolationCollector::new(trace.clone());
+    let votes = VoteOracle::new(judge.clone());
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut settings, mut link, mut behaviour, clients) = draw(&mut rng, tls);
     let distance = round_trip(seed) / 2;
@@ -219,9 +219,9 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
         settings.log
     );
     let effects = EffectCounter::default();
-    let network = Network::new(rng.random(), link, trace.clone(), votes.clone(), effects.clone());
-    let world = World::new(rng.random(), settings, network, judge.clone(), trace.clone(), votes, effects);
-    let (recorder, agreement) = (Recorder::default(), Agreement::new(judge.clone()));
+    let network = SimulatedNetwork::new(rng.random(), link, trace.clone(), votes.clone(), effects.clone());
+    let world = SimulatedCluster::new(rng.random(), settings, network, judge.clone(), trace.clone(), votes, effects);
+    let (recorder, agreement) = (ClientRecorder::default(), AgreementOracle::new(judge.clone()));
     let failed = judge.failed();
     let work = async {
         tokio::select! {
@@ -244,7 +244,7 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
         linearizable::judge(recorder.histories(), &judge);
     }
     let (hash, events) = trace.hash();
-    Report {
+    SimulationReport {
         seed,
         findings: judge.findings(),
         hash,
@@ -263,21 +263,21 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
 /// Runs the phases of one seed. Returns how many nodes had the same state at the end.
 async fn run_phases(
     seed: u64,
-    world: &World,
-    recorder: &Recorder,
-    agreement: &Agreement,
+    world: &SimulatedCluster,
+    recorder: &ClientRecorder,
+    agreement: &AgreementOracle,
     behaviour: ClientBehaviour,
     clients: u64,
-    options: Options,
+    options: SimulationOptions,
 ) -> u64 {
     let apart = seed % 7 * 50;
     let agreement_too = agreement.clone();
     let busy = world.tasks.child();
     let employ = {
         let (busy, recorder, behaviour) = (busy.clone(), recorder.clone(), behaviour.clone());
-        move |world: &World, node: u64| {
-            for (apart, caller) in [(100, Caller::First), (200, Caller::Returning)] {
-                let client = Client::new(apart + node, seed, world.clone(), recorder.clone(), behaviour.clone());
+        move |world: &SimulatedCluster, node: u64| {
+            for (apart, caller) in [(100, FailoverWriteTiming::First), (200, FailoverWriteTiming::Returning)] {
+                let client = SimulatedClient::new(apart + node, seed, world.clone(), recorder.clone(), behaviour.clone());
                 until_cancelled(&busy, client.work_at_changes(node, caller));
             }
         }
@@ -286,7 +286,7 @@ async fn run_phases(
         |id| ms(id * apart),
         move |world, id| {
             for slow in [Duration::ZERO, ms(1500)] {
-                let watcher = Watcher::new(id, seed, slow, world.clone(), agreement_too.clone());
+                let watcher = ChangeWatcher::new(id, seed, slow, world.clone(), agreement_too.clone());
                 world.tasks.spawn("watcher", OnExit::Ignore, |_| watcher.work());
             }
             employ(world, id);
@@ -298,7 +298,7 @@ async fn run_phases(
         Box::pin(progress::watch(world.clone())) as futures::future::BoxFuture<'static, ()>,
     );
     for id in 1..=clients {
-        let client = Client::new(id, seed, world.clone(), recorder.clone(), behaviour.clone());
+        let client = SimulatedClient::new(id, seed, world.clone(), recorder.clone(), behaviour.clone());
         until_cancelled(&busy, client.work());
     }
     pause(ms(1500)).await;
@@ -331,8 +331,8 @@ fn until_cancelled(busy: &TaskGroup, work: impl Future<Output = ()> + Send + 'st
 }
 
 /// Waits without faults, and reports any change of leader or term.
-async fn leave_alone(world: &World, how_long: Duration) {
-    let leaders = |world: &World| -> Vec<(u64, u64, Option<u64>)> {
+async fn leave_alone(world: &SimulatedCluster, how_long: Duration) {
+    let leaders = |world: &SimulatedCluster| -> Vec<(u64, u64, Option<u64>)> {
         let up = world.all_running();
         let status = up.iter().map(|running| (running.process.node, running.store.status()));
         status.map(|(node, status)| (node, status.term, status.leader)).collect()
@@ -356,7 +356,7 @@ enum HealthCheck {
 }
 
 /// Waits until every node passes the check, and reports it if that takes too long. Returns the number of nodes.
-async fn all_are_well(world: &World, agreement: &Agreement, look: HealthCheck) -> u64 {
+async fn all_are_well(world: &SimulatedCluster, agreement: &AgreementOracle, look: HealthCheck) -> u64 {
     let end = world.trace.now() + RECOVERY;
     while world.trace.now() < end {
         pause(ms(100)).await;
@@ -381,7 +381,7 @@ async fn all_are_well(world: &World, agreement: &Agreement, look: HealthCheck) -
 }
 
 /// Makes a linearizable read at each node, and returns the revisions. Returns `None` unless all nodes respond.
-async fn read_all(world: &World, agreement: &Agreement, ids: &[u64]) -> Option<Vec<Revision>> {
+async fn read_all(world: &SimulatedCluster, agreement: &AgreementOracle, ids: &[u64]) -> Option<Vec<Revision>> {
     let mut revisions = Vec::new();
     for id in ids {
         let view = world.running(*id)?.store.read().await.ok()?;

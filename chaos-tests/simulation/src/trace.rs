@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// The event trace of a run. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Trace(Arc<Mutex<Lines>>);
+pub struct SimulationTrace(Arc<Mutex<Lines>>);
 
 #[derive(Debug)]
 struct Lines {
@@ -22,7 +22,7 @@ struct Lines {
     keep: usize,
 }
 
-impl Trace {
+impl SimulationTrace {
     /// Starts an empty trace that keeps the last `keep` lines.
     pub fn new(keep: usize) -> Self {
         Self(Arc::new(Mutex::new(Lines {
@@ -66,7 +66,7 @@ impl Trace {
     }
 }
 
-/// Adds a formatted event to a [`Trace`].
+/// Adds a formatted event to a [`SimulationTrace`].
 #[macro_export]
 macro_rules! note {
     ($trace:expr, $($event:tt)*) => {

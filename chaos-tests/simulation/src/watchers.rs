@@ -15,16 +15,16 @@ use ursa_model::{Resource, ResourceKey};
 use ursa_runtime::lease::Deadline;
 use ursa_state::{Revision, RevisionChanges, StoreView};
 
-use crate::oracles::agreement::Agreement;
+use crate::oracles::agreement::AgreementOracle;
 use crate::pause;
-use crate::world::{Running, World};
+use crate::world::{RunningStore, SimulatedCluster};
 
 /// A client that consumes the stream of changes of one node.
-pub struct Watcher {
+pub struct ChangeWatcher {
     node: u64,
-    world: World,
-    agreement: Agreement,
-    mirror: Mirror,
+    world: SimulatedCluster,
+    agreement: AgreementOracle,
+    mirror: WatcherState,
     /// Longest pause between two reads.
     slow: Duration,
     rng: StdRng,
@@ -32,12 +32,12 @@ pub struct Watcher {
 
 /// The state that a consumer has built from the changes.
 #[derive(Debug, Default)]
-pub struct Mirror {
+pub struct WatcherState {
     at: Revision,
     resources: BTreeMap<ResourceKey, Arc<Resource>>,
 }
 
-impl Mirror {
+impl WatcherState {
     /// Applies the changes in a view. `told` is called for each new revision.
     ///
     /// # Errors
@@ -95,13 +95,13 @@ impl Mirror {
     }
 }
 
-impl Watcher {
-    pub fn new(node: u64, seed: u64, slow: Duration, world: World, agreement: Agreement) -> Self {
+impl ChangeWatcher {
+    pub fn new(node: u64, seed: u64, slow: Duration, world: SimulatedCluster, agreement: AgreementOracle) -> Self {
         Self {
             node,
             world,
             agreement,
-            mirror: Mirror::default(),
+            mirror: WatcherState::default(),
             slow,
             rng: StdRng::seed_from_u64(seed ^ (node << 40)),
         }
@@ -119,7 +119,7 @@ impl Watcher {
     }
 
     /// Consumes the changes of one process of the node, until that process ends.
-    async fn run_processes(&mut self, running: Running) {
+    async fn run_processes(&mut self, running: RunningStore) {
         // Wait for recovery first. Until then, the node may have an older state than its previous process had.
         let far = Deadline::after(Duration::from_secs(3600));
         if running.store.wait_recovered(far).await.is_err() {
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn mirror_follows_changes_across_compaction() {
-        let (mut state, mut copy, mut told) = (StoreState::default(), Mirror::default(), Vec::new());
+        let (mut state, mut copy, mut told) = (StoreState::default(), WatcherState::default(), Vec::new());
         for index in 1..=9 {
             apply(&mut state, index, if index % 3 == 0 { delete("a") } else { put("a", index) });
             if index % 2 == 0 {
@@ -202,14 +202,14 @@ mod tests {
         let mut state = StoreState::default();
         let ops = [put("a", 1), put("b", 1), delete("a"), put("b", 2)];
         ops.into_iter().zip(1..).for_each(|(op, index)| apply(&mut state, index, op));
-        Mirror::default().follow(state.view(), |_| {}).unwrap();
+        WatcherState::default().follow(state.view(), |_| {}).unwrap();
         for nth in 0..4 {
             let lacking = damaged(&state, |changes| drop(changes.remove(nth)));
-            Mirror::default().follow(lacking.view(), |_| {}).unwrap_err();
+            WatcherState::default().follow(lacking.view(), |_| {}).unwrap_err();
         }
         let silent = damaged(&state, |changes| changes[2]["changes"] = serde_json::json!([]));
-        Mirror::default().follow(silent.view(), |_| {}).unwrap_err();
-        let mut ahead = Mirror::default();
+        WatcherState::default().follow(silent.view(), |_| {}).unwrap_err();
+        let mut ahead = WatcherState::default();
         ahead.follow(state.view(), |_| {}).unwrap();
         let older = state.view().at(2).unwrap();
         let error = ahead.follow(&older, |_| {}).unwrap_err();

@@ -20,27 +20,27 @@ use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_store::testing::SimDisk;
 use ursa_store::{NodeTls, RaftTimings, Store, log};
 
-pub use self::end::End;
-pub use crate::changes::Changes;
+pub use self::end::CrashKind;
+pub use crate::changes::MembershipCounters;
 use crate::effects::EffectCounter;
-use crate::judge::Judge;
-use crate::network::{Network, Process};
+use crate::judge::ViolationCollector;
+use crate::network::{NodeProcess, SimulatedNetwork};
 use crate::note;
-use crate::oracles::votes::Votes;
+use crate::oracles::votes::VoteOracle;
 use crate::pause;
 use crate::run::MAX_NODE_ID;
-use crate::trace::Trace;
+use crate::trace::SimulationTrace;
 
 /// A running store.
 #[derive(Clone, Debug)]
-pub struct Running {
+pub struct RunningStore {
     pub store: Store,
-    pub process: Process,
+    pub process: NodeProcess,
 }
 
 /// Settings that all nodes share.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct SimulationSettings {
     pub nodes: u64,
     pub timings: RaftTimings,
     pub log: log::LogOptions,
@@ -74,16 +74,16 @@ enum NodeState {
 }
 
 /// A callback that is called with the ID of each new node.
-type Follow = Arc<dyn Fn(&World, u64) + Send + Sync>;
+type Follow = Arc<dyn Fn(&SimulatedCluster, u64) + Send + Sync>;
 
 /// The nodes, network and oracles of a run. Clones share them.
 #[derive(Clone)]
-pub struct World {
-    pub settings: Arc<Settings>,
-    pub network: Network,
-    pub judge: Judge,
-    pub trace: Trace,
-    pub votes: Votes,
+pub struct SimulatedCluster {
+    pub settings: Arc<SimulationSettings>,
+    pub network: SimulatedNetwork,
+    pub judge: ViolationCollector,
+    pub trace: SimulationTrace,
+    pub votes: VoteOracle,
     /// What the injected faults did.
     pub effects: EffectCounter,
     /// Tasks that run beside the nodes.
@@ -94,7 +94,7 @@ pub struct World {
     handing_over: Arc<AtomicU32>,
     /// Held during a membership change, so that only one runs at a time.
     changing: Arc<tokio::sync::Mutex<()>>,
-    changes: Arc<Mutex<Changes>>,
+    changes: Arc<Mutex<MembershipCounters>>,
     follow: Arc<OnceLock<Follow>>,
 }
 
@@ -103,9 +103,9 @@ struct Node {
     start_options: StartOptions,
     state: NodeState,
     disk: SimDisk,
-    process: Option<Process>,
+    process: Option<NodeProcess>,
     /// The store that runs at the moment.
-    running: watch::Sender<Option<Running>>,
+    running: watch::Sender<Option<RunningStore>>,
     processes: u32,
     down_for: Duration,
     /// Number of active faults that make the node's disk fail or slow down. While there is any, the store may stop by itself.
@@ -120,7 +120,7 @@ pub fn address(id: u64) -> String {
     format!("node-{id}:1")
 }
 
-fn new_disk(seed: u64, settings: &Settings) -> SimDisk {
+fn new_disk(seed: u64, settings: &SimulationSettings) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.set_sync_time(settings.sync_time.clone());
     disk
@@ -143,9 +143,17 @@ impl Node {
     }
 }
 
-impl World {
+impl SimulatedCluster {
     /// Creates the nodes 1 to n, without starting them.
-    pub fn new(seed: u64, settings: Settings, network: Network, judge: Judge, trace: Trace, votes: Votes, effects: EffectCounter) -> Self {
+    pub fn new(
+        seed: u64,
+        settings: SimulationSettings,
+        network: SimulatedNetwork,
+        judge: ViolationCollector,
+        trace: SimulationTrace,
+        votes: VoteOracle,
+        effects: EffectCounter,
+    ) -> Self {
         let members: BTreeMap<u64, String> = (1..=settings.nodes).map(|id| (id, address(id))).collect();
         let node = |id| {
             let disk = new_disk(seed.wrapping_mul(31).wrapping_add(id), &settings);
@@ -221,7 +229,7 @@ impl World {
         self.changing.clone().try_lock_owned().ok()
     }
 
-    pub fn changes(&self) -> Changes {
+    pub fn changes(&self) -> MembershipCounters {
         *self.changes.lock()
     }
 
@@ -231,7 +239,7 @@ impl World {
     }
 
     /// Updates the counters of membership changes.
-    pub fn count(&self, of: impl FnOnce(&mut Changes)) {
+    pub fn count(&self, of: impl FnOnce(&mut MembershipCounters)) {
         of(&mut self.changes.lock());
     }
 
@@ -279,7 +287,7 @@ impl World {
     pub fn gone(&self, id: u64) {
         note!(self.trace, "n{id} is gone");
         self.set_state(id, NodeState::Gone);
-        self.end(id, End::Kill, Duration::ZERO);
+        self.end(id, CrashKind::Kill, Duration::ZERO);
     }
 
     /// Deletes the data folder of a node. It is restarted again and again.
@@ -287,7 +295,7 @@ impl World {
         note!(self.trace, "n{id} loses its folder");
         self.count(|changes| changes.wiped += 1);
         self.votes.lost(id);
-        self.end(id, End::Kill, down_for);
+        self.end(id, CrashKind::Kill, down_for);
         let disk = new_disk(self.seed.wrapping_mul(37).wrapping_add(id), &self.settings);
         if let Some(node) = self.nodes.lock().get_mut(&id) {
             node.disk = disk;
@@ -296,7 +304,7 @@ impl World {
     }
 
     /// The store of this node, if it runs.
-    pub fn running(&self, id: u64) -> Option<Running> {
+    pub fn running(&self, id: u64) -> Option<RunningStore> {
         self.nodes
             .lock()
             .get(&id)?
@@ -307,12 +315,12 @@ impl World {
     }
 
     /// All running stores.
-    pub fn all_running(&self) -> Vec<Running> {
+    pub fn all_running(&self) -> Vec<RunningStore> {
         self.ids().into_iter().filter_map(|id| self.running(id)).collect()
     }
 
     /// Returns a stream that yields the node's current store, and then its new store after each restart.
-    pub fn processes(&self, id: u64) -> Option<impl Stream<Item = Running> + Unpin + Send + use<>> {
+    pub fn processes(&self, id: u64) -> Option<impl Stream<Item = RunningStore> + Unpin + Send + use<>> {
         let processes = self.nodes.lock().get(&id)?.running.subscribe();
         Some(WatchStream::new(processes).filter_map(|running| running))
     }
@@ -350,7 +358,7 @@ impl World {
     }
 
     /// Transfers leadership away from a node, as before a graceful shutdown.
-    pub async fn hand_over(&self, running: &Running, limit: Duration) {
+    pub async fn hand_over(&self, running: &RunningStore, limit: Duration) {
         self.elections_are_asked_for(true);
         running.process.at_most(running.store.hand_over(Deadline::after(limit))).await;
         // Allow some time for the new leader to be elected.
@@ -372,7 +380,7 @@ impl World {
     }
 
     /// Ends the current process of a node. The next one starts after `down_for`.
-    pub fn end(&self, id: u64, how: End, down_for: Duration) {
+    pub fn end(&self, id: u64, how: CrashKind, down_for: Duration) {
         let mut nodes = self.nodes.lock();
         let Some(node) = nodes.get_mut(&id) else { return };
         let Some(process) = node.process.take() else {
@@ -382,8 +390,8 @@ impl World {
         note!(self.trace, "n{id} ends: {how:?}, for {down_for:?}");
         let torn = !process.disk.is_on();
         self.effects.count(|effects| {
-            effects.kills += u64::from(how == End::Kill && !torn);
-            effects.power_losses += u64::from(how == End::PowerLoss || torn);
+            effects.kills += u64::from(how == CrashKind::Kill && !torn);
+            effects.power_losses += u64::from(how == CrashKind::PowerLoss || torn);
             effects.torn += u64::from(torn);
         });
         node.disk = how.of(&node.disk, &self.effects);

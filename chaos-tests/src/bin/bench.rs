@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 use ursa_bench::scale::{self, calls, clouds, cost, growth, large, proxies, rollouts, soak, start, traffic, watchers, zones};
-use ursa_bench::store::{Options, Part, member, run};
+use ursa_bench::store::{StoreBenchOptions, StoreBenchmark, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
 #[derive(Debug, Parser)]
@@ -267,7 +267,7 @@ enum Parts {
     Limit,
 }
 
-impl From<Parts> for Part {
+impl From<Parts> for StoreBenchmark {
     fn from(part: Parts) -> Self {
         match part {
             Parts::Syncs => Self::Syncs,
@@ -329,14 +329,14 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             rounds,
             by_name,
             envoy,
-        } => scale::Part::Proxies(proxies::Options {
+        } => scale::ScaleBenchmark::Proxies(proxies::ProxyBenchOptions {
             proxies: at_least_one(proxies),
             services,
             rounds: rounds.max(1),
             by_name,
             envoy,
         }),
-        Scale::Zones { zones, policies, rounds } => scale::Part::Zones(zones::Options {
+        Scale::Zones { zones, policies, rounds } => scale::ScaleBenchmark::Zones(zones::ZoneBenchOptions {
             zones: at_least_one(zones),
             policies: policies.max(1),
             rounds: rounds.max(1),
@@ -347,28 +347,28 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             requests,
             writes,
             seconds,
-        } => scale::Part::Watchers(watchers::Options {
+        } => scale::ScaleBenchmark::Watchers(watchers::WatchBenchOptions {
             watchers: watchers.clamp(1, 10_000),
             policies: policies.clamp(2, 100_000),
             requests: requests.clamp(1, 10_000),
             writes: writes.clamp(1, 1000),
             seconds: seconds.clamp(1, 3600),
         }),
-        Scale::Start { envoy } => scale::Part::Start(start::Options {
+        Scale::Start { envoy } => scale::ScaleBenchmark::Start(start::StartupBenchOptions {
             services: vec![20, 1000, 5000],
             envoy,
         }),
-        Scale::Large { envoy, old } => scale::Part::Large(large::Options { envoy, old }),
-        Scale::Soak { envoy, minutes } => scale::Part::Soak(soak::Options {
+        Scale::Large { envoy, old } => scale::ScaleBenchmark::Large(large::LargeZoneBenchOptions { envoy, old }),
+        Scale::Soak { envoy, minutes } => scale::ScaleBenchmark::Soak(soak::SoakOptions {
             envoy,
             duration: Duration::from_secs(60 * minutes),
         }),
-        Scale::Calls { envoy, policy, rounds } => scale::Part::Calls(calls::Options {
+        Scale::Calls { envoy, policy, rounds } => scale::ScaleBenchmark::Calls(calls::CallBenchOptions {
             envoy,
             policies: policy,
             rounds: rounds.clamp(1, 1000),
         }),
-        Scale::Clouds { envoy, round_trips } => scale::Part::Clouds(clouds::Options {
+        Scale::Clouds { envoy, round_trips } => scale::ScaleBenchmark::Clouds(clouds::MultiCloudBenchOptions {
             envoy,
             round_trips: round_trips.into_iter().map(Duration::from_millis).collect(),
         }),
@@ -378,7 +378,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             good,
             services,
             bake,
-        } => scale::Part::Rollouts(rollouts::Options {
+        } => scale::ScaleBenchmark::Rollouts(rollouts::RolloutBenchOptions {
             envoy,
             bad,
             good,
@@ -391,7 +391,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             proxies,
             seconds,
             counted,
-        } => scale::Part::Traffic(traffic::Options {
+        } => scale::ScaleBenchmark::Traffic(traffic::TrafficBenchOptions {
             envoy,
             services: services
                 .into_iter()
@@ -402,14 +402,14 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             measured: Duration::from_secs(seconds.clamp(1, 600)),
             counted: Duration::from_secs(counted.clamp(1, 1800)),
         }),
-        Scale::Migrate => scale::Part::Migrate,
-        Scale::Growth { envoy, quick } => scale::Part::Growth(growth::Options { envoy, is_quick: quick }),
+        Scale::Migrate => scale::ScaleBenchmark::Migrate,
+        Scale::Growth { envoy, quick } => scale::ScaleBenchmark::Growth(growth::GrowthBenchOptions { envoy, is_quick: quick }),
         Scale::Storm {
             envoy,
             services,
             rate,
             seconds,
-        } => scale::Part::Storm(large::storm::Options {
+        } => scale::ScaleBenchmark::Storm(large::storm::StormBenchOptions {
             envoy,
             services: services.into(),
             rate: rate.into(),
@@ -423,7 +423,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             proxies,
             three_nodes,
             envoy,
-        } => scale::Part::Cost(cost::Options {
+        } => scale::ScaleBenchmark::Cost(cost::CostBenchOptions {
             kuma,
             old,
             rounds: rounds.max(1),
@@ -434,7 +434,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
         }),
     };
     let bin = programs(bin)?;
-    scale::run(&part, &scale::Paths { out, bin }).await
+    scale::run(&part, &scale::ScaleBenchPaths { out, bin }).await
 }
 
 async fn store(arguments: Store) -> anyhow::Result<bool> {
@@ -445,7 +445,7 @@ async fn store(arguments: Store) -> anyhow::Result<bool> {
     } else {
         arguments.parts
     };
-    let options = Options {
+    let options = StoreBenchOptions {
         out: arguments.out,
         bin,
         clients: arguments.clients.into_iter().map(|clients| clients.clamp(1, 4096)).collect(),
@@ -453,7 +453,7 @@ async fn store(arguments: Store) -> anyhow::Result<bool> {
         rounds: arguments.rounds.max(1),
         kills: arguments.kills,
         resources: arguments.resources.max(1),
-        parts: parts.into_iter().map(Part::from).collect(),
+        parts: parts.into_iter().map(StoreBenchmark::from).collect(),
         peer: !arguments.no_peer,
     };
     run(&options).await

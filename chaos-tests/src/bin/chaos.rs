@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use ursa_chaos::check;
-use ursa_chaos::check::target::Address;
-use ursa_chaos::scenarios::{SCENARIOS, Scenario, Settings, chosen, run};
+use ursa_chaos::check::target::RestApiAddress;
+use ursa_chaos::scenarios::{ChaosScenario, SCENARIOS, ScenarioSettings, chosen, run};
 use ursa_chaos::{differential, stress, together};
-use ursa_harness::mesh::Options;
+use ursa_harness::mesh::DemoOptions;
 use ursa_harness::report::page;
 
 /// Runs scenarios in which nodes, zones, disks and networks fail under constant traffic, with real programs and real Envoys on loopback.
@@ -38,9 +38,9 @@ enum Command {
     /// Exits with 1 if a judge disagrees
     Together(Together),
     /// Disturb a chain of busy services, with the mesh and without. Exits with 1 if the mesh makes the outage worse
-    Stress(stress::Options),
+    Stress(stress::StressOptions),
     /// Make the same calls with the mesh and without, with real clients and servers. Exits with 1 if the manual lacks a difference
-    Differential(differential::Options),
+    Differential(differential::DifferentialOptions),
 }
 
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ struct Together {
     steps: Option<usize>,
     /// Take these kinds of steps first, such as Restore,Gates. A wrong name lists all
     #[arg(long, value_name = "STEP,STEP", value_delimiter = ',')]
-    begin_with: Vec<together::Step>,
+    begin_with: Vec<together::RandomStepKind>,
     /// Begin no step after this time, such as 15m or 1h
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
@@ -73,7 +73,7 @@ struct Together {
 
 impl Together {
     fn run(self) -> anyhow::Result<bool> {
-        together::run(&together::Options {
+        together::run(&together::RandomTestOptions {
             seed: self.seed.unwrap_or_else(random_seed),
             steps: self.steps.unwrap_or(if self.duration.is_some() { usize::MAX } else { 100 }),
             duration: self.duration,
@@ -101,7 +101,7 @@ fn programs_folder(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 struct Check {
     /// REST API of a node, https://HOST[:PORT]. Repeat it for each node
     #[arg(long = "address", required = true, value_name = "URL")]
-    addresses: Vec<Address>,
+    addresses: Vec<RestApiAddress>,
     /// The CA of the servers' certificates
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
@@ -129,9 +129,9 @@ struct Check {
 }
 
 impl Check {
-    fn options(self) -> check::Options {
+    fn options(self) -> check::LiveCheckOptions {
         let chance = || format!("chaos-check-{:08x}", uuid::Uuid::new_v4().as_fields().0);
-        check::Options {
+        check::LiveCheckOptions {
             addresses: self.addresses,
             ca_file: self.ca_file,
             token_file: self.token_file,
@@ -246,8 +246,8 @@ async fn chaos(arguments: Run) -> anyhow::Result<bool> {
     // Ctrl-C stops the current scenario gracefully and skips the remaining ones.
     let (mut interrupted, mut terminated) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (mut reports, mut passed) = (Vec::new(), true);
-    let rounds = |scenario: &Scenario| arguments.rounds.unwrap_or(scenario.rounds).max(1);
-    let takes = |scenario: &&Scenario| match (scenario.name, arguments.duration) {
+    let rounds = |scenario: &ChaosScenario| arguments.rounds.unwrap_or(scenario.rounds).max(1);
+    let takes = |scenario: &&ChaosScenario| match (scenario.name, arguments.duration) {
         ("soak", Some(lasts)) => lasts,
         _ => scenario.takes(rounds(scenario)),
     };
@@ -255,13 +255,13 @@ async fn chaos(arguments: Run) -> anyhow::Result<bool> {
     let all: Duration = scenarios.iter().map(takes).sum();
     println!("{many} scenarios, about {} on an idle machine", minutes(all));
     for (nth, scenario) in (1..).zip(scenarios) {
-        let settings = Settings {
+        let settings = ScenarioSettings {
             rounds: rounds(scenario),
             seed,
             slack: arguments.slack,
             lasts: arguments.duration,
         };
-        let options = Options {
+        let options = DemoOptions {
             out: arguments.out.join(scenario.name),
             resources: arguments.resources.clone(),
             bin: bin.clone(),

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Parser;
 use ursa_demo::{files, manual, names, run, run_by_name, shop};
-use ursa_harness::mesh::Options;
+use ursa_harness::mesh::DemoOptions;
 
 /// Starts a global control plane of three nodes, two zones, a frontend, a backend and a small shop with real Envoys on loopback, and shows what they do.
 #[derive(Debug, Parser)]
@@ -89,7 +89,11 @@ async fn main() -> ExitCode {
 
 async fn demo(args: Args) -> anyhow::Result<bool> {
     if let Some(Command::Outage { catalog, end }) = args.command {
-        let outage = if catalog { shop::Outage::Catalog } else { shop::Outage::Pay };
+        let outage = if catalog {
+            shop::DemoOutage::Catalog
+        } else {
+            shop::DemoOutage::Pay
+        };
         return shop::set_outage(outage, !end).await.map(|()| true);
     }
     if args.by_name && !args.inside {
@@ -102,7 +106,7 @@ async fn demo(args: Args) -> anyhow::Result<bool> {
         .bin
         .or_else(|| Some(here.parent()?.to_owned()))
         .context("cannot find the folder of the programs: use --bin")?;
-    let options = Options {
+    let options = DemoOptions {
         resources: args.resources.map_or_else(|| files::resources(&args.out), Ok)?,
         envoy: args.envoy.map_or_else(|| files::envoy(&bin), Ok)?,
         out: args.out,

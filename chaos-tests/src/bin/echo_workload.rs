@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use anyhow::Context as _;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_harness::echo::{Config, Workload};
-use ursa_test_kit::workloads::{Call, Caller, Protocol, Server};
+use ursa_harness::echo::{EchoConfig, EchoWorkload};
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 /// A small HTTP server that responds with its instance, its zone and the caller's authenticated identity.
 #[derive(Debug, Parser)]
@@ -31,13 +31,13 @@ struct Serve {
     zone: String,
     /// Serve `grpc` or `tcp` instead of HTTP.
     #[arg(long, value_parser = protocol)]
-    protocol: Option<Protocol>,
+    protocol: Option<WorkloadProtocol>,
 }
 
-fn protocol(name: &str) -> anyhow::Result<Protocol> {
+fn protocol(name: &str) -> anyhow::Result<WorkloadProtocol> {
     match name {
-        "grpc" => Ok(Protocol::Grpc),
-        "tcp" => Ok(Protocol::Tcp),
+        "grpc" => Ok(WorkloadProtocol::Grpc),
+        "tcp" => Ok(WorkloadProtocol::Tcp),
         _ => anyhow::bail!("the protocol must be grpc or tcp"),
     }
 }
@@ -57,8 +57,8 @@ async fn call(url: &str) -> anyhow::Result<()> {
         .split_once("://")
         .context("the URL must be grpc://HOST:PORT or tcp://HOST:PORT")?;
     let address = tokio::net::lookup_host(host).await?.find(SocketAddr::is_ipv4);
-    let caller = Caller::start(protocol(scheme)?, address.context("the host has no IPv4 address")?).await;
-    let outcome = caller.call(Call::default()).await;
+    let caller = WorkloadClient::start(protocol(scheme)?, address.context("the host has no IPv4 address")?).await;
+    let outcome = caller.call(CallSpec::default()).await;
     anyhow::ensure!(outcome.is_ok(), "{outcome:?}");
     println!("{}", outcome.instance.unwrap_or_default());
     Ok(())
@@ -79,10 +79,10 @@ async fn serve(settings: Serve) -> anyhow::Result<()> {
         }
     };
     if let Some(protocol) = protocol {
-        let _server = Server::start(instance, protocol, listen).await.without_record();
+        let _server = WorkloadServer::start(instance, protocol, listen).await.without_record();
         return Ok(stopped.await?);
     }
-    let workload = Workload::start(Config { listen, instance, zone }).await;
+    let workload = EchoWorkload::start(EchoConfig { listen, instance, zone }).await;
     let workload = workload.with_context(|| format!("cannot listen on {listen}"))?;
     println!("listening on {}", workload.address());
     stopped.await?;

@@ -9,12 +9,12 @@ use anyhow::ensure;
 use axum::Router;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use ursa_bench::scale::federation::Federation;
-use ursa_bench::scale::process::{ControlPlane, IDENTITY, identity, put};
+use ursa_bench::scale::federation::MultiZoneDeployment;
+use ursa_bench::scale::process::{BenchControlPlane, IDENTITY, identity, put};
 use ursa_bench::scale::topology::dataplane;
-use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::rollout::ROLLOUTS;
 use ursa_test_kit::{network, patience};
 
@@ -34,16 +34,16 @@ async fn suggestions_keep_their_callers_when_the_zone_loses_its_history() {
 }
 
 /// Waits until the response to a GET request is accepted, and returns it.
-async fn wait_for(api: &Api, path: &str, is_accepted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+async fn wait_for(api: &TestHttpClient, path: &str, is_accepted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
     let check = async || {
         let found = api.get_json(path).await?;
-        Ok(Poll::when(is_accepted(&found), found.clone(), || found.to_string()))
+        Ok(PollOutcome::when(is_accepted(&found), found.clone(), || found.to_string()))
     };
     Ok(wait_through(path, patience::scaled(SOON), POLL_INTERVAL, check).await?.0)
 }
 
 /// Waits until the zone has answered, and returns the suggested permissions.
-async fn suggested(global: &Api, window: &str, is_accepted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+async fn suggested(global: &TestHttpClient, window: &str, is_accepted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
     let path = format!("/meshes/default/_suggestions/permissions?window={window}");
     let is_complete = |found: &Value| found["missing"] == json!([]) && found["skipped"] == json!([]) && found["seconds"] != 0;
     wait_for(global, &path, |found| is_complete(found) && is_accepted(found)).await
@@ -58,7 +58,7 @@ fn has_outside_caller(suggested: &Value) -> bool {
 }
 
 /// Waits for the zone's next write. Nothing but its callers changes.
-async fn wait_for_write(zone_cp: &ControlPlane) -> anyhow::Result<()> {
+async fn wait_for_write(zone_cp: &BenchControlPlane) -> anyhow::Result<()> {
     let revision = zone_cp.api().get_json("/cluster").await?["revision"].as_u64();
     wait_for(zone_cp.api(), "/cluster", |cluster| cluster["revision"].as_u64() > revision)
         .await
@@ -66,7 +66,7 @@ async fn wait_for_write(zone_cp: &ControlPlane) -> anyhow::Result<()> {
 }
 
 /// Starts the stopped zone again without its local database, and checks that it has no calls left.
-async fn start_without_history(zone_cp: &ControlPlane) -> anyhow::Result<()> {
+async fn start_without_history(zone_cp: &BenchControlPlane) -> anyhow::Result<()> {
     std::fs::remove_dir_all(zone_cp.data_dir().join("local"))?;
     zone_cp.start_again().await?;
     let traffic = zone_cp.api().get_json("/traffic?window=7d").await?;
@@ -75,15 +75,15 @@ async fn start_without_history(zone_cp: &ControlPlane) -> anyhow::Result<()> {
 }
 
 /// Starts a rollout of these changes, and calls an address from the start of the bake time. Returns the message of the rollback.
-async fn rolled_back(global: &Api, name: &str, mut request: Value, address: SocketAddr) -> anyhow::Result<String> {
+async fn rolled_back(global: &TestHttpClient, name: &str, mut request: Value, address: SocketAddr) -> anyhow::Result<String> {
     (request["name"], request["waves"], request["bake"]) = (json!(name), json!("east"), json!("5m"));
     global.post(ROLLOUTS, &request).await?.success()?;
     let path = format!("{ROLLOUTS}/{name}");
     wait_for(global, &path, |rollout| rollout["status"]["watchedSince"].is_string()).await?;
     let check = async || {
-        drop(Api::new(Target::Tcp(address)).get("/").await);
+        drop(TestHttpClient::new(HttpTarget::Tcp(address)).get("/").await);
         let status = global.get_json(&path).await?["status"].take();
-        Ok(Poll::when(status["phase"] == "TakenBack", status["message"].clone(), || {
+        Ok(PollOutcome::when(status["phase"] == "TakenBack", status["message"].clone(), || {
             status.to_string()
         }))
     };
@@ -92,7 +92,7 @@ async fn rolled_back(global: &Api, name: &str, mut request: Value, address: Sock
 }
 
 async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
-    let mut federation = Federation::start(bin, dir, crate::address()).await?;
+    let mut federation = MultiZoneDeployment::start(bin, dir, crate::address()).await?;
     let global = federation.global.api().clone();
     put(&global, "/meshes/default", &json!({"type": "Mesh", "name": "default"})).await?;
     put(&global, &format!("/meshes/default/meshidentities/{IDENTITY}"), &identity()).await?;
@@ -125,8 +125,11 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
     }
     let call = async |port: u16| {
         let once = async || {
-            Ok(Poll::Ready(
-                Api::new(Target::Tcp((ip, port).into())).get("/").await.and_then(Answer::success)?,
+            Ok(PollOutcome::Ready(
+                TestHttpClient::new(HttpTarget::Tcp((ip, port).into()))
+                    .get("/")
+                    .await
+                    .and_then(TimedResponse::success)?,
             ))
         };
         wait_through("a call works", patience::scaled(SOON), POLL_INTERVAL, once)

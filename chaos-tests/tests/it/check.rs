@@ -18,11 +18,11 @@ use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use ursa_bench::store::cluster::{Cluster, Paths, System};
-use ursa_chaos::check::{self, Options};
-use ursa_harness::client::{Api, REQUEST_ID_HEADER, REVISION_HEADER, Target, Trust};
+use ursa_bench::store::cluster::{BenchCluster, StoreBenchPaths, SystemUnderTest};
+use ursa_chaos::check::{self, LiveCheckOptions};
+use ursa_harness::client::{HttpTarget, REQUEST_ID_HEADER, REVISION_HEADER, TestHttpClient, TlsTrustRoots};
 use ursa_harness::oracles::{self, replicas};
-use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through, wait_until};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;
@@ -32,7 +32,7 @@ const SHORT: Duration = Duration::from_secs(4);
 
 /// A global control plane of three nodes.
 struct Installation {
-    cluster: Cluster,
+    cluster: BenchCluster,
     dir: tempfile::TempDir,
 }
 
@@ -41,21 +41,21 @@ impl Installation {
         network::isolate();
         let dir = tempfile::tempdir().unwrap();
         let programs = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
-        let places = Paths {
+        let places = StoreBenchPaths {
             global_cp: programs.join("global-cp"),
             etcd: None,
             strace: None,
             data: dir.path().to_owned(),
             network: 41,
         };
-        let cluster = Cluster::start(System::Ursa, &places, "nodes", false).await.unwrap();
+        let cluster = BenchCluster::start(SystemUnderTest::Ursa, &places, "nodes", false).await.unwrap();
         Self { cluster, dir }
     }
 
-    fn api(&self, node: usize) -> Api {
-        let trust = Trust::from_ca_file(&self.cluster.ca_file()).unwrap();
-        let target = Target::Tls((self.cluster.members[node].ip, API).into(), trust);
-        Api::new(target).with_token_file(&self.token_file()).unwrap()
+    fn api(&self, node: usize) -> TestHttpClient {
+        let trust = TlsTrustRoots::from_ca_file(&self.cluster.ca_file()).unwrap();
+        let target = HttpTarget::Tls((self.cluster.members[node].ip, API).into(), trust);
+        TestHttpClient::new(target).with_token_file(&self.token_file()).unwrap()
     }
 
     fn token_file(&self) -> std::path::PathBuf {
@@ -66,8 +66,8 @@ impl Installation {
         format!("https://{}:{API}", self.cluster.members[node].ip)
     }
 
-    fn options(&self, addresses: &[String], duration: Duration) -> Options {
-        Options {
+    fn options(&self, addresses: &[String], duration: Duration) -> LiveCheckOptions {
+        LiveCheckOptions {
             addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
             ca_file: Some(self.cluster.ca_file()),
             token_file: self.token_file(),
@@ -81,7 +81,7 @@ impl Installation {
         }
     }
 
-    fn all(&self, duration: Duration) -> Options {
+    fn all(&self, duration: Duration) -> LiveCheckOptions {
         self.options(&[0, 1, 2].map(|node| self.address(node)), duration)
     }
 
@@ -90,8 +90,8 @@ impl Installation {
         let api = self.api(0);
         let copy = wait_through("a copy of what is stored", patience::deadline(), POLL, async || {
             Ok(match replicas::copy(&api).await? {
-                Some(copy) => Poll::Ready(copy),
-                None => Poll::NotYet("somebody writes".into()),
+                Some(copy) => PollOutcome::Ready(copy),
+                None => PollOutcome::NotYet("somebody writes".into()),
             })
         });
         copy.await.unwrap().0.resources
@@ -134,9 +134,9 @@ async fn check_passes_across_leader_failure_and_leaves_no_resources() {
     // Kill the leader in the middle of the check, and restart it.
     let options = it.all(Duration::from_secs(8));
     let dies = async {
-        let working = async || -> anyhow::Result<Poll<()>> {
+        let working = async || -> anyhow::Result<PollOutcome<()>> {
             let seen = it.api(0).get("/meshes/chaos-check-test/meshtrafficpermissions").await?;
-            Ok(Poll::when(
+            Ok(PollOutcome::when(
                 seen.status.is_success() && seen.text().contains("register-once"),
                 (),
                 || seen.status.to_string(),
@@ -149,11 +149,13 @@ async fn check_passes_across_leader_failure_and_leaves_no_resources() {
         fleet.wait_gone(&leader.name, patience::deadline()).await.unwrap();
         let others = |id: u64| it.cluster.members.iter().position(|m| m.id != id).unwrap();
         let other = it.api(others(leader.id));
-        let led = async || -> anyhow::Result<Poll<()>> {
+        let led = async || -> anyhow::Result<PollOutcome<()>> {
             let seen = other.get_json("/cluster").await?;
-            Ok(Poll::when(seen["leader"].as_u64().is_some_and(|id| id != leader.id), (), || {
-                seen.to_string()
-            }))
+            Ok(PollOutcome::when(
+                seen["leader"].as_u64().is_some_and(|id| id != leader.id),
+                (),
+                || seen.to_string(),
+            ))
         };
         wait_until("another one leads", patience::deadline(), POLL, led).await.unwrap();
         fleet.restart(&leader.name).unwrap();
@@ -183,7 +185,7 @@ async fn check_passes_across_leader_failure_and_leaves_no_resources() {
     let error = check::run(&options, never()).await.unwrap_err();
     assert!(error.to_string().contains("pass --yes"), "{error:#}");
     assert_eq!(it.stored().await, before);
-    let impatient = Options {
+    let impatient = LiveCheckOptions {
         mesh: "chaos-check-impatient".into(),
         longest_pause: Some(Duration::from_nanos(1)),
         ..it.all(Duration::from_secs(1))
@@ -217,7 +219,7 @@ enum Lie {
 
 /// An HTTP proxy that forwards requests to one node and falsifies the node's responses.
 struct Liar {
-    api: Api,
+    api: TestHttpClient,
     lie: Mutex<Lie>,
     shown: Mutex<BTreeMap<String, VecDeque<Value>>>,
     writes: Mutex<(u64, String)>,
@@ -225,7 +227,7 @@ struct Liar {
 }
 
 impl Liar {
-    async fn start(api: Api, servers: &mut JoinSet<()>) -> (Arc<Self>, String) {
+    async fn start(api: TestHttpClient, servers: &mut JoinSet<()>) -> (Arc<Self>, String) {
         let liar = Arc::new(Self {
             api,
             lie: Mutex::new(Lie::None),

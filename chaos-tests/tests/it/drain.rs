@@ -7,13 +7,13 @@ use std::time::Duration;
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_harness::client::{Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient};
 use ursa_harness::clouds::proxies::{PORTS, identity, resource};
-use ursa_harness::clouds::{Clouds, node_name, until};
+use ursa_harness::clouds::{TestMesh, node_name, until};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::rollout::ROLLOUTS;
-use ursa_test_kit::wait::{self, Wait};
-use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Outcome, Server, SteadyCalls};
+use ursa_test_kit::wait::{self, ConditionWaiter};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, ServerFault, SteadyCalls, WorkloadClient, WorkloadServer};
 
 /// Options that make each step of a zone drain as short as possible. `--ignore slow` turns off the latency check, so that a busy machine
 /// cannot affect the result.
@@ -23,23 +23,23 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(127, 0, 4, 1);
 
 struct Mesh {
     /// The callers of `web`, one for each protocol.
-    web: Vec<Caller>,
-    ledger: Caller,
+    web: Vec<WorkloadClient>,
+    ledger: WorkloadClient,
     /// The caller of the TCP port of `ledger`, which keeps its connections.
-    pool: Caller,
+    pool: WorkloadClient,
     /// The applications of `web` in zone west.
-    in_west: Vec<Server>,
-    _in_east: [Vec<Server>; 2],
+    in_west: Vec<WorkloadServer>,
+    _in_east: [Vec<WorkloadServer>; 2],
     _calls: Vec<SteadyCalls>,
-    clouds: Clouds,
+    clouds: TestMesh,
     _data: tempfile::TempDir,
 }
 
 /// Starts the only instance of a service in a zone. It answers with the name of the zone.
-async fn start_instance(clouds: &mut Clouds, zone: &str, service: &str, number: u8) -> Vec<Server> {
+async fn start_instance(clouds: &mut TestMesh, zone: &str, service: &str, number: u8) -> Vec<WorkloadServer> {
     let (ip, mut servers) = (Ipv4Addr::new(127, 0, 1, number), Vec::new());
     for (port, protocol, _) in PORTS {
-        let server = Server::start(zone.to_owned(), protocol, (ip, 9000 + port).into());
+        let server = WorkloadServer::start(zone.to_owned(), protocol, (ip, 9000 + port).into());
         servers.push(clouds.host(zone).run(server).await);
     }
     let inbound = PORTS.map(|(port, _, name)| json!({"port": port, "servicePort": 9000 + port, "name": name, "protocol": name}));
@@ -48,9 +48,9 @@ async fn start_instance(clouds: &mut Clouds, zone: &str, service: &str, number: 
     servers
 }
 
-async fn was_denied_and_is_back(caller: &Caller) {
-    assert!(!caller.outcomes().iter().all(Outcome::is_ok));
-    let is_back = async || caller.outcomes().iter().rev().take(10).all(Outcome::is_ok);
+async fn was_denied_and_is_back(caller: &WorkloadClient) {
+    assert!(!caller.outcomes().iter().all(ObservedCall::is_ok));
+    let is_back = async || caller.outcomes().iter().rev().take(10).all(ObservedCall::is_ok);
     wait::until("the calls work again", is_back).await;
 }
 
@@ -93,14 +93,18 @@ impl Mesh {
         shop.await.unwrap();
         let mut web = Vec::new();
         for (protocol, address) in callers {
-            let first = clouds.east.run(Caller::start(protocol, address)).await;
-            wait::until("a first call succeeds", async || first.call(Call::default()).await.is_ok()).await;
-            web.push(clouds.east.run(Caller::start(protocol, address)).await);
+            let first = clouds.east.run(WorkloadClient::start(protocol, address)).await;
+            wait::until("a first call succeeds", async || first.call(CallSpec::default()).await.is_ok()).await;
+            web.push(clouds.east.run(WorkloadClient::start(protocol, address)).await);
         }
         let pool = web.pop().unwrap().reuse_connections();
         // A POST is not retried once it was delivered, so the caller sees its failure.
         let call = |index| {
-            if index == 0 { Call::post(Body::bytes(10)) } else { Call::default() }
+            if index == 0 {
+                CallSpec::post(BodyShape::bytes(10))
+            } else {
+                CallSpec::default()
+            }
         };
         let calls = (0..)
             .zip(web.iter().chain([&pool]))
@@ -158,7 +162,7 @@ impl Mesh {
         global.call(Method::POST, ROLLOUTS, Some(request)).await.unwrap();
         let status = async || global.get(&format!("{ROLLOUTS}/{name}")).await.unwrap()["status"].take();
         let stopped = async || Some(status().await).filter(|status| status["phase"] != "Running");
-        let mut status = Wait::new("the rollout stops")
+        let mut status = ConditionWaiter::new("the rollout stops")
             .deadline(Duration::from_secs(90))
             .until(stopped)
             .await;
@@ -172,7 +176,7 @@ impl Mesh {
         // On a busy machine, one connection to west may take more than 500 ms. Envoy then ejects west, and rightly calls east for 10 s.
         // So the wave needs more calls than it can get, and the callers say whether east has served any.
         let served_by_east = || {
-            let calls = self.web.iter().flat_map(Caller::outcomes);
+            let calls = self.web.iter().flat_map(WorkloadClient::outcomes);
             calls.filter(|call| call.instance.as_deref() == Some("east")).count()
         };
         let before = served_by_east();
@@ -181,7 +185,10 @@ impl Mesh {
         println!("east has served {served} calls: {why}");
         let expected = if served == 0 { "only 0 calls" } else { "100000 are needed" };
         assert!(phase == "Paused" && why.contains(expected), "{why}");
-        assert!(self.web[1].outcomes().iter().all(Outcome::is_ok), "no call has met the permission");
+        assert!(
+            self.web[1].outcomes().iter().all(ObservedCall::is_ok),
+            "no call has met the permission"
+        );
         let abort = format!("{ROLLOUTS}/web-east/_abort");
         self.clouds.node(1).unwrap().call(Method::POST, &abort, None).await.unwrap();
         let (phase, why) = self.deny(("web", "grpc"), "west", "59s", 5).await;
@@ -198,7 +205,7 @@ impl Mesh {
 
     /// The HTTP status with which a zone's gateway answers its load balancer.
     async fn readiness(&self, zone: &str, path: &'static str) -> u16 {
-        let api = Api::new(Target::Tcp((GATEWAY, port::READINESS).into()));
+        let api = TestHttpClient::new(HttpTarget::Tcp((GATEWAY, port::READINESS).into()));
         let answer = self.clouds.host(zone).run(async move { api.call(Method::GET, path, None).await });
         answer.await.unwrap().status.as_u16()
     }
@@ -214,7 +221,7 @@ impl Mesh {
             }
             Some(status).filter(&is_wanted)
         };
-        Wait::new(what).deadline(Duration::from_secs(90)).until(read).await
+        ConditionWaiter::new(what).deadline(Duration::from_secs(90)).until(read).await
     }
 }
 
@@ -251,7 +258,7 @@ async fn zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_is_
     let half = &report["report"][2]["zones"];
     assert!(half["east"].as_u64() > Some(0) && half["west"].as_u64() > Some(0), "{report}");
     mesh.is_served_by(&["west"]).await;
-    assert!(mesh.ledger.call(Call::default()).await.is_ok());
+    assert!(mesh.ledger.call(CallSpec::default()).await.is_ok());
     assert_eq!(mesh.readiness("east", "/ready").await, 503);
     assert_eq!(mesh.readiness("east", "/ready?ignore-zone-drain").await, 200);
     assert_eq!(mesh.readiness("west", "/ready").await, 200);
@@ -266,7 +273,7 @@ async fn zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_is_
     mesh.assert_no_call_failed();
 
     let of_web = async {
-        mesh.in_west[0].fail(Fault::Status(500));
+        mesh.in_west[0].fail(ServerFault::Status(500));
         let (is_drained, text) = mesh.zone(&["drain", "east"]).await;
         assert!(!is_drained && text.contains("east: rolled back"), "{text}");
         mesh.is_served_by(&["east"]).await;

@@ -3,8 +3,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use ursa_harness::processes::{Fleet, Spec};
-use ursa_test_kit::wait::{Wait, until_blocking};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
+use ursa_test_kit::wait::{ConditionWaiter, until_blocking};
 
 const PROGRAMS: [&str; 5] = ["ursactl", "global-cp", "zone-cp", "dataplane", "zone-ingress"];
 
@@ -185,11 +185,13 @@ async fn nightly_user_programs_join_a_demo_outside_the_repository() {
     };
     let folder = tempfile::tempdir().unwrap();
     let script = |line: &str| format!("cd '{}'; {line}", folder.path().display());
-    let fleet = Fleet::new(folder.path()).unwrap();
+    let fleet = ProcessFleet::new(folder.path()).unwrap();
     let start = |name: &str, line: &str, ready: &str| {
-        fleet.start(Spec::new(name, "/bin/bash").arg("-c").arg(script(line))).unwrap();
+        fleet
+            .start(ProcessSpec::new(name, "/bin/bash").arg("-c").arg(script(line)))
+            .unwrap();
         let log = || std::fs::read_to_string(fleet.log(name)).unwrap_or_default();
-        Wait::new(ready)
+        ConditionWaiter::new(ready)
             .deadline(Duration::from_secs(120))
             .context(log)
             .until_blocking(|| log().contains(ready));

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_bench::scale::{federation::Federation, sidecar::Reports, sidecars::Sidecars, topology::Size};
-use ursa_harness::browser::{self, ENTER, TAB, Tab};
-use ursa_harness::client::{Api, Target, Trust};
+use ursa_bench::scale::{
+    federation::MultiZoneDeployment, sidecar::TrafficReportControl, sidecars::SimulatedSidecarFleet, topology::ZoneSize,
+};
+use ursa_harness::browser::{self, BrowserTab, ENTER, TAB};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 use ursa_test_kit::{network, patience};
 
 mod map;
@@ -50,7 +52,7 @@ fn programs() -> Option<(&'static Path, PathBuf)> {
 async fn browser_shows_and_changes_the_mesh() {
     let Some((bin, driver)) = programs() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let fleet = Fleet::new(dir.path()).unwrap();
+    let fleet = ProcessFleet::new(dir.path()).unwrap();
     if let Err(error) = scenario(&fleet, dir.path(), bin, driver).await {
         panic!("{error:?}\nlogs are kept in {}", dir.keep().join("logs").display());
     }
@@ -67,7 +69,7 @@ struct Plane {
 
 /// Starts the control plane `program`, and `ursactl gui` for it. `more` holds additional settings for the control plane's configuration
 /// file.
-async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value) -> anyhow::Result<Plane> {
+async fn start(fleet: &ProcessFleet, dir: &Path, bin: &Path, program: &str, more: Value) -> anyhow::Result<Plane> {
     let [api, diagnostics] = [(); 2].map(|()| network::next_address());
     let (home, config) = (dir.join(program), dir.join(format!("{program}.yaml")));
     let mut content = json!({"data_dir": home, "api": {"address": api}, "diagnostics": {"address": diagnostics}});
@@ -76,7 +78,9 @@ async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value
         .context("an object")?
         .extend(more.as_object().cloned().unwrap_or_default());
     std::fs::write(&config, content.to_string())?;
-    let run = Spec::new(program, bin.join(program)).arg("run").opt("--config", config.display());
+    let run = ProcessSpec::new(program, bin.join(program))
+        .arg("run")
+        .opt("--config", config.display());
     fleet.start(run.ready_at(diagnostics, "/ready"))?;
     fleet.wait_ready(program, patience::deadline()).await?;
 
@@ -86,7 +90,7 @@ async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value
 }
 
 /// Adds a resource as a user does: previews the change, then applies it.
-async fn apply(tab: &Tab, resource: &Value, wanted: &str) -> anyhow::Result<()> {
+async fn apply(tab: &BrowserTab, resource: &Value, wanted: &str) -> anyhow::Result<()> {
     tab.click("//nav/a[.='Policies']").await?;
     tab.shows("Apply").await?;
     tab.click("//nav/a[.='Apply']").await?;
@@ -98,12 +102,12 @@ async fn apply(tab: &Tab, resource: &Value, wanted: &str) -> anyhow::Result<()> 
     tab.shows(wanted).await
 }
 
-async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> anyhow::Result<()> {
+async fn scenario(fleet: &ProcessFleet, dir: &Path, bin: &Path, driver: PathBuf) -> anyhow::Result<()> {
     let port = || json!({"address": network::next_address()});
     let global = start(fleet, dir, bin, "global-cp", json!({"kds": port()})).await?;
     let zone = json!({"zone": "east", "dp_server": port(), "monitoring": port()});
     let zone = start(fleet, dir, bin, "zone-cp", zone).await?;
-    let tab = Tab::open(fleet, &driver).await?;
+    let tab = BrowserTab::open(fleet, &driver).await?;
 
     let format = json!({"type": "Plain", "plain": MARKUP});
     let log = json!({"type": "MeshAccessLog", "mesh": "default", "name": "marked", "spec": {"targetRef": {"kind": "Mesh"}, "to": [{
@@ -125,7 +129,8 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
 
     tab.visit(&format!("{base}#/meshes/default/meshtimeouts")).await?;
     tab.shows("in default").await?;
-    let other = Api::new(Target::Tls(global.api, Trust::from_ca_file(&global.ca)?)).with_token_file(&global.token)?;
+    let other =
+        TestHttpClient::new(HttpTarget::Tls(global.api, TlsTrustRoots::from_ca_file(&global.ca)?)).with_token_file(&global.token)?;
     let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "by-somebody-else", "labels": {"ursa.io/set": "git"},
         "spec": {"targetRef": {"kind": "Mesh"}, "to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}});
     other
@@ -198,7 +203,9 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     told?;
 
     // A request without the access key, as from another website in the browser, must be rejected.
-    let stranger = Api::new(Target::Tcp(base.trim_start_matches("http://").trim_end_matches("/gui/").parse()?));
+    let stranger = TestHttpClient::new(HttpTarget::Tcp(
+        base.trim_start_matches("http://").trim_end_matches("/gui/").parse()?,
+    ));
     let refused = stranger.get("/config").await?;
     anyhow::ensure!(refused.status == 403, "{refused:?}");
     Ok(())
@@ -215,20 +222,20 @@ async fn gui_stays_readable_with_300_services_in_five_zones() {
 
 /// Real control planes and simulated sidecars. In each zone, half of the calls to `svc-1` fail, and `svc-0` has no proxy that is connected.
 async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()> {
-    let size = Size {
+    let size = ZoneSize {
         proxies: 59,
         services: 60,
         callers: 0,
         by_name: false,
     };
-    let mut federation = Federation::start(bin, dir, crate::address()).await?;
+    let mut federation = MultiZoneDeployment::start(bin, dir, crate::address()).await?;
     federation.global.make_mesh().await?;
-    let reports = Arc::new(Reports::default());
+    let reports = Arc::new(TrafficReportControl::default());
     let mut zones = Vec::new();
     for name in ["east", "west", "north", "south", "on-premises"] {
         let zone_cp = federation.zone(name, json!({})).await?;
         zone_cp.wait_for_mesh().await?;
-        let mut sidecars = Sidecars::in_zone(&zone_cp, name)?;
+        let mut sidecars = SimulatedSidecarFleet::in_zone(&zone_cp, name)?;
         sidecars.prepare(&zone_cp, size).await?;
         sidecars.connect();
         sidecars.report(size, &reports);
@@ -239,7 +246,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     let token = fleet.dir().join("global-cp/admin-user-token");
     let address = browser::serve(fleet, "gui", &bin.join("ursactl"), api, &global.ca_file(), &token).await?;
     let (base, _) = address.split_once("#key").context("no key")?;
-    let tab = Tab::open(fleet, driver).await?;
+    let tab = BrowserTab::open(fleet, driver).await?;
     tab.visit(&address).await?;
     tab.shows("svc-1 in").await?;
 
@@ -283,7 +290,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
 }
 
 /// A user previews the plan of a change, rolls it out in waves, pauses it and rolls it back.
-async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> {
+async fn roll_out(tab: &BrowserTab, base: &str, pictures: &Path) -> anyhow::Result<()> {
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "7s"}}}]);
     let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "a-shorter-timeout", "spec": {"to": to}});
     tab.visit(&format!("{base}#/apply")).await?;

@@ -7,12 +7,12 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use ursa_harness::clouds::Clouds;
-use ursa_harness::clouds::proxies::{Destination, resource};
+use ursa_harness::clouds::TestMesh;
+use ursa_harness::clouds::proxies::{BackendDestination, resource};
 use ursa_harness::mesh::topology::port;
-use ursa_test_kit::links::Host;
+use ursa_test_kit::links::NamespacedHost;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Call, Caller, Protocol};
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol};
 
 use crate::outages::verdicts::items;
 
@@ -42,12 +42,12 @@ fn patch(name: &str, workload: &str, modification: Value) -> Value {
 }
 
 /// Runs `ursactl`, and returns whether it succeeded and all that it printed.
-async fn ursactl(clouds: &Clouds, words: &str) -> (bool, String) {
+async fn ursactl(clouds: &TestMesh, words: &str) -> (bool, String) {
     let (succeeded, output, notes) = clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
     (succeeded, output + &notes)
 }
 
-async fn apply(clouds: &Clouds, resource: &Value, flags: &str) -> (bool, String) {
+async fn apply(clouds: &TestMesh, resource: &Value, flags: &str) -> (bool, String) {
     std::fs::write(clouds.paths.data.join("change.json"), resource.to_string()).unwrap();
     ursactl(clouds, &format!("apply -q -f change.json --wait{flags}")).await
 }
@@ -61,12 +61,12 @@ fn expect((succeeded, text): (bool, String), success: bool, parts: &[&str]) {
 }
 
 /// Makes one call with each caller, without a retry, and returns which of them succeeded.
-async fn calls(callers: &[Caller]) -> Vec<bool> {
-    futures::future::join_all(callers.iter().map(async |caller| caller.call(Call::default()).await.is_ok())).await
+async fn calls(callers: &[WorkloadClient]) -> Vec<bool> {
+    futures::future::join_all(callers.iter().map(async |caller| caller.call(CallSpec::default()).await.is_ok())).await
 }
 
 /// Returns the state and the revision of a proxy, as `ursactl proxies` shows them.
-async fn shown(clouds: &Clouds, proxy: &str) -> (String, u64) {
+async fn shown(clouds: &TestMesh, proxy: &str) -> (String, u64) {
     let (_, table) = clouds.ursactl(&["proxies"]).await.unwrap();
     let row = table.lines().find(|row| row.starts_with(proxy)).unwrap();
     let cell = |column: &str| row[table.find(column).unwrap()..].split(' ').next().unwrap();
@@ -74,7 +74,7 @@ async fn shown(clouds: &Clouds, proxy: &str) -> (String, u64) {
 }
 
 /// Starts an ingress of zone west that never becomes ready by itself, and returns when the zone has held it.
-async fn start_held_ingress(clouds: &mut Clouds, number: u8) {
+async fn start_held_ingress(clouds: &mut TestMesh, number: u8) {
     let (port, host) = ((port::INGRESS + 10 + u16::from(number)).to_string(), clouds.host("west").clone());
     let is_refusing = wait::until("it refuses", async || ask_ingress(&host, number, "/accepted").await == Some(503));
     let flags = ["--port", port.as_str()];
@@ -85,7 +85,7 @@ async fn start_held_ingress(clouds: &mut Clouds, number: u8) {
 }
 
 /// Returns the status with which an ingress answers at its readiness port.
-async fn ask_ingress(host: &Host, number: u8, path: &'static str) -> Option<u16> {
+async fn ask_ingress(host: &NamespacedHost, number: u8, path: &'static str) -> Option<u16> {
     host.run(async move {
         let mut stream = TcpStream::connect((Ipv4Addr::new(127, 0, 3, number), port::READINESS)).await.ok()?;
         let (request, mut start) = (format!("GET {path} HTTP/1.0\r\n\r\n"), [0; 12]);
@@ -121,7 +121,7 @@ async fn ingress_that_rejects_its_config_is_only_a_last_resort() {
     refuse("ingress-3").await;
     start_held_ingress(&mut clouds, 2).await;
     start_held_ingress(&mut clouds, 3).await;
-    let caller = clouds.caller(Destination::West, Protocol::Http1).await.unwrap();
+    let caller = clouds.caller(BackendDestination::West, WorkloadProtocol::Http1).await.unwrap();
     let addresses = west.get("/meshes/default/meshzoneaddresses").await.unwrap();
     assert_eq!(items(&addresses, "items").len(), 1, "{addresses}");
     assert_eq!(ask_ingress(&host, 2, "/ready").await, Some(503));
@@ -140,7 +140,7 @@ async fn ingress_that_rejects_its_config_is_only_a_last_resort() {
     answers(3, "/ready", 200).await;
     answers(1, "/accepted", 503).await;
     assert_eq!(ask_ingress(&host, 1, "/ready").await, Some(200));
-    wait::until("a call succeeds", async || caller.call(Call::default()).await.is_ok()).await;
+    wait::until("a call succeeds", async || caller.call(CallSpec::default()).await.is_ok()).await;
     clouds.ending.not_at_rest("the ingresses refuse their access logs");
 }
 
@@ -156,8 +156,8 @@ async fn change_is_in_effect_only_where_envoy_runs_it() {
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
     let global = clouds.node(1).unwrap();
     let mut callers = Vec::new();
-    for protocol in [Protocol::Http1, Protocol::Grpc, Protocol::Tcp] {
-        callers.push(clouds.caller(Destination::West, protocol).await.unwrap());
+    for protocol in [WorkloadProtocol::Http1, WorkloadProtocol::Grpc, WorkloadProtocol::Tcp] {
+        callers.push(clouds.caller(BackendDestination::West, protocol).await.unwrap());
     }
 
     // The first call after the command already meets the change.

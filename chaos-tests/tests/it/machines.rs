@@ -230,7 +230,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     ];
     done(web.command(program("dataplane")).args(everything));
     let health = async || ask(&zone, &at("zone"), "GET", "/_health", &Value::Null);
-    let reported = wait::Wait::new("only the other machine fails the check").deadline(std::time::Duration::from_secs(60));
+    let reported = wait::ConditionWaiter::new("only the other machine fails the check").deadline(std::time::Duration::from_secs(60));
     reported.for_state(health, |report| report.contains("blocks nothing at api:")).await;
     ask(&zone, &at("zone"), "DELETE", path, &Value::Null);
     done(web.command(program("dataplane")).args(["transparent-proxy", "dns", "on"]));
@@ -245,7 +245,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
 /// The API of the zone on this machine, with this data folder.
 struct ZoneApi<'a>(&'a Machine, &'a Path);
 
-impl at_rest::Client for ZoneApi<'_> {
+impl at_rest::ApiFetcher for ZoneApi<'_> {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&ask(self.0, self.1, "GET", path, &Value::Null))?)
     }
@@ -263,7 +263,7 @@ async fn suggestion_allows_just_the_called_hosts(web: &Machine, zone: &Machine, 
         {"type": "Domain", "value": "pay.example.test", "port": 80, "protocol": "http"},
         {"type": "IP", "value": CONTROL_PLANE, "port": 7000, "protocol": "tcp"}]);
     let suggested = async || get("/meshes/default/_suggestions/external")["items"][0]["resource"].clone();
-    let both = wait::Wait::new("both ports are suggested").deadline(std::time::Duration::from_secs(60));
+    let both = wait::ConditionWaiter::new("both ports are suggested").deadline(std::time::Duration::from_secs(60));
     let policy = both
         .for_state(suggested, |policy| policy["spec"]["default"]["appendMatch"] == expected)
         .await;

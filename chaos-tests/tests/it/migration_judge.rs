@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::{Value, json};
 use ursa_migrate::access::{PossibleCall, calls};
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{self, Caller, Protocol, Server};
+use ursa_test_kit::workloads::{self, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
-use self::beds::{Kuma, Ursa};
-use self::meshes::{FIRST_PORT, Generator, PROXIES, SERVICE, SERVICES, convert, mesh};
+use self::beds::{KumaFixture, UrsaFixture};
+use self::meshes::{FIRST_PORT, PROXIES, RandomMeshGenerator, SERVICE, SERVICES, convert, mesh};
 
 mod beds;
 #[path = "../../../ctl/migrate/tests/it/access/meshes.rs"]
@@ -34,7 +34,7 @@ fn in_kuma(call: &PossibleCall) -> bool {
 }
 
 /// Evaluates the filters that Kuma generates for each proxy.
-async fn by_filters(kuma: &Kuma, export: &[Value]) -> Answers {
+async fn by_filters(kuma: &KumaFixture, export: &[Value]) -> Answers {
     let proxies = || export.iter().filter(|resource| resource["type"] == "Dataplane");
     let name = |proxy: &Value| proxy["name"].as_str().unwrap().to_owned();
     let mut all = Answers::new();
@@ -86,15 +86,15 @@ async fn kuma_rbac_filters_match_our_decisions_in_200_random_meshes() {
         return;
     };
     ursa_test_kit::network::isolate();
-    let kuma = Kuma::start(&program).await.unwrap();
+    let kuma = KumaFixture::start(&program).await.unwrap();
     // Kuma shows the configuration only of a proxy that was once connected.
-    kuma.replace(&[vec![mesh("STRICT")], callers(&mut Generator::new(0, &["east"]))].concat())
+    kuma.replace(&[vec![mesh("STRICT")], callers(&mut RandomMeshGenerator::new(0, &["east"]))].concat())
         .await
         .unwrap();
     drop(kuma.start_sidecars(&envoy).await.unwrap());
     let (mut faults, mut unnoticed, mut counts) = (Vec::new(), MISREADINGS.to_vec(), [0; 2]);
     for seed in 0..std::env::var("SEEDS").map_or(200, |seeds| seeds.parse().unwrap()) {
-        let mut generator = Generator::new(seed, &["east"]);
+        let mut generator = RandomMeshGenerator::new(seed, &["east"]);
         let mut mesh = mesh(if seed % 5 == 1 { "PERMISSIVE" } else { "STRICT" });
         if seed % 50 == 49 {
             mesh["mtls"]["enabledBackend"] = json!("");
@@ -135,7 +135,7 @@ async fn kuma_rbac_filters_match_our_decisions_in_200_random_meshes() {
 }
 
 /// Returns proxies that share no service, so that each outbound leads to one port.
-fn callers(generator: &mut Generator) -> Vec<Value> {
+fn callers(generator: &mut RandomMeshGenerator) -> Vec<Value> {
     let services: [&[usize]; PROXIES] = [&[0, 1], &[2], &[3], &[4]];
     Vec::from_iter(services.iter().enumerate().map(|(number, own)| {
         let mut proxy = generator.proxy(number, own);
@@ -156,8 +156,8 @@ fn address(proxy: &str) -> Ipv4Addr {
 async fn check_calls(what: &str, expected: &Answers) {
     let round = async || {
         let calls = expected.iter().map(|(call @ (caller, _, port), gets_in)| async move {
-            let caller = Caller::start(Protocol::Http1, SocketAddr::from((address(caller), port + OUTBOUNDS))).await;
-            let outcome = caller.call(workloads::Call::default()).await;
+            let caller = WorkloadClient::start(WorkloadProtocol::Http1, SocketAddr::from((address(caller), port + OUTBOUNDS))).await;
+            let outcome = caller.call(workloads::CallSpec::default()).await;
             assert!(*gets_in || !outcome.is_ok(), "{what}: {call:?} got in");
             (*gets_in && !outcome.is_ok()).then(|| format!("{call:?}: {:?} {:?}", outcome.status, outcome.failure))
         });
@@ -179,8 +179,8 @@ async fn real_calls_match_our_decisions_before_and_after_migration() {
     };
     ursa_test_kit::network::isolate();
     // Kuma cannot serve an HTTP and a TCP inbound from one port of the application.
-    let _http = Server::start("application", Protocol::Http1, (Ipv4Addr::UNSPECIFIED, 18080).into()).await;
-    let _tcp = Server::start("application", Protocol::Http1, (Ipv4Addr::UNSPECIFIED, 18081).into()).await;
+    let _http = WorkloadServer::start("application", WorkloadProtocol::Http1, (Ipv4Addr::UNSPECIFIED, 18080).into()).await;
+    let _tcp = WorkloadServer::start("application", WorkloadProtocol::Http1, (Ipv4Addr::UNSPECIFIED, 18081).into()).await;
     // Take one mesh for each form of permission. In the last two, Kuma lets a denied caller in.
     for (form, has_leak) in [
         ("/sources", false),
@@ -189,7 +189,7 @@ async fn real_calls_match_our_decisions_before_and_after_migration() {
         ("/spec/rules", true),
     ] {
         let mut samples = (0..).map(|seed| {
-            let mut generator = Generator::new(seed, &["east"]);
+            let mut generator = RandomMeshGenerator::new(seed, &["east"]);
             generator.is_cluster = false;
             let mut permissions = generator.permissions();
             permissions.retain(|permission| permission.pointer(form).is_some());
@@ -200,12 +200,12 @@ async fn real_calls_match_our_decisions_before_and_after_migration() {
             (5..=15).contains(&after.values().filter(|gets_in| **gets_in).count()) && (after != answers(documents, in_kuma)) == has_leak
         };
         let (seed, documents) = samples.find(|(_, documents)| is_telling(documents)).unwrap();
-        let kuma = Kuma::start(&program).await.unwrap();
+        let kuma = KumaFixture::start(&program).await.unwrap();
         let export = kuma.replace(&documents).await.unwrap();
         let sidecars = kuma.start_sidecars(&envoy).await.unwrap();
         check_calls(&format!("the calls of seed {seed} in Kuma"), &answers(&export, in_kuma)).await;
         drop((sidecars, kuma));
-        let ursa = Box::pin(Ursa::start(bin, &envoy, &convert(&export))).await.unwrap();
+        let ursa = Box::pin(UrsaFixture::start(bin, &envoy, &convert(&export))).await.unwrap();
         check_calls(
             &format!("the calls of seed {seed} in Ursa"),
             &answers(&export, |call| call.is_allowed),

@@ -4,17 +4,17 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use ursa_test_kit::wait;
 
-use crate::outages::mesh::{Cell, Mesh, instance};
+use crate::outages::mesh::{OutageCase, OutageMesh, instance};
 use crate::outages::verdicts::items;
 
 /// Returns the names of the service instances that have responded to the calls of `cell`.
-fn answering(cell: &Cell) -> std::collections::BTreeSet<String> {
+fn answering(cell: &OutageCase) -> std::collections::BTreeSet<String> {
     cell.outcomes().into_iter().filter_map(|outcome| outcome.instance).collect()
 }
 
 #[tokio::test]
 async fn labelled_service_fails_over_under_its_own_name_without_a_failed_call() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     mesh.clouds.sidecar_labels = vec![("ursa.io/multi-zone", "true"), ("ursa.io/slow-start", "1s")];
     // Create the service in the callers' zone (east) first. If several services have the same name, a caller's outbound resolves to the
     // oldest one.
@@ -37,7 +37,7 @@ async fn labelled_service_fails_over_under_its_own_name_without_a_failed_call() 
         .await;
     assert!(config.unwrap().to_string().contains(r#""slowStartWindow":"1s""#));
 
-    let failed = |cell: &Cell| Vec::from_iter(cell.outcomes().into_iter().filter(|outcome| !outcome.is_ok()));
+    let failed = |cell: &OutageCase| Vec::from_iter(cell.outcomes().into_iter().filter(|outcome| !outcome.is_ok()));
     let failed_at_start = Vec::from_iter(mesh.cells.iter().map(|cell| failed(cell).len()));
     let _draining = mesh.clouds.signal(&near, Signal::SIGTERM).unwrap();
     for cell in &mesh.cells {

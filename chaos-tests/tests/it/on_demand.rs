@@ -8,24 +8,24 @@ use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
-use ursa_harness::client::{Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient};
 use ursa_harness::clouds::proxies::resource;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::redirected::{redirect_virtual_ips, resolve};
-use ursa_test_kit::workloads::{Call, Caller, Failure};
+use ursa_test_kit::workloads::{CallFailure, CallSpec, WorkloadClient};
 use ursa_test_kit::{patience, wait};
 
-use crate::outages::mesh::{COLUMNS, Column, Mesh, service_ref};
+use crate::outages::mesh::{COLUMNS, OutageMesh, OutageProtocol, service_ref};
 use crate::outages::verdicts::{items, until_right};
 
-const HTTP: Column = COLUMNS[0];
+const HTTP: OutageProtocol = COLUMNS[0];
 
 /// One instance of the workload `web`. The field is the instance's number.
 #[derive(Clone, Copy)]
 struct Web(u8);
 
 impl Web {
-    async fn start(mesh: &mut Mesh, number: u8) -> Self {
+    async fn start(mesh: &mut OutageMesh, number: u8) -> Self {
         let web = Self(number);
         mesh.clouds.proxy_environment = vec![
             ("KUMA_DNS_ENABLED", "true".to_owned()),
@@ -52,49 +52,51 @@ impl Web {
     }
 
     /// Redirects new connections to virtual IPs on the host of zone east to this instance's sidecar.
-    async fn take_calls(self, mesh: &Mesh) {
+    async fn take_calls(self, mesh: &OutageMesh) {
         mesh.clouds.east.run(async move { redirect_virtual_ips(self.port(15_100)) }).await;
     }
 
-    async fn resolve(self, mesh: &Mesh, service: &str) -> Result<Ipv4Addr, &'static str> {
+    async fn resolve(self, mesh: &OutageMesh, service: &str) -> Result<Ipv4Addr, &'static str> {
         let hostname = format!("{service}.svc.west.mesh.local");
         mesh.clouds.east.run(resolve(self.port(15_300), hostname)).await
     }
 
-    async fn caller(self, mesh: &Mesh, service: &str, column: Column) -> Caller {
+    async fn caller(self, mesh: &OutageMesh, service: &str, column: OutageProtocol) -> WorkloadClient {
         caller_at(mesh, self.resolve(mesh, service).await.unwrap(), column).await
     }
 
     /// Returns the services that this instance's sidecar has loaded, each with the reason why it was loaded.
-    async fn services(self, mesh: &Mesh) -> Vec<String> {
+    async fn services(self, mesh: &OutageMesh) -> Vec<String> {
         let path = format!("/meshes/default/dataplanes/{}/_destinations", self.name());
         let answer = mesh.clouds.zone("east").unwrap().get(&path).await.unwrap_or_default();
         let text = |item: &Value| Some(format!("{} {}", item["kri"].as_str()?.split('_').nth(5)?, item["cause"].as_str()?));
         items(&answer, "items").iter().filter_map(text).collect()
     }
 
-    async fn expect_services(self, mesh: &Mesh, expected: &[&str]) {
+    async fn expect_services(self, mesh: &OutageMesh, expected: &[&str]) {
         let what = format!("{} has {expected:?}", self.name());
         wait::for_state(&what, async || self.services(mesh).await, |found| found == expected).await;
     }
 
     /// Reads one of Envoy's counters or gauges.
-    async fn number(self, mesh: &Mesh, name: &str) -> u64 {
-        let admin = Api::new(Target::Unix(mesh.clouds.paths.data.join(self.name()).join("kuma-envoy-admin.sock")));
+    async fn number(self, mesh: &OutageMesh, name: &str) -> u64 {
+        let admin = TestHttpClient::new(HttpTarget::Unix(
+            mesh.clouds.paths.data.join(self.name()).join("kuma-envoy-admin.sock"),
+        ));
         let text = admin.get(&format!("/stats?filter={name}$")).await.unwrap().text();
         text.trim().rsplit(' ').next().unwrap().parse().unwrap_or(0)
     }
 }
 
-async fn caller_at(mesh: &Mesh, address: Ipv4Addr, column: Column) -> Caller {
+async fn caller_at(mesh: &OutageMesh, address: Ipv4Addr, column: OutageProtocol) -> WorkloadClient {
     mesh.clouds
         .east
-        .run(Caller::start(column.protocol, (address, column.port).into()))
+        .run(WorkloadClient::start(column.protocol, (address, column.port).into()))
         .await
 }
 
-async fn start(services: &[&'static str]) -> Option<Mesh> {
-    let mut mesh = Mesh::start().await?;
+async fn start(services: &[&'static str]) -> Option<OutageMesh> {
+    let mut mesh = OutageMesh::start().await?;
     for service in services {
         mesh.add_service(service, 1).await;
     }
@@ -106,16 +108,16 @@ async fn start(services: &[&'static str]) -> Option<Mesh> {
     Some(mesh)
 }
 
-fn call() -> Call {
-    Call::default().deadline(patience::deadline())
+fn call() -> CallSpec {
+    CallSpec::default().deadline(patience::deadline())
 }
 
-async fn expect_success(caller: &Caller) {
+async fn expect_success(caller: &WorkloadClient) {
     let outcome = caller.call(call()).await;
     assert!(outcome.is_ok(), "{outcome:?}");
 }
 
-async fn expect_event(mesh: &Mesh, reason: &str, words: &str) {
+async fn expect_event(mesh: &OutageMesh, reason: &str, words: &str) {
     let path = format!("/events?reason={reason}");
     let events = async || mesh.global().get(&path).await.unwrap().to_string();
     wait::for_state(&format!("{reason} names {words}"), events, |text| text.contains(words)).await;
@@ -225,7 +227,7 @@ async fn called_destinations_are_remembered_and_work_during_zone_outage() {
         expect_success(&second.caller(&mesh, "a", column).await).await;
     }
     let (refused, name) = tokio::join!(never_called.call(call()), second.resolve(&mesh, "c"));
-    assert!(!refused.is_ok() && refused.failure != Some(Failure::Timeout), "{refused:?}");
+    assert!(!refused.is_ok() && refused.failure != Some(CallFailure::Timeout), "{refused:?}");
     assert_eq!(name, Err("SERVFAIL"));
 
     mesh.clouds.start_zone("east", port::KDS, &[]).await.unwrap();
@@ -253,7 +255,7 @@ async fn called_destinations_are_remembered_and_work_during_zone_outage() {
 }
 
 /// Opens and closes a connection to each of 3,000 consecutive virtual IPs that belong to no service.
-async fn scan(mesh: &Mesh, first: [u8; 4]) {
+async fn scan(mesh: &OutageMesh, first: [u8; 4]) {
     let addresses = (0..3000).map(move |step| SocketAddr::from((Ipv4Addr::from_bits(u32::from_be_bytes(first) + step), 80)));
     let scanning = async move {
         for address in addresses {

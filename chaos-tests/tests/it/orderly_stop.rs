@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ursa_harness::builder::{MeshBuilder, Paths, port};
-use ursa_harness::client::{Api, Mode, Target};
+use ursa_harness::builder::{MeshBuilder, TestMeshPaths, port};
+use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient};
 use ursa_harness::echo::EchoReply;
-use ursa_harness::processes::{Fleet, POLL, Poll, Spec, wait_through};
+use ursa_harness::processes::{POLL, PollOutcome, ProcessFleet, ProcessSpec, wait_through};
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::load::{Judge, Load, Outcome, Plan};
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan, LoadStats, ResponseValidator};
 use ursa_test_kit::{network, patience};
 
 const MESH: &str = "default";
@@ -65,7 +65,7 @@ const INGRESSES: [Proxy; 2] = [
 ];
 
 struct World {
-    fleet: Fleet,
+    fleet: ProcessFleet,
     builder: MeshBuilder,
     bin: PathBuf,
 }
@@ -83,11 +83,11 @@ impl World {
         (self.ip(zone, host), port).into()
     }
 
-    fn api(&self, plane: &str, ip: Ipv4Addr) -> anyhow::Result<Api> {
+    fn api(&self, plane: &str, ip: Ipv4Addr) -> anyhow::Result<TestHttpClient> {
         self.builder.api(plane, ip, &self.builder.ca_file(plane))
     }
 
-    async fn run(&self, spec: Spec) -> anyhow::Result<()> {
+    async fn run(&self, spec: ProcessSpec) -> anyhow::Result<()> {
         let name = spec.name.clone();
         self.fleet.start(spec)?;
         self.fleet.wait_ready(&name, patience::scaled(START)).await.map(drop)
@@ -127,14 +127,14 @@ impl World {
         self.addresses(2).await
     }
 
-    async fn add(&self, api: &Api, proxy: Proxy) -> anyhow::Result<()> {
+    async fn add(&self, api: &TestHttpClient, proxy: Proxy) -> anyhow::Result<()> {
         let (zone, ip) = (zone_name(proxy.zone), self.ip(proxy.zone, proxy.host));
         let process = if proxy.workload == "zone-ingress" {
             self.builder.ingress(zone, proxy.process, ip, proxy.dataplane)
         } else {
             let application = self.at(proxy.zone, proxy.host, APPLICATION);
             let app = format!("{}-app", proxy.process);
-            let echo = Spec::new(&app, self.bin.join("echo-workload"))
+            let echo = ProcessSpec::new(&app, self.bin.join("echo-workload"))
                 .opt("--listen", application)
                 .opt("--instance", proxy.process)
                 .opt("--zone", zone_name(proxy.zone))
@@ -150,13 +150,14 @@ impl World {
     fn template(&self, port: u16) -> RequestTemplate {
         RequestTemplate {
             within: patience::deadline(),
-            ..RequestTemplate::get(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port)))
+            ..RequestTemplate::get(HttpTarget::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port)))
         }
     }
 
     /// Waits until a call over this outbound is answered by this instance.
     async fn answers(&self, port: u16, instance: &str) -> anyhow::Result<()> {
-        let api = Api::new(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port))).with_mode(Mode::NewConnection);
+        let api =
+            TestHttpClient::new(HttpTarget::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port))).with_mode(ConnectionMode::NewConnection);
         wait_through(&format!("an answer of {instance}"), patience::deadline(), POLL, async || {
             let said = match api.get("/").await {
                 Ok(answer) => answer
@@ -165,7 +166,7 @@ impl World {
                     .unwrap_or_else(|_| answer.text()),
                 Err(error) => error.to_string(),
             };
-            Ok(Poll::when(said == instance, (), || said.clone()))
+            Ok(PollOutcome::when(said == instance, (), || said.clone()))
         })
         .await?;
         Ok(())
@@ -180,19 +181,19 @@ impl World {
             POLL,
             async || {
                 let all = east.get_json("/meshes/default/meshzoneaddresses").await?;
-                Ok(Poll::when(all["total"] == wanted, (), || all.to_string()))
+                Ok(PollOutcome::when(all["total"] == wanted, (), || all.to_string()))
             },
         )
         .await?;
         Ok(())
     }
 
-    fn load(&self, port: u16, mode: Mode) -> Load {
-        let judge: Judge = Arc::new(|answer| match answer.json::<EchoReply>() {
+    fn load(&self, port: u16, mode: ConnectionMode) -> LoadGenerator {
+        let judge: ResponseValidator = Arc::new(|answer| match answer.json::<EchoReply>() {
             Ok(said) => Ok(said.instance),
             Err(_) => Err(format!("{} {}", answer.status, answer.text())),
         });
-        Load::start(Plan {
+        LoadGenerator::start(LoadPlan {
             name: format!("{port} {mode:?}"),
             template: self.template(port),
             rate: RATE / 2,
@@ -202,8 +203,11 @@ impl World {
     }
 
     /// Starts two load generators. One reuses its connections, and the other opens a new connection for each call.
-    fn traffic(&self, port: u16) -> [Load; 2] {
-        [self.load(port, Mode::KeptAlive), self.load(port, Mode::NewConnection)]
+    fn traffic(&self, port: u16) -> [LoadGenerator; 2] {
+        [
+            self.load(port, ConnectionMode::KeptAlive),
+            self.load(port, ConnectionMode::NewConnection),
+        ]
     }
 
     /// Restarts a proxy gracefully: sends SIGTERM, waits for its exit, and starts it again.
@@ -217,7 +221,7 @@ impl World {
     }
 }
 
-async fn put(api: &Api, path: &str, body: Value) -> anyhow::Result<()> {
+async fn put(api: &TestHttpClient, path: &str, body: Value) -> anyhow::Result<()> {
     api.put(path, &body).await?.success().with_context(|| path.to_owned())?;
     Ok(())
 }
@@ -247,8 +251,8 @@ fn dataplane(proxy: Proxy, ip: Ipv4Addr) -> Value {
     json!({"type": "Dataplane", "mesh": MESH, "name": proxy.dataplane, "labels": {"kuma.io/workload": proxy.workload}, "networking": networking})
 }
 
-async fn all_right(traffic: [Load; 2]) -> Outcome {
-    let mut all = Outcome::default();
+async fn all_right(traffic: [LoadGenerator; 2]) -> LoadStats {
+    let mut all = LoadStats::default();
     for load in traffic {
         let outcome = load.stop().await;
         let slowest = outcome.seconds.iter().map(|second| second.slowest).max();
@@ -274,8 +278,8 @@ async fn graceful_stop_of_a_program_fails_no_call() {
     let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/dev/shm").unwrap().keep();
     println!("If this test fails, its logs stay in {}", dir.join("logs").display());
     let world = World {
-        fleet: Fleet::new(&dir).unwrap(),
-        builder: MeshBuilder::new(Paths {
+        fleet: ProcessFleet::new(&dir).unwrap(),
+        builder: MeshBuilder::new(TestMeshPaths {
             bin: bin.to_owned(),
             envoy,
             data: dir.clone(),

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ursa_backend::keys::RECOVERY_KIT_PREFIX;
 use ursa_test_kit::wait;
 
-use crate::leaks::site::Site;
+use crate::leaks::site::LeakTestMesh;
 
 const PERMISSIONS: &str = "/meshes/default/meshtrafficpermissions";
 
@@ -16,7 +16,7 @@ fn denial(name: &str, sync: &str) -> Value {
 }
 
 /// Stores these resources in a zone, waits until its kit has `mark`, and empties its data folder.
-async fn fill_and_lose(site: &mut Site, zone: &str, resources: Vec<Value>, mark: &str) {
+async fn fill_and_lose(site: &mut LeakTestMesh, zone: &str, resources: Vec<Value>, mark: &str) {
     site.api(zone)
         .post("/changesets", &json!({"put": resources}))
         .await
@@ -36,7 +36,7 @@ async fn fill_and_lose(site: &mut Site, zone: &str, resources: Vec<Value>, mark:
 
 #[tokio::test]
 async fn zone_with_too_many_policies_comes_back_with_all_its_denials_or_not_at_all() {
-    let Some(mut site) = Site::start().await else { return };
+    let Some(mut site) = LeakTestMesh::start().await else { return };
     let many = |sync| Vec::from_iter((0..8).map(|n| denial(&format!("deny-{n}"), sync)));
     let mut all = many("enabled");
     all.push(denial("only-here", "disabled"));

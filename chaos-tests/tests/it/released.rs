@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use ursa_harness::client::{Api, Target, Trust};
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 use ursa_test_kit::{network, patience};
 
 /// Resource kinds that describe the currently connected zones and proxies.
@@ -39,9 +39,9 @@ async fn opens(name: &str, config: &str) {
     let address = |of: &str| settings[of]["address"].as_str().unwrap().parse().unwrap();
 
     // The fleet's processes run in the unpacked folder, because the paths in the configuration are relative to it.
-    let fleet = Fleet::new(dir.path()).unwrap();
+    let fleet = ProcessFleet::new(dir.path()).unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_chaos")).with_file_name(format!("{name}-cp"));
-    let spec = Spec::new(name, program)
+    let spec = ProcessSpec::new(name, program)
         .arg("run")
         .opt("--config", config_file.display())
         .ready_at(address("diagnostics"), "/ready");
@@ -49,8 +49,8 @@ async fn opens(name: &str, config: &str) {
     fleet.wait_ready(name, patience::deadline()).await.unwrap();
 
     let folder = dir.path().join(config);
-    let trust = Trust::from_ca_file(&folder.join("tls/ca.crt")).unwrap();
-    let api = Api::new(Target::Tls(address("api"), trust))
+    let trust = TlsTrustRoots::from_ca_file(&folder.join("tls/ca.crt")).unwrap();
+    let api = TestHttpClient::new(HttpTarget::Tls(address("api"), trust))
         .with_token_file(&folder.join("admin-user-token"))
         .unwrap();
     let kinds = api.get_json("/_resources").await.unwrap();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use ursa_bench::scale::rollouts::{mesh::Mesh, policies};
-use ursa_harness::client::Api;
-use ursa_harness::processes::{Poll, wait_through};
+use ursa_bench::scale::rollouts::{mesh::RolloutBenchMesh, policies};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_test_kit::{network, patience};
 
@@ -21,7 +21,7 @@ async fn rollout_proceeds_in_waves_and_rolls_back_a_bad_change() {
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let scenario = async {
-        let mesh = Box::pin(Mesh::start(bin, dir.path(), &envoy, crate::address(), 1)).await?;
+        let mesh = Box::pin(RolloutBenchMesh::start(bin, dir.path(), &envoy, crate::address(), 1)).await?;
         waves(&mesh).await?;
         taken_back(&mesh).await
     };
@@ -38,20 +38,20 @@ fn version(value: &str) -> Value {
 }
 
 /// Waits until the calls in the three zones carry the `wanted` versions in their `x-team` header.
-async fn zones_have(mesh: &Mesh, wanted: [&str; 3]) -> anyhow::Result<()> {
+async fn zones_have(mesh: &RolloutBenchMesh, wanted: [&str; 3]) -> anyhow::Result<()> {
     let look = async || {
         let mut found = Vec::new();
         for call in mesh.calls() {
-            found.push(Api::new(call.target).get_json("/").await?["headers"]["x-team"].take());
+            found.push(TestHttpClient::new(call.target).get_json("/").await?["headers"]["x-team"].take());
         }
-        Ok(Poll::when(found == wanted, (), || format!("{found:?}")))
+        Ok(PollOutcome::when(found == wanted, (), || format!("{found:?}")))
     };
     wait_through(&format!("the zones have {wanted:?}"), patience::scaled(SOON), POLL_INTERVAL, look)
         .await
         .map(drop)
 }
 
-async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
+async fn waves(mesh: &RolloutBenchMesh) -> anyhow::Result<()> {
     let api = mesh.global();
     api.post("/changesets?wait=55s", &version("old")).await?.success()?;
     let plan = api
@@ -88,7 +88,7 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
     zones_have(mesh, ["old", "old", "old"]).await
 }
 
-async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
+async fn taken_back(mesh: &RolloutBenchMesh) -> anyhow::Result<()> {
     let (api, _loads) = (mesh.global(), mesh.load(patience::scaled(SOON)));
     // Test both kinds of check that can stop a rollout. The first bad policy denies calls, which the checks on calls detect. The second
     // produces a configuration that Envoy rejects, which the checks on proxies detect.

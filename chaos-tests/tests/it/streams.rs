@@ -12,22 +12,22 @@ use std::collections::BTreeSet;
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_harness::clouds::proxies::Destination;
-use ursa_harness::clouds::{Clouds, until};
+use ursa_harness::clouds::proxies::BackendDestination;
+use ursa_harness::clouds::{TestMesh, until};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::topology::port;
 use ursa_model::kind::ALL;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Call, Protocol};
+use ursa_test_kit::workloads::{CallSpec, WorkloadProtocol};
 
-use self::held::{GRPC, Streams, TCP, WEBSOCKET};
+use self::held::{GRPC, LongLivedStreams, TCP, WEBSOCKET};
 use crate::outages::verdicts::items;
 
 const PROXIES: [&str; 3] = ["frontend", "ingress-1", "backend-1"];
 
 struct Bed {
-    clouds: Clouds,
-    streams: Streams,
+    clouds: TestMesh,
+    streams: LongLivedStreams,
 }
 
 fn put(resource: &Value) -> Value {
@@ -40,13 +40,13 @@ fn delete(resource: &Value) -> Value {
 
 impl Bed {
     /// Starts the mesh and opens the streams. The second value keeps the backend's servers running.
-    async fn start(mut clouds: Clouds) -> (Self, impl Sized) {
+    async fn start(mut clouds: TestMesh) -> (Self, impl Sized) {
         clouds.start_global(port::KDS).await.unwrap();
         clouds.start_zones().await.unwrap();
         let mut servers = clouds.start_backend(1).await.unwrap();
         let web = held::replace_web_server(&clouds, &mut servers[0]).await;
         clouds.start_ingress(1, port::INGRESS).await.unwrap();
-        let streams = Streams::open(&clouds).await;
+        let streams = LongLivedStreams::open(&clouds).await;
         (Self { clouds, streams }, (servers, web))
     }
 
@@ -109,7 +109,7 @@ impl Bed {
     }
 
     async fn reopen(&mut self) {
-        self.streams = Streams::open(&self.clouds).await;
+        self.streams = LongLivedStreams::open(&self.clouds).await;
     }
 
     async fn ursactl(&self, words: &str) {
@@ -163,14 +163,20 @@ async fn every_kind_of_policy_comes_and_goes(bed: &mut Bed) {
 /// An HTTP connection keeps the logs that it began with, so its client must be moved to a new one.
 async fn pooled_connections_get_and_lose_a_log(bed: &mut Bed) {
     let mut callers = Vec::new();
-    for protocol in [Protocol::Http1, Protocol::Grpc] {
-        callers.push(bed.clouds.caller(Destination::West, protocol).await.unwrap().reuse_connections());
+    for protocol in [WorkloadProtocol::Http1, WorkloadProtocol::Grpc] {
+        callers.push(
+            bed.clouds
+                .caller(BackendDestination::West, protocol)
+                .await
+                .unwrap()
+                .reuse_connections(),
+        );
     }
     let file = bed.clouds.paths.data.join("pooled.log");
     let [incoming, outgoing] = policies::logs(&file);
     let call = async |path: &str| {
         for (number, caller) in callers.iter().enumerate() {
-            let outcome = caller.call(Call::default().path(&format!("{path}/{number}"))).await;
+            let outcome = caller.call(CallSpec::default().path(&format!("{path}/{number}"))).await;
             assert!(outcome.is_ok(), "{outcome:?}");
         }
     };

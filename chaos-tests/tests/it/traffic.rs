@@ -14,11 +14,11 @@ use prost::Message as _;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use ursa_bench::scale::federation::Federation;
+use ursa_bench::scale::federation::MultiZoneDeployment;
 use ursa_bench::scale::process::put;
-use ursa_bench::scale::traffic::{caller::Caller, counted};
-use ursa_harness::client::Api;
-use ursa_harness::processes::{Poll, wait_through};
+use ursa_bench::scale::traffic::{caller::CallingSidecar, counted};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);
@@ -66,8 +66,12 @@ fn exported(request: &ExportMetricsServiceRequest) -> Option<u64> {
     Some(point.bucket_counts.iter().sum())
 }
 
-async fn has(api: &Api, calls: u64) -> anyhow::Result<()> {
-    let look = async || counted(api).await.map(|found| Poll::when(found == calls, (), || found.to_string()));
+async fn has(api: &TestHttpClient, calls: u64) -> anyhow::Result<()> {
+    let look = async || {
+        counted(api)
+            .await
+            .map(|found| PollOutcome::when(found == calls, (), || found.to_string()))
+    };
     wait_through(&format!("{calls} calls are counted"), patience::scaled(SOON), POLL_INTERVAL, look)
         .await
         .map(drop)
@@ -87,7 +91,7 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(async move { axum::serve(collector, Router::new().route("/v1/metrics", post(take))).await });
 
-    let mut federation = Federation::start(bin, dir, ip).await?;
+    let mut federation = MultiZoneDeployment::start(bin, dir, ip).await?;
     put(
         federation.global.api(),
         "/meshes/default",
@@ -98,7 +102,7 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
     zone_cp.wait_for_mesh().await?;
     let shown = zone_cp.api().get_json("/config").await?.to_string() + &std::fs::read_to_string(zone_cp.log())?;
     anyhow::ensure!(!shown.contains("Bearer secret"), "the header for the collector is shown");
-    let caller = Box::pin(Caller::start(&zone_cp, "east", 2, bin, envoy)).await?;
+    let caller = Box::pin(CallingSidecar::start(&zone_cp, "east", 2, bin, envoy)).await?;
     let global = federation.global.api();
     let call = async |service, times| {
         for _ in 0..times {

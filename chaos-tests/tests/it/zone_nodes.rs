@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_harness::builder::{MeshBuilder, Paths, RaftGroup};
-use ursa_harness::client::{Api, Mode, Target, Trust};
-use ursa_harness::processes::{Fleet, POLL, Poll, wait_through};
+use ursa_harness::builder::{MeshBuilder, RaftGroup, TestMeshPaths};
+use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient, TlsTrustRoots};
+use ursa_harness::processes::{POLL, PollOutcome, ProcessFleet, wait_through};
 use ursa_test_kit::{network, patience};
 
 const START: Duration = Duration::from_secs(120);
@@ -32,13 +32,13 @@ async fn active(nodes: &[u8]) -> u8 {
     let (active, _) = wait_through("the nodes agree on the active one", patience::scaled(START), POLL, async || {
         let mut leaders = Vec::new();
         for node in nodes {
-            let seen = Api::new(Target::Tcp((ip(*node), DIAGNOSTICS).into())).with_mode(Mode::NewConnection);
+            let seen = TestHttpClient::new(HttpTarget::Tcp((ip(*node), DIAGNOSTICS).into())).with_mode(ConnectionMode::NewConnection);
             leaders.push(seen.get_json("/cluster").await?["leader"].as_u64());
         }
         let first = leaders[0].filter(|leader| nodes.iter().any(|node| u64::from(*node) == *leader));
         Ok(match first {
-            Some(leader) if leaders.iter().all(|known| *known == first) => Poll::Ready(leader),
-            _ => Poll::NotYet(format!("{leaders:?}")),
+            Some(leader) if leaders.iter().all(|known| *known == first) => PollOutcome::Ready(leader),
+            _ => PollOutcome::NotYet(format!("{leaders:?}")),
         })
     })
     .await
@@ -52,12 +52,12 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
         .iter()
         .map(|node| dir.join(name(*node)).join("admin-user-token"))
         .find(|file| file.exists());
-    let trust = Trust::from_ca_file(&dir.join("ca/ca.crt")).unwrap();
-    let api = Api::new(Target::Tls((ip(node), API).into(), trust))
+    let trust = TlsTrustRoots::from_ca_file(&dir.join("ca/ca.crt")).unwrap();
+    let api = TestHttpClient::new(HttpTarget::Tls((ip(node), API).into(), trust))
         .with_token_file(&token.unwrap())
         .unwrap();
     let api = api
-        .with_mode(Mode::NewConnection)
+        .with_mode(ConnectionMode::NewConnection)
         .with_deadline(patience::scaled(Duration::from_secs(10)));
     let (meshes, _) = wait_through(
         &format!("mesh {mesh} is written at node {node}"),
@@ -69,13 +69,13 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
             let written = api
                 .put(&format!("/meshes/{mesh}"), &wanted)
                 .await
-                .and_then(ursa_harness::client::Answer::success);
+                .and_then(ursa_harness::client::TimedResponse::success);
             if let Err(error) = written {
-                return Ok(Poll::NotYet(error.to_string()));
+                return Ok(PollOutcome::NotYet(error.to_string()));
             }
             Ok(match api.get_json("/meshes").await {
-                Ok(meshes) => Poll::Ready(meshes),
-                Err(error) => Poll::NotYet(error.to_string()),
+                Ok(meshes) => PollOutcome::Ready(meshes),
+                Err(error) => PollOutcome::NotYet(error.to_string()),
             })
         },
     )
@@ -97,7 +97,7 @@ async fn standby_zone_node_takes_over_with_all_data() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     let ca = dir.join("ca").display().to_string();
-    let builder = MeshBuilder::new(Paths {
+    let builder = MeshBuilder::new(TestMeshPaths {
         bin: bin.to_owned(),
         envoy: PathBuf::new(),
         data: dir.to_owned(),
@@ -116,7 +116,7 @@ async fn standby_zone_node_takes_over_with_all_data() {
         addresses.iter().for_each(|address| arguments.extend(["--address", address]));
         builder.operate(&arguments).await.unwrap();
     }
-    let fleet = Fleet::new(dir).unwrap();
+    let fleet = ProcessFleet::new(dir).unwrap();
     for node in NODES {
         let process = builder.control_plane(Some("east"), &name(node), ip(node));
         fleet.start(process.member(node.into(), &group).spec().unwrap()).unwrap();

@@ -6,24 +6,24 @@ use axum::Router;
 use tempfile::TempDir;
 use ursa_runtime::{CancellationToken, TaskGroup, serve, tls};
 
-use crate::mock::{Shared, TOKEN, answer};
+use crate::mock::{SharedMockApi, TOKEN, answer};
 
 /// A mock control plane, and a home folder with a context for it.
-pub struct Bed {
-    pub api: Shared,
+pub struct CtlFixture {
+    pub api: SharedMockApi,
     pub folder: TempDir,
     pub address: String,
     _tasks: TaskGroup,
     _runtime: tokio::runtime::Runtime,
 }
 
-pub struct Done {
+pub struct CtlOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Bed {
+impl CtlFixture {
     pub fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -31,7 +31,7 @@ impl Bed {
             .build()
             .unwrap();
         let folder = tempfile::tempdir().unwrap();
-        let api = Shared::default();
+        let api = SharedMockApi::default();
         let app = Router::new().fallback(answer).with_state(api.clone());
         let identity = tls::ServerTls::load_or_create(&folder.path().join("tls"), &["127.0.0.1".to_owned()]).unwrap();
         std::fs::write(folder.path().join("ca.crt"), identity.ca_pem()).unwrap();
@@ -79,11 +79,11 @@ impl Bed {
         path.to_str().unwrap().to_owned()
     }
 
-    pub fn run(&self, args: &[&str]) -> Done {
+    pub fn run(&self, args: &[&str]) -> CtlOutput {
         self.run_with(args, &[])
     }
 
-    pub fn run_with(&self, args: &[&str], environment: &[(&str, &str)]) -> Done {
+    pub fn run_with(&self, args: &[&str], environment: &[(&str, &str)]) -> CtlOutput {
         let done = Command::new(env!("CARGO_BIN_EXE_ursactl"))
             .args(args)
             .env_clear()
@@ -94,7 +94,7 @@ impl Bed {
             .output()
             .unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-        Done {
+        CtlOutput {
             code: done.status.code().unwrap(),
             out: text(done.stdout),
             err: text(done.stderr),

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use axum::http::StatusCode;
 use serde_json::json;
 
-use crate::bed::Bed;
+use crate::bed::CtlFixture;
 
 const PROXY: &str = "/meshes/default/dataplanes/web";
 
@@ -20,8 +20,8 @@ impl Drop for Running {
 }
 
 /// Returns a control plane that has the proxy `web`, and tells the next command that it has Dataplanes.
-fn bed() -> Bed {
-    let bed = Bed::new();
+fn bed() -> CtlFixture {
+    let bed = CtlFixture::new();
     let mut api = bed.api.lock().unwrap();
     let types = json!({"resources": [{"name": "Dataplane", "scope": "Mesh", "path": "dataplanes"}]});
     api.first = vec![(StatusCode::OK, types)];

@@ -3,12 +3,12 @@ use axum::http::StatusCode;
 use serde_json::json;
 
 use crate::TIMEOUTS;
-use crate::bed::Bed;
+use crate::bed::CtlFixture;
 use crate::mock::types;
 
 /// Returns a mock control plane with a mesh and three timeouts, and the path of their file.
-fn with_timeouts() -> (Bed, String) {
-    let bed = Bed::new();
+fn with_timeouts() -> (CtlFixture, String) {
+    let bed = CtlFixture::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     assert_eq!(bed.run(&["apply", "-f", &file]).code, 0);
     bed.api.lock().unwrap().seen.clear();

@@ -19,7 +19,7 @@ mod unchecked;
 mod versions;
 mod words;
 
-use bed::Bed;
+use bed::CtlFixture;
 use mock::types;
 
 const TIMEOUTS: &str = "type: MeshTimeout\nname: a\nspec: {idle: 1s}\n---\ntype: MeshTimeout\nname: b\nspec: {idle: 1s}\n---\n\
@@ -27,7 +27,7 @@ const TIMEOUTS: &str = "type: MeshTimeout\nname: a\nspec: {idle: 1s}\n---\ntype:
 
 #[test]
 fn applied_resources_can_be_read_changed_and_deleted() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     let planned = bed.run(&["apply", "-f", &file, "--dry-run"]);
     assert!(
@@ -100,7 +100,7 @@ data: {"event":"mark","total":2}
 data: {"event":"delete","resource":{"mesh":"default","name":"a"}}
 
 "#;
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let watch = |args: &[&str]| {
         bed.api.lock().unwrap().streams = vec![FIRST, SECOND];
         let done = bed.run(&[&["get", "mt", "--watch"], args].concat());
@@ -125,7 +125,7 @@ data: {"event":"delete","resource":{"mesh":"default","name":"a"}}
 
 #[test]
 fn several_resources_are_written_together_or_not_at_all() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.api.lock().unwrap().has_changesets = true;
     let bad = bed.file("bad.yaml", &TIMEOUTS.replacen("idle", "bad", 2).replacen("1s", "true", 2));
     for args in [&["apply", "-f", &bad][..], &["apply", "-f", &bad, "--dry-run"]] {
@@ -146,7 +146,7 @@ fn several_resources_are_written_together_or_not_at_all() {
 
 #[test]
 fn equivalent_spec_is_reported_as_unchanged() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", &TIMEOUTS.replace("1s", "60s"));
     assert_eq!(bed.run(&["apply", "-f", &file]).out.matches(" created").count(), 4);
@@ -165,7 +165,7 @@ fn equivalent_spec_is_reported_as_unchanged() {
 
 #[test]
 fn mesh_deletion_warns_that_it_deletes_its_resources() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", TIMEOUTS);
     bed.run(&["apply", "-f", &file]);
@@ -184,7 +184,7 @@ fn mesh_deletion_warns_that_it_deletes_its_resources() {
 /// Simulates `ursactl … | head -1`, where the reader closes the output early.
 #[test]
 fn command_finishes_when_stdout_is_closed() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     let closed = |args: &[&str]| {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -212,7 +212,7 @@ fn command_finishes_when_stdout_is_closed() {
 
 #[test]
 fn gui_does_not_wait_for_a_node_that_hangs() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     // This listener accepts connections and never responds, like a stopped process.
     let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = format!("{},{}", hanging.local_addr().unwrap(), bed.address);
@@ -254,7 +254,7 @@ fn gui_does_not_wait_for_a_node_that_hangs() {
 
 #[test]
 fn global_flags_may_come_first_and_override_the_environment() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let ca = bed.path("ca.crt");
     let before = bed.run_with(
         &["--address", &bed.address, "--ca-file", &ca, "--mesh", "shop", "get", "timeouts"],
@@ -270,7 +270,7 @@ fn global_flags_may_come_first_and_override_the_environment() {
 
 #[test]
 fn commands_of_other_tools_get_a_hint() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let logs = bed.run(&["logs", "web-1"]);
     assert!(logs.code == 2 && logs.err.contains("ursactl events proxy NAME"), "{}", logs.err);
     let help = bed.run(&["help", "token", "user"]);
@@ -280,7 +280,7 @@ fn commands_of_other_tools_get_a_hint() {
 
 #[test]
 fn types_and_names_are_completed() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.run(&["apply", "-f", &bed.file("all.yaml", TIMEOUTS)]);
     let complete = |words: &[&str]| bed.run(&[&["_complete", "--"], words].concat()).out;
     assert_eq!(complete(&["get", "mesht"]), "meshtimeouts\n");
@@ -307,7 +307,7 @@ fn types_and_names_are_completed() {
 
 #[test]
 fn each_failure_has_its_exit_code_and_says_what_to_do() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let bad = bed.file("bad.yaml", "type: MeshTimeout\nname: x\nspec: {bad: true}\n");
     let cut = bed.file("cut.yaml", "type: MeshTimeout\nname: [\n");
     let ca = bed.path("ca.crt");
@@ -340,7 +340,7 @@ fn each_failure_has_its_exit_code_and_says_what_to_do() {
 
 #[test]
 fn write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("mesh.yaml", "type: Mesh\nname: default\n");
     // The first two responses are for the request that lists the types and the request that reads the stored resource.
     let first = [
@@ -357,7 +357,7 @@ fn write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
 
 #[test]
 fn no_leader_error_comes_from_the_reachable_node() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let refusal = (
         StatusCode::SERVICE_UNAVAILABLE,
         json!({"title": "Service unavailable", "detail": "no leader is known"}),
@@ -377,7 +377,7 @@ fn no_leader_error_comes_from_the_reachable_node() {
 /// forwards connections to the active node.
 #[test]
 fn client_accepts_a_certificate_for_another_of_its_addresses() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let by_name = bed.address.replace("127.0.0.1", "localhost");
     let get = |addresses: &str| bed.run(&["types", "--address", addresses, "--ca-file", &bed.path("ca.crt")]);
     let alone = get(&by_name);
@@ -388,7 +388,7 @@ fn client_accepts_a_certificate_for_another_of_its_addresses() {
 
 #[test]
 fn apply_wait_ends_when_zones_sync_or_on_timeout() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("mesh.yaml", "type: Mesh\nname: default\n");
     let done = bed.run(&["apply", "-f", &file, "--wait"]);
     assert!(done.code == 0 && done.err.contains("Revision 1 is in east."), "{}", done.err);
@@ -399,7 +399,7 @@ fn apply_wait_ends_when_zones_sync_or_on_timeout() {
 
 #[test]
 fn edit_applies_the_editors_changes_or_shows_the_rejection() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.run(&["apply", "-f", &bed.file("all.yaml", TIMEOUTS)]);
     let edited = bed.run_with(&["edit", "mt", "a"], &[("EDITOR", "sed -i s/1s/3s/")]);
     assert!(
@@ -423,7 +423,7 @@ fn edit_applies_the_editors_changes_or_shows_the_rejection() {
 
 #[test]
 fn edit_does_not_undo_what_somebody_else_changed() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let mesh = |label: &str| json!({"type": "Mesh", "name": "default", "labels": {"team": label}});
     let first = [
         (StatusCode::OK, types()),
@@ -443,7 +443,7 @@ fn edit_does_not_undo_what_somebody_else_changed() {
 
 #[test]
 fn context_commands_and_leading_flags_select_the_target() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     assert_eq!(bed.run(&["context", "current"]).out, "test\n");
     assert!(bed.run(&["config", "control-planes", "list"]).out.contains("test"));
     assert_eq!(bed.run(&["--context", "nobody", "get", "meshes"]).code, 2);
@@ -460,7 +460,7 @@ fn context_commands_and_leading_flags_select_the_target() {
 
 #[test]
 fn completion_scripts_exist_for_bash_zsh_and_fish() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     for shell in ["bash", "zsh", "fish"] {
         assert!(bed.run(&["completion", shell]).out.contains("describe"), "{shell}");
     }

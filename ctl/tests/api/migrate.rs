@@ -1,13 +1,13 @@
 //! Tests the files and the exit codes of `ursactl migrate`. The conversions have their tests in `ctl/migrate`.
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use crate::bed::Bed;
+use crate::bed::CtlFixture;
 
 const MESH: &str = "type: Mesh\nname: default\nmtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}\n";
 
 #[test]
 fn migrate_writes_private_files_and_never_over_others() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     fs::create_dir_all(bed.path("git/mesh")).unwrap();
     let (file, git, to) = (bed.file("git/mesh/all.yaml", MESH), bed.path("git"), bed.path("new"));
     let done = bed.run(&["migrate", "-f", &git, "--to", &to]);
@@ -34,7 +34,7 @@ fn migrate_writes_private_files_and_never_over_others() {
 
 #[test]
 fn migrate_fails_and_leaves_nothing_to_apply_if_a_protection_is_lost() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file(
         "export",
         &[MESH, "constraints: {dataplaneProxy: {requirements: [{tags: {team: a}}]}}"].concat(),
@@ -51,7 +51,7 @@ fn migrate_fails_and_leaves_nothing_to_apply_if_a_protection_is_lost() {
 
 #[test]
 fn migrate_reads_hidden_folders_and_hides_no_result() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     for (folder, text) in [(".mesh", MESH), (".git", "type: Mesh\nname: other")] {
         fs::create_dir_all(bed.path(&format!("git/{folder}"))).unwrap();
         bed.file(&format!("git/{folder}/a.yaml"), text);
@@ -102,7 +102,7 @@ fn migrate_refuses_files_that_a_kustomization_leaves_out_or_changes() {
         ("kustomization.yaml", "resources: [base]", "base", ""),
         ("kustomization.yaml", "resources: [database]\nnamespace: shop", "base", ""),
     ] {
-        let bed = Bed::new();
+        let bed = CtlFixture::new();
         for path in ["git/base", &format!("git/{}", file.rsplit_once('/').unwrap_or_default().0)] {
             fs::create_dir_all(bed.path(path)).unwrap();
         }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 pub const TOKEN: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhIjoxfQ.AAAA";
 
 #[derive(Default)]
-pub struct Api {
+pub struct MockApi {
     pub resources: BTreeMap<String, Value>,
     pub revision: u64,
     /// Whether the mock accepts several resources in one changeset.
@@ -32,7 +32,7 @@ pub struct Api {
     pub seen: Vec<(String, String, String)>,
 }
 
-pub type Shared = Arc<Mutex<Api>>;
+pub type SharedMockApi = Arc<Mutex<MockApi>>;
 
 pub fn types() -> Value {
     json!({"resources": [
@@ -50,7 +50,7 @@ fn canonical(mut resource: Value) -> Value {
     resource
 }
 
-pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers: HeaderMap, body: Bytes) -> Response {
+pub async fn answer(State(api): State<SharedMockApi>, method: Method, uri: Uri, headers: HeaderMap, body: Bytes) -> Response {
     let mut api = api.lock().unwrap();
     let header = |name: &str| {
         headers

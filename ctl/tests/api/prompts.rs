@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use ursa_ctl_client::contexts::ContextStore;
 use ursa_ctl_client::forward::ClusterPort;
 
-use crate::bed::Bed;
+use crate::bed::CtlFixture;
 
 /// Behaves as client-go does: each run starts the plugin, which prompts until it has cached a code.
 const KUBECTL: &str = r#"#!/bin/sh
@@ -26,8 +26,8 @@ esac
 "#;
 
 /// Returns a mock control plane whose context connects through kubectl, and the PATH that has this kubectl.
-fn behind_kubectl() -> (Bed, String) {
-    let bed = Bed::new();
+fn behind_kubectl() -> (CtlFixture, String) {
+    let bed = CtlFixture::new();
     std::fs::set_permissions(bed.file("kubectl", KUBECTL), PermissionsExt::from_mode(0o755)).unwrap();
     let mut saved = ContextStore::read(Some(&bed.folder.path().join(".config/ursa/config.yaml"))).unwrap();
     let mut context = saved.named("test").unwrap().clone();

@@ -3,12 +3,12 @@ use axum::http::StatusCode;
 use serde_json::json;
 
 use crate::TIMEOUTS;
-use crate::bed::Bed;
+use crate::bed::CtlFixture;
 use crate::mock::types;
 
 #[test]
 fn empty_standard_input_stops_a_prune_and_is_a_warning_otherwise() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     for command in ["apply", "diff"] {
         let done = bed.run(&[command, "--prune", "--set", "git", "-f", &file, "-f", "-"]);
@@ -29,7 +29,7 @@ fn empty_standard_input_stops_a_prune_and_is_a_warning_otherwise() {
 
 #[test]
 fn response_that_is_no_list_is_not_an_empty_list() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     for page in [
         json!("Please log in"),
         json!({}),

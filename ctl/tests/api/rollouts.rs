@@ -2,12 +2,12 @@
 //! against real control planes.
 use serde_json::json;
 
-use crate::{TIMEOUTS, bed::Bed};
+use crate::{TIMEOUTS, bed::CtlFixture};
 
 /// Returns a mock control plane, and the path of a file that holds the same resources as the mock. A running rollout is changing the
 /// resource `b`, and a finished rollout lists the resource `c`.
-fn rolling_out() -> (Bed, String) {
-    let bed = Bed::new();
+fn rolling_out() -> (CtlFixture, String) {
+    let bed = CtlFixture::new();
     let file = bed.file("all.yaml", TIMEOUTS);
     assert_eq!(bed.run(&["apply", "-f", &file]).code, 0);
     let rollout = |name: &str, phase: &str| {
@@ -53,7 +53,7 @@ fn diff_names_the_rollout() {
 
 #[test]
 fn change_whose_annotation_asks_for_a_rollout_is_not_stored_at_once() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let object = |annotations: &str| {
         let metadata = format!("metadata: {{name: a, annotations: {{{annotations}}}}}");
         bed.file(

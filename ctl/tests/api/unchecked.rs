@@ -2,21 +2,21 @@
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
-use crate::bed::{Bed, Done};
+use crate::bed::{CtlFixture, CtlOutput};
 use crate::mock::types;
 
-fn with_file() -> (Bed, String) {
-    let bed = Bed::new();
+fn with_file() -> (CtlFixture, String) {
+    let bed = CtlFixture::new();
     let file = bed.file("a.yaml", "type: MeshTimeout\nname: a\nspec: {idle: 1s}\n");
     (bed, file)
 }
 
-fn serve(bed: &Bed, path: &str, body: Value) {
+fn serve(bed: &CtlFixture, path: &str, body: Value) {
     bed.api.lock().unwrap().resources.insert(path.to_owned(), body);
 }
 
 /// Prepares the next responses. A number stands for an error with that status.
-fn prepare(bed: &Bed, responses: &[Value]) {
+fn prepare(bed: &CtlFixture, responses: &[Value]) {
     let response = |one: &Value| match one.as_u64() {
         Some(status) => (
             StatusCode::from_u16(status.try_into().unwrap()).unwrap(),
@@ -28,7 +28,7 @@ fn prepare(bed: &Bed, responses: &[Value]) {
 }
 
 #[track_caller]
-fn expect(done: &Done, code: i32, text: &str) {
+fn expect(done: &CtlOutput, code: i32, text: &str) {
     let all = format!("{}{}", done.out, done.err);
     assert!(done.code == code && all.contains(text), "exit {}: {all}", done.code);
 }
@@ -116,7 +116,7 @@ fn wait_for_proxies_fails_at_a_control_plane_that_does_not_know_them() {
 
 #[test]
 fn repeated_rollback_still_waits() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     serve(
         &bed,
         "/zones/_applied",
@@ -135,7 +135,7 @@ fn repeated_rollback_still_waits() {
 
 #[test]
 fn check_fails_if_it_may_not_read_the_health_report() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     for (status, code) in [(403, 6), (500, 1)] {
         prepare(&bed, &[json!({}), json!({}), json!(status)]);
         expect(&bed.run(&["check"]), code, "cannot run without /_health");
@@ -144,7 +144,7 @@ fn check_fails_if_it_may_not_read_the_health_report() {
 
 #[test]
 fn check_names_a_part_that_it_may_not_read() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     prepare(
         &bed,
         &[
@@ -159,7 +159,7 @@ fn check_names_a_part_that_it_may_not_read() {
 
 #[test]
 fn upgrade_check_does_not_take_a_global_control_plane_for_a_zone() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let index = json!({"mode": "global", "version": "3.0.0-preview.ursa.0.6.0"});
     for (status, code) in [(403, 6), (500, 1)] {
         prepare(&bed, &[json!({}), index.clone(), json!(status), index.clone()]);
@@ -169,7 +169,7 @@ fn upgrade_check_does_not_take_a_global_control_plane_for_a_zone() {
 
 #[test]
 fn dry_runs_of_drain_and_rotation_fail_for_an_empty_answer() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     for (command, text) in [
         (["zone", "drain", "east"], "no plan"),
         (["ca", "rotate", "identity"], "not answered with a dry run"),
@@ -181,7 +181,7 @@ fn dry_runs_of_drain_and_rotation_fail_for_an_empty_answer() {
 
 #[test]
 fn lock_fails_if_it_cannot_read_the_cluster() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let service = json!({"name": "web", "labels": {"kuma.io/zone": "east", "k8s.kuma.io/namespace": "shop"}});
     for (kind, items) in [
         ("meshtlses", json!([])),

@@ -2,12 +2,12 @@
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
-use crate::bed::Bed;
+use crate::bed::CtlFixture;
 use crate::mock::types;
 
 /// Runs a command that gets these responses. Returns its output with single spaces between the words.
 fn output(args: &[&str], responses: &[Value]) -> String {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.api.lock().unwrap().first = responses.iter().map(|body| (StatusCode::OK, body.clone())).collect();
     let done = bed.run(args);
     assert_eq!(done.code, 0, "{}", done.err);
@@ -47,7 +47,7 @@ fn permission_with_an_unknown_condition_does_not_seem_to_allow_everybody() {
 
 #[test]
 fn upgrade_check_names_the_stored_resources_that_fail_the_validation() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let denial = |name: &str, path: &str| json!({"mesh": "shop", "name": name, "spec": {"rules": [{"default": {"deny": [{"path": {"type": "Exact", "value": path}}]}}]}});
     let responses = [
         ("/cluster", json!({})),
@@ -72,7 +72,7 @@ fn upgrade_check_names_the_stored_resources_that_fail_the_validation() {
 
 #[test]
 fn unchanged_file_that_violates_a_newer_rule_gets_a_warning() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("old.yaml", "type: Mesh\nname: default\nlabels: {ursa.io/outbond: closed}\n");
     bed.run(&["apply", "-f", &file]);
     let again = bed.run(&["apply", "-f", &file]);

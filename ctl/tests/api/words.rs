@@ -1,8 +1,8 @@
 //! Tests that each word of a command or a file is used, refused, or named in a warning.
-use crate::{TIMEOUTS, bed::Bed};
+use crate::{TIMEOUTS, bed::CtlFixture};
 
 #[track_caller]
-fn expect(bed: &Bed, args: &[&str], code: i32, message: &str) {
+fn expect(bed: &CtlFixture, args: &[&str], code: i32, message: &str) {
     let done = bed.run(args);
     assert!(
         done.code == code && done.err.contains(message),
@@ -14,7 +14,7 @@ fn expect(bed: &Bed, args: &[&str], code: i32, message: &str) {
 
 #[test]
 fn waves_are_checked_before_they_are_sent_and_a_dry_run_lists_them() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", TIMEOUTS);
     for command in ["apply", "delete"] {
@@ -38,7 +38,7 @@ fn waves_are_checked_before_they_are_sent_and_a_dry_run_lists_them() {
 
 #[test]
 fn folder_is_refused_if_its_kustomization_gives_other_resources() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let folder = bed.path("mesh");
     std::fs::create_dir(&folder).unwrap();
     bed.file("mesh/all.yaml", TIMEOUTS);
@@ -58,7 +58,7 @@ fn folder_is_refused_if_its_kustomization_gives_other_resources() {
 
 #[test]
 fn kind_of_kuma_2_is_named_with_its_replacement() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("old.yaml", "type: Timeout\nname: a\n");
     for command in ["apply", "delete"] {
         expect(
@@ -74,7 +74,7 @@ fn kind_of_kuma_2_is_named_with_its_replacement() {
 
 #[test]
 fn names_selectors_and_variables_are_never_silently_ignored() {
-    let bed = Bed::new();
+    let bed = CtlFixture::new();
     let file = bed.file("a.yaml", "type: MeshTimeout\nname: {{ name }}\n");
     expect(&bed, &["apply", "-f", &file, "-v", "name=b,name=a"], 0, "the last one applies");
     expect(

@@ -8,13 +8,13 @@ use ursa_model::{Timestamp, labels::WritingControlPlane};
 use ursa_runtime::tasks::TaskGroup;
 use ursa_state::{Changeset, RequestId, WriteOp, records};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
-use ursa_test_kit::{wait, webhook::Webhook};
+use ursa_test_kit::{wait, webhook::FakeWebhook};
 
-use crate::nodes::{Cluster, init, run};
+use crate::nodes::{GlobalTestCluster, init, run};
 
 const LINK: &str = "https://ursa.example.com/gui/#/alarms/";
 
-fn configure(cluster: &Cluster, receivers: &Value) {
+fn configure(cluster: &GlobalTestCluster, receivers: &Value) {
     let settings = json!({"interval": "1s", "settle": "2s", "external_url": "https://ursa.example.com", "receivers": receivers});
     for n in 1..=cluster.size {
         let file = cluster.path(&format!("node{n}.yaml"));
@@ -27,7 +27,7 @@ fn configure(cluster: &Cluster, receivers: &Value) {
 }
 
 /// Starts an Alertmanager that passes the alerts about zones on to `pager`. Skips the test if it is not installed.
-fn alertmanager(cluster: &Cluster, address: &str, pager: &Webhook) -> Option<Child> {
+fn alertmanager(cluster: &GlobalTestCluster, address: &str, pager: &FakeWebhook) -> Option<Child> {
     let of_zones = json!({"receiver": "pager", "matchers": ["alertname=UrsaAlarmZone"]});
     let config = json!({
         "route": {"receiver": "nobody", "group_by": ["alarm"], "group_wait": "0s", "group_interval": "1s", "routes": [of_zones]},
@@ -53,19 +53,19 @@ fn alertmanager(cluster: &Cluster, address: &str, pager: &Webhook) -> Option<Chi
 }
 
 /// Repeats a request until it succeeds, because the nodes may be electing a leader.
-async fn send(cluster: &Cluster, n: u8, method: &str, path: &str, body: Option<Value>) -> Value {
+async fn send(cluster: &GlobalTestCluster, n: u8, method: &str, path: &str, body: Option<Value>) -> Value {
     let succeeded = |answer: &Option<(u16, Value)>| matches!(answer, Some((200 | 201, _)));
     let answer = wait::for_state(path, async || cluster.call(n, method, path, body.as_ref()).await, succeeded).await;
     answer.unwrap().1
 }
 
 /// Waits until the list of alarms at node `n` satisfies `accept`, and returns that list.
-async fn listed(cluster: &Cluster, n: u8, what: &str, accept: impl FnMut(&Value) -> bool) -> Value {
+async fn listed(cluster: &GlobalTestCluster, n: u8, what: &str, accept: impl FnMut(&Value) -> bool) -> Value {
     wait::for_state(what, async || send(cluster, n, "GET", "/alarms", None).await, accept).await
 }
 
 /// Creates a zone that never connects, so that a check fails.
-async fn add_zone(cluster: &Cluster) {
+async fn add_zone(cluster: &GlobalTestCluster) {
     send(
         cluster,
         1,
@@ -84,8 +84,12 @@ fn of_zone(list: &Value) -> &Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incident_notifies_once_despite_leader_change_and_hung_receiver() {
     init();
-    let mut cluster = Cluster::prepare(3);
-    let (chat, pager, address) = (Webhook::start().await, Webhook::start().await, format!("{}:9093", cluster.ip(1)));
+    let mut cluster = GlobalTestCluster::prepare(3);
+    let (chat, pager, address) = (
+        FakeWebhook::start().await,
+        FakeWebhook::start().await,
+        format!("{}:9093", cluster.ip(1)),
+    );
     let Some(_alertmanager) = alertmanager(&cluster, &address, &pager) else {
         return;
     };
@@ -158,13 +162,13 @@ async fn incident_notifies_once_despite_leader_change_and_hung_receiver() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledgement_is_stored_without_a_receiver_and_survives_restart() {
     init();
-    let mut cluster = Cluster::prepare(1);
+    let mut cluster = GlobalTestCluster::prepare(1);
     configure(&cluster, &json!({}));
     cluster.start_all().await;
     add_zone(&cluster).await;
     let list = cluster.get(1, "/alarms").await;
     let path = format!("/alarms/{}/_acknowledge", of_zone(&list)["id"].as_str().unwrap());
-    let status = async |cluster: &Cluster, path: &str, body: Value| cluster.call(1, "POST", path, Some(&body)).await.unwrap().0;
+    let status = async |cluster: &GlobalTestCluster, path: &str, body: Value| cluster.call(1, "POST", path, Some(&body)).await.unwrap().0;
     assert_eq!(status(&cluster, "/alarms/0/_acknowledge", json!({})).await, 404);
     assert_eq!(status(&cluster, &path, json!({"comment": "ä".repeat(301)})).await, 400);
     assert_eq!(status(&cluster, &path, json!({"comment": "ä".repeat(300)})).await, 200);
@@ -197,8 +201,8 @@ fn expiring_trust(mesh: &str) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiring_ca_reaches_the_team_of_its_mesh_and_a_silenced_zone_reaches_nobody() {
     init();
-    let mut cluster = Cluster::prepare(1);
-    let (all, team) = (Webhook::start().await, Webhook::start().await);
+    let mut cluster = GlobalTestCluster::prepare(1);
+    let (all, team) = (FakeWebhook::start().await, FakeWebhook::start().await);
     let receivers = json!({"all": {"type": "slack", "url": all.url}, "team": {"type": "slack", "url": team.url, "meshes": ["b"]}});
     configure(&cluster, &receivers);
     cluster.start_all().await;
@@ -272,7 +276,7 @@ async fn expiring_ca_reaches_the_team_of_its_mesh_and_a_silenced_zone_reaches_no
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_after_is_obeyed_and_a_refused_message_holds_up_no_other() {
     init();
-    let (mut cluster, chat) = (Cluster::prepare(1), Webhook::start().await);
+    let (mut cluster, chat) = (GlobalTestCluster::prepare(1), FakeWebhook::start().await);
     chat.refuse("Zone north", 4);
     configure(&cluster, &json!({"chat": {"type": "slack", "url": chat.url}}));
     cluster.start_all().await;
@@ -294,8 +298,8 @@ async fn retry_after_is_obeyed_and_a_refused_message_holds_up_no_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_resolves_alerts_missing_from_the_backup_and_reuses_no_id() {
     init();
-    let mut cluster = Cluster::prepare(1);
-    let (pager, address) = (Webhook::start().await, format!("{}:9093", cluster.ip(1)));
+    let mut cluster = GlobalTestCluster::prepare(1);
+    let (pager, address) = (FakeWebhook::start().await, format!("{}:9093", cluster.ip(1)));
     let Some(_alertmanager) = alertmanager(&cluster, &address, &pager) else {
         return;
     };
@@ -348,7 +352,7 @@ async fn restore_resolves_alerts_missing_from_the_backup_and_reuses_no_id() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_works_beside_unreadable_records_and_reports_them() {
     init();
-    let mut cluster = Cluster::prepare(1);
+    let mut cluster = GlobalTestCluster::prepare(1);
     cluster.start_all().await;
     cluster.stop(1).await;
     let names = [
@@ -367,7 +371,7 @@ async fn node_works_beside_unreadable_records_and_reports_them() {
     store.shutdown().await.unwrap();
     drop((store, tasks));
 
-    let chat = Webhook::start().await;
+    let chat = FakeWebhook::start().await;
     configure(&cluster, &json!({"chat": {"type": "slack", "url": chat.url}}));
     cluster.start_all().await;
     add_zone(&cluster).await;

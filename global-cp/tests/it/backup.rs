@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::nodes::{Cluster, data, foreign_token, init, run, zone::Zone};
+use crate::nodes::{GlobalTestCluster, data, foreign_token, init, run, zone::FakeZone};
 use serde_json::json;
 use ursa_test_kit::wait;
 
@@ -43,13 +43,13 @@ fn refused(args: &[&str], words: &str) {
     );
 }
 
-async fn mesh(cluster: &Cluster, n: u8, name: &str) {
+async fn mesh(cluster: &GlobalTestCluster, n: u8, name: &str) {
     let document = json!({"type": "Mesh", "name": name});
     let answer = cluster.call(n, "PUT", &format!("/meshes/{name}"), Some(&document)).await;
     assert!(matches!(answer, Some((200 | 201, _))), "{answer:?}");
 }
 
-async fn has(cluster: &Cluster, n: u8, name: &str) -> bool {
+async fn has(cluster: &GlobalTestCluster, n: u8, name: &str) -> bool {
     matches!(cluster.call(n, "GET", &format!("/meshes/{name}"), None).await, Some((200, _)))
 }
 
@@ -67,14 +67,14 @@ fn content(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     files
 }
 
-async fn zone(cluster: &Cluster) -> Zone {
+async fn zone(cluster: &GlobalTestCluster) -> FakeZone {
     let addresses = (1..=cluster.size).map(|n| format!("grpcs://{}:5685", cluster.ip(n)));
-    Zone::connect(&cluster.dir.path().join("zone"), addresses.collect(), cluster.ca_pem()).await
+    FakeZone::connect(&cluster.dir.path().join("zone"), addresses.collect(), cluster.ca_pem()).await
 }
 
 /// Checks that the zone keeps the mesh named in `lost` until the operator confirms its deletion. The new global control plane does not have
 /// that mesh. Also checks that all other resources are synced.
-async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state::GlobalRevision) {
+async fn held_in(zone: &FakeZone, cluster: &GlobalTestCluster, lost: &str, before: ursa_state::GlobalRevision) {
     wait::until("the zone holds what the new one lacks", async || zone.held() == [lost]).await;
     assert!(zone.has(lost));
     wait::until("new writes reach the zone", async || zone.has("new")).await;
@@ -106,7 +106,7 @@ async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn online_backup_restores_into_a_new_control_plane() {
     init();
-    let mut cluster = Cluster::prepare(1);
+    let mut cluster = GlobalTestCluster::prepare(1);
     cluster.start(1);
     cluster.ready(1).await;
     mesh(&cluster, 1, "before").await;
@@ -281,7 +281,7 @@ async fn online_backup_restores_into_a_new_control_plane() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_node_of_three_can_be_recovered_alone() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;

@@ -1,7 +1,7 @@
 //! Tests a control plane of three processes. Every node must serve all requests and know the zones' connection state, and the loss of one
 //! node must cause no outage.
 
-use crate::nodes::{Cluster, data, init, run};
+use crate::nodes::{GlobalTestCluster, data, init, run};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,7 +18,7 @@ struct ZoneStream {
     responses: Streaming<DeltaDiscoveryResponse>,
 }
 
-async fn connect_zone(cluster: &Cluster, n: u8, zone: &str) -> ZoneStream {
+async fn connect_zone(cluster: &GlobalTestCluster, n: u8, zone: &str) -> ZoneStream {
     let (requests, rx) = mpsc::channel(4);
     let first = DeltaDiscoveryRequest {
         node: Some(Node {
@@ -40,7 +40,7 @@ async fn connect_zone(cluster: &Cluster, n: u8, zone: &str) -> ZoneStream {
 }
 
 /// Returns the disconnect time of each of the zone's subscriptions, as node `n` shows them. An open subscription has `None`.
-async fn ends(cluster: &Cluster, n: u8, zone: &str) -> Vec<Option<String>> {
+async fn ends(cluster: &GlobalTestCluster, n: u8, zone: &str) -> Vec<Option<String>> {
     let path = format!("/zone-insights/{zone}");
     let Some((200, insight)) = cluster.call(n, "GET", &path, None).await else {
         return Vec::new();
@@ -51,17 +51,17 @@ async fn ends(cluster: &Cluster, n: u8, zone: &str) -> Vec<Option<String>> {
         .collect()
 }
 
-async fn is_online(cluster: &Cluster, n: u8, zone: &str) -> bool {
+async fn is_online(cluster: &GlobalTestCluster, n: u8, zone: &str) -> bool {
     ends(cluster, n, zone).await.iter().any(Option::is_none)
 }
 
-async fn put_mesh(cluster: &Cluster, n: u8, name: &str) {
+async fn put_mesh(cluster: &GlobalTestCluster, n: u8, name: &str) {
     let mesh = json!({ "type": "Mesh", "name": name, "skipCreatingInitialPolicies": ["*"] });
     let answer = cluster.call(n, "PUT", &format!("/meshes/{name}"), Some(&mesh)).await;
     assert!(matches!(answer, Some((200 | 201, _))), "{answer:?}");
 }
 
-async fn leader(cluster: &Cluster, n: u8) -> u8 {
+async fn leader(cluster: &GlobalTestCluster, n: u8) -> u8 {
     let mut leader = None;
     wait::until("there is a leader", async || {
         leader = cluster.status(n).await.get("leader").and_then(Value::as_u64);
@@ -74,7 +74,7 @@ async fn leader(cluster: &Cluster, n: u8) -> u8 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_act_as_one_control_plane() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;
@@ -190,7 +190,7 @@ async fn three_nodes_act_as_one_control_plane() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_or_wiped_node_is_rejected_while_the_cluster_continues() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;
@@ -241,7 +241,7 @@ async fn foreign_or_wiped_node_is_rejected_while_the_cluster_continues() {
 
 #[test]
 fn invalid_cluster_config_fails_startup() {
-    let cluster = Cluster::prepare(3);
+    let cluster = GlobalTestCluster::prepare(3);
     let config = cluster.path("node1.yaml");
     let good = std::fs::read_to_string(&config).unwrap();
     let refused = |text: &str| {

@@ -4,8 +4,8 @@
 use std::{os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use crate::{
-    nodes::{Cluster, data, init, run},
-    scanner::{Scanner, files},
+    nodes::{GlobalTestCluster, data, init, run},
+    scanner::{SecretScanner, files},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -24,14 +24,14 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Changes the node's configuration.
-fn configure(cluster: &Cluster, n: u8, encryption: &str) {
+fn configure(cluster: &GlobalTestCluster, n: u8, encryption: &str) {
     let path = cluster.path(&format!("node{n}.yaml"));
     let text = std::fs::read_to_string(&path).unwrap();
     let begin = text.split("encryption:").next().unwrap();
     std::fs::write(path, format!("{begin}encryption: {encryption}\n")).unwrap();
 }
 
-async fn put(cluster: &Cluster, path: &str, kind: &str, value: &[u8]) {
+async fn put(cluster: &GlobalTestCluster, path: &str, kind: &str, value: &[u8]) {
     let name = path.rsplit('/').next().unwrap();
     let mut body = json!({ "type": kind, "name": name, "data": STANDARD.encode(value) });
     if kind == "Secret" {
@@ -50,7 +50,7 @@ fn global_secret(n: usize) -> String {
 }
 
 /// Creates Secrets and GlobalSecrets, replaces some of them and deletes others. The secret that is created last is never changed.
-async fn fill(cluster: &Cluster, scanner: &mut Scanner) -> Vec<u8> {
+async fn fill(cluster: &GlobalTestCluster, scanner: &mut SecretScanner) -> Vec<u8> {
     for n in 0..6 {
         put(cluster, &secret(n), "Secret", &scanner.draw()).await;
         put(cluster, &global_secret(n), "GlobalSecret", &scanner.draw()).await;
@@ -68,7 +68,7 @@ async fn fill(cluster: &Cluster, scanner: &mut Scanner) -> Vec<u8> {
     last
 }
 
-async fn reads(cluster: &Cluster, path: &str, value: &[u8]) {
+async fn reads(cluster: &GlobalTestCluster, path: &str, value: &[u8]) {
     assert_eq!(cluster.get(1, path).await["data"], json!(STANDARD.encode(value)));
 }
 
@@ -90,7 +90,7 @@ async fn snapshots(dir: &Path) {
     store.shutdown().await.unwrap();
 }
 
-fn encryption(cluster: &Cluster, args: &[&str]) -> String {
+fn encryption(cluster: &GlobalTestCluster, args: &[&str]) -> String {
     let config = cluster.path("node1.yaml");
     let output = run(&[&["encryption"], args, &["--config", &config]].concat());
     let text = String::from_utf8(output.stdout).unwrap();
@@ -99,7 +99,7 @@ fn encryption(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 /// Starts the node, expects the start to fail, and returns the error message.
-async fn refused(cluster: &mut Cluster) -> String {
+async fn refused(cluster: &mut GlobalTestCluster) -> String {
     let before = cluster.log(1).len();
     cluster.start(1);
     assert_ne!(cluster.ended(1).await, 0);
@@ -117,8 +117,8 @@ fn named(dir: &Path, part: &str) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
     init();
-    let mut cluster = Cluster::prepare(1);
-    let mut scanner = Scanner::default();
+    let mut cluster = GlobalTestCluster::prepare(1);
+    let mut scanner = SecretScanner::default();
     let dir = cluster.dir.path().join("data1");
     cluster.start(1);
     cluster.ready(1).await;
@@ -156,7 +156,7 @@ async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
     reads(&cluster, &secret(9), &kept).await;
     // SIGKILL is the closest that a test can get to a power loss.
     cluster.kill(1);
-    let mut ids = Scanner::default();
+    let mut ids = SecretScanner::default();
     let id: Vec<u8> = (0..16).map(|n| u8::from_str_radix(&old[n * 2..n * 2 + 2], 16).unwrap()).collect();
     ids.search(&id, "the old key's id");
     assert!(ids.scan(&before).unwrap().len() > 4, "the files of before name their key");
@@ -184,8 +184,8 @@ async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plaintext_store_gets_encrypted_with_an_external_key() {
     init();
-    let mut cluster = Cluster::prepare(1);
-    let mut scanner = Scanner::default();
+    let mut cluster = GlobalTestCluster::prepare(1);
+    let mut scanner = SecretScanner::default();
     let dir = cluster.dir.path().join("data1");
     configure(&cluster, 1, "{ enabled: false }");
     cluster.start(1);

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use ursa_state::events::EventReason;
 use ursa_test_kit::wait;
 
-use crate::nodes::{Cluster, init, zone::Zone};
+use crate::nodes::{GlobalTestCluster, init, zone::FakeZone};
 
 /// Reasons and messages of the events that match, newest first.
-async fn told(cluster: &Cluster, n: u8, query: &str) -> Vec<(String, String)> {
+async fn told(cluster: &GlobalTestCluster, n: u8, query: &str) -> Vec<(String, String)> {
     let page = cluster.get(n, &format!("/events?{query}")).await;
     let items = page["items"].as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -18,14 +18,14 @@ async fn told(cluster: &Cluster, n: u8, query: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-async fn reasons(cluster: &Cluster, n: u8, query: &str) -> Vec<String> {
+async fn reasons(cluster: &GlobalTestCluster, n: u8, query: &str) -> Vec<String> {
     told(cluster, n, query).await.into_iter().map(|(reason, _)| reason).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_survive_a_restart_without_duplicates() {
     init();
-    let mut cluster = Cluster::prepare(1);
+    let mut cluster = GlobalTestCluster::prepare(1);
     cluster.start(1);
     cluster.ready(1).await;
     let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "t",
@@ -47,7 +47,7 @@ async fn events_survive_a_restart_without_duplicates() {
     );
 
     let address = format!("{}:5685", cluster.ip(1));
-    let zone = Zone::connect(&cluster.dir.path().join("east"), vec![address], cluster.ca_pem()).await;
+    let zone = FakeZone::connect(&cluster.dir.path().join("east"), vec![address], cluster.ca_pem()).await;
     wait::until("the zone is online", async || {
         reasons(&cluster, 1, "zone=east&reason=ZoneOnline").await.len() == 1
     })
@@ -72,11 +72,11 @@ async fn events_survive_a_restart_without_duplicates() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_follower_reports_the_lost_leader() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     let alone = cluster.start_all().await % 3 + 1;
     let others = [alone % 3 + 1, (alone + 1) % 3 + 1];
     others.into_iter().for_each(|n| cluster.kill(n));
-    let newest_is = async |cluster: &Cluster, wanted: &str| {
+    let newest_is = async |cluster: &GlobalTestCluster, wanted: &str| {
         let all = reasons(cluster, alone, "stale=true").await;
         all.iter()
             .find(|reason| reason.starts_with("Leader"))

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use crate::nodes::{Cluster, init};
+use crate::nodes::{GlobalTestCluster, init};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use ursa_test_kit::wait;
 const HELD: Duration = Duration::from_secs(4);
 
 /// Sends requests to one node. Returns the first error that the node sent without waiting at least `HELD` for a leader.
-async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> Vec<String> {
+async fn client(cluster: &GlobalTestCluster, node: u8, name: &str, stop: &AtomicBool) -> Vec<String> {
     let mut bad = Vec::new();
     for n in 0.. {
         let path = format!("/meshes/{name}-{n}");
@@ -39,7 +39,7 @@ async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> V
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_loss_causes_no_errors_for_clients_of_other_nodes() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;

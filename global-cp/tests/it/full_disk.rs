@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use crate::nodes::{Cluster, init};
+use crate::nodes::{GlobalTestCluster, init};
 use serde_json::json;
 use ursa_test_kit::wait;
 
@@ -13,13 +13,13 @@ use ursa_test_kit::wait;
 const SIZE: u32 = 64;
 
 /// Writes a large resource. About thirty such writes use up the space that the log has preallocated.
-async fn put(cluster: &Cluster, name: &str) -> Option<(u16, String)> {
+async fn put(cluster: &GlobalTestCluster, name: &str) -> Option<(u16, String)> {
     let document = json!({"type": "Secret", "mesh": "m", "name": name, "data": "AAAA".repeat(16 << 10)});
     let answer = cluster.call(1, "PUT", &format!("/meshes/m/secrets/{name}"), Some(&document)).await;
     answer.map(|(status, body)| (status, body.to_string()))
 }
 
-async fn are_there(cluster: &Cluster, names: &[String]) {
+async fn are_there(cluster: &GlobalTestCluster, names: &[String]) {
     for name in names {
         let secret = cluster.get(1, &format!("/meshes/m/secrets/{name}")).await;
         assert_eq!(secret["name"], json!(name));
@@ -29,7 +29,7 @@ async fn are_there(cluster: &Cluster, names: &[String]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disk_blocks_only_writes_until_space_is_freed() {
     init();
-    let mut cluster = Cluster::prepare(1);
+    let mut cluster = GlobalTestCluster::prepare(1);
     if !cluster.start_on_small_disk(1, SIZE) {
         ursa_test_kit::skip("this user may not mount a file system of their own (`unshare --mount`)");
         return;

@@ -1,14 +1,14 @@
 //! Tests the history of resource changes on a cluster of three nodes. All nodes show the same history. A rollback applies to all nodes and
 //! survives a SIGKILL. A compaction by the leader applies to all nodes too.
 
-use crate::nodes::{Cluster, init};
+use crate::nodes::{GlobalTestCluster, init};
 use serde_json::{Value, json};
 use ursa_test_kit::wait;
 
 const P: &str = "/meshes/default/meshtrafficpermissions/p";
 
 /// Writes the test policy `p` through node `n`, and returns the revision.
-async fn put(cluster: &Cluster, n: u8, value: &str) -> u64 {
+async fn put(cluster: &GlobalTestCluster, n: u8, value: &str) -> u64 {
     let document = json!({
         "type": "MeshTrafficPermission", "mesh": "default", "name": "p",
         "spec": {"rules": [{"default": {"allow": [{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{value}")}}]}}]},
@@ -19,7 +19,7 @@ async fn put(cluster: &Cluster, n: u8, value: &str) -> u64 {
 }
 
 /// Returns the newest revision that changed the test policy `p`, according to node `n`.
-async fn newest(cluster: &Cluster, n: u8) -> u64 {
+async fn newest(cluster: &GlobalTestCluster, n: u8) -> u64 {
     let path = "/_history?type=MeshTrafficPermission&mesh=default&name=p&size=1";
     let log = cluster.get(n, path).await;
     log["items"][0]["revision"].as_u64().unwrap_or_else(|| panic!("{log}"))
@@ -31,14 +31,14 @@ fn value(resource: &Value) -> &str {
         .unwrap_or("?")
 }
 
-async fn oldest(cluster: &Cluster, n: u8) -> u64 {
+async fn oldest(cluster: &GlobalTestCluster, n: u8) -> u64 {
     cluster.get(n, "/_history?size=1").await["oldest"].as_u64().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_the_same_on_all_three_nodes() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     for n in 1..=3 {
         let path = cluster.path(&format!("node{n}.yaml"));
         let config = std::fs::read_to_string(&path).unwrap() + "history: { max_revisions: 100 }\n";

@@ -4,12 +4,12 @@
 //! - A change that would lose the majority is refused.
 //! - A single node grows into a cluster of three.
 
-use crate::nodes::{Cluster, foreign_token, init, run};
+use crate::nodes::{GlobalTestCluster, foreign_token, init, run};
 use serde_json::{Value, json};
 use ursa_test_kit::wait;
 
 /// Runs a command as an operator on node `n` would. Returns whether it succeeded, stdout and stderr.
-fn member(cluster: &Cluster, n: u8, args: &[&str]) -> (bool, String, String) {
+fn member(cluster: &GlobalTestCluster, n: u8, args: &[&str]) -> (bool, String, String) {
     let config = cluster.path(&format!("node{n}.yaml"));
     let mut all = vec!["member"];
     all.extend(args);
@@ -20,20 +20,20 @@ fn member(cluster: &Cluster, n: u8, args: &[&str]) -> (bool, String, String) {
 }
 
 #[track_caller]
-fn done(cluster: &Cluster, n: u8, args: &[&str]) -> String {
+fn done(cluster: &GlobalTestCluster, n: u8, args: &[&str]) -> String {
     let (ok, out, err) = member(cluster, n, args);
     assert!(ok, "member {args:?}: {out} {err}");
     out
 }
 
 #[track_caller]
-fn refused(cluster: &Cluster, n: u8, args: &[&str], words: &str) {
+fn refused(cluster: &GlobalTestCluster, n: u8, args: &[&str], words: &str) {
     let (ok, out, err) = member(cluster, n, args);
     assert!(!ok && err.contains(words), "member {args:?}: {out} {err}");
 }
 
 /// Changes a node's configuration.
-fn edit(cluster: &Cluster, n: u8, change: impl FnOnce(String) -> String) {
+fn edit(cluster: &GlobalTestCluster, n: u8, change: impl FnOnce(String) -> String) {
     let path = cluster.path(&format!("node{n}.yaml"));
     let text = std::fs::read_to_string(&path).unwrap();
     std::fs::write(path, change(text)).unwrap();
@@ -43,13 +43,13 @@ fn without(text: &str, line: &str) -> String {
     text.lines().filter(|at| !at.contains(line)).map(|at| format!("{at}\n")).collect()
 }
 
-async fn put_mesh(cluster: &Cluster, n: u8, name: &str) {
+async fn put_mesh(cluster: &GlobalTestCluster, n: u8, name: &str) {
     let mesh = json!({ "type": "Mesh", "name": name, "skipCreatingInitialPolicies": ["*"] });
     let answer = cluster.call(n, "PUT", &format!("/meshes/{name}"), Some(&mesh)).await;
     assert!(matches!(answer, Some((200 | 201, _))), "{answer:?}");
 }
 
-async fn members_are(cluster: &Cluster, n: u8, ids: &[u64]) {
+async fn members_are(cluster: &GlobalTestCluster, n: u8, ids: &[u64]) {
     wait::until("these are the members", async || {
         let members = cluster.status(n).await["members"].as_array().cloned().unwrap_or_default();
         let mut seen: Vec<u64> = members.iter().filter_map(|m| m["id"].as_u64()).collect();
@@ -62,7 +62,7 @@ async fn members_are(cluster: &Cluster, n: u8, ids: &[u64]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_node_is_replaced_and_stays_out() {
     init();
-    let mut cluster = Cluster::prepare(4);
+    let mut cluster = GlobalTestCluster::prepare(4);
     let (token_file, address) = (cluster.path("token"), format!("{}:5683", cluster.ip(4)));
     for n in 1..=3 {
         edit(&cluster, n, |text| without(&text, "id: 4,"));
@@ -151,7 +151,7 @@ async fn dead_node_is_replaced_and_stays_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_node_grows_into_a_cluster_of_three() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     let several = std::fs::read_to_string(cluster.path("node1.yaml")).unwrap();
     // Run node 1 alone, but with its cluster certificate, so that its clients notice no change when the cluster grows.
     let (alone, _) = several.split_once("cluster:").unwrap();
@@ -198,7 +198,7 @@ async fn single_node_grows_into_a_cluster_of_three() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_gets_an_id_and_is_ready_once_it_has_a_vote() {
     init();
-    let mut cluster = Cluster::prepare(2);
+    let mut cluster = GlobalTestCluster::prepare(2);
     let (token_file, address) = (cluster.path("token"), format!("{}:5683", cluster.ip(2)));
     edit(&cluster, 1, |text| without(&text, "id: 2,"));
     edit(&cluster, 2, |text| {
@@ -223,7 +223,7 @@ async fn node_gets_an_id_and_is_ready_once_it_has_a_vote() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_moves_to_another_address() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;

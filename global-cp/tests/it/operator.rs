@@ -1,7 +1,7 @@
 //! Tests situations that operators meet: stopping a node that cannot start yet, nodes with different Raft timings, and pending deletions.
 
 use crate::{
-    nodes::{Cluster, foreign_token, init, run},
+    nodes::{GlobalTestCluster, foreign_token, init, run},
     openmetrics,
 };
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use ursa_test_kit::wait;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_without_quorum_shuts_down_cleanly_on_sigterm() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     cluster.start(1);
     wait::until("it waits for the others", async || {
         let listens = cluster.log(1).contains("store is open");
@@ -108,7 +108,7 @@ fn lacking(n: u8, seen: &Value, metrics: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_shows_all_members_and_config_mismatches() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     for n in 1..=3 {
         let heartbeat = if n == 3 { "120ms" } else { "100ms" };
         let file = cluster.path(&format!("node{n}.yaml"));
@@ -151,7 +151,7 @@ struct Up {
     _requests: Streaming<DeltaDiscoveryRequest>,
 }
 
-async fn zone_sends(cluster: &Cluster, n: u8, names: std::ops::Range<u16>) -> Up {
+async fn zone_sends(cluster: &GlobalTestCluster, n: u8, names: std::ops::Range<u16>) -> Up {
     let (responses, rx) = mpsc::channel(4);
     let mut request = Request::new(ReceiverStream::new(rx));
     for (name, value) in [("client-id", "east"), ("features", "hash-suffix")] {
@@ -185,7 +185,7 @@ async fn zone_sends(cluster: &Cluster, n: u8, names: std::ops::Range<u16>) -> Up
     }
 }
 
-async fn addresses(cluster: &Cluster, n: u8) -> usize {
+async fn addresses(cluster: &GlobalTestCluster, n: u8) -> usize {
     let list = cluster.get(n, "/meshes/default/meshzoneaddresses").await;
     list["items"].as_array().map_or(0, Vec::len)
 }
@@ -193,7 +193,7 @@ async fn addresses(cluster: &Cluster, n: u8) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pending_deletions_can_be_listed_kept_and_confirmed_at_any_node() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;

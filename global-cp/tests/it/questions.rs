@@ -3,18 +3,18 @@
 use serde_json::{Value, json};
 use ursa_test_kit::wait;
 
-use crate::nodes::{Cluster, init, zone::Zone};
+use crate::nodes::{GlobalTestCluster, init, zone::FakeZone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zone_query_works_from_any_node() {
     init();
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = GlobalTestCluster::prepare(3);
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;
     }
     let address = format!("{}:5685", cluster.ip(2));
-    let zone = Zone::connect(&cluster.dir.path().join("east"), vec![address], cluster.ca_pem()).await;
+    let zone = FakeZone::connect(&cluster.dir.path().join("east"), vec![address], cluster.ca_pem()).await;
     wait::until("the mesh is in the zone", async || zone.has("default")).await;
     zone.make_proxy("web-1").await;
     let mut path = String::new();

@@ -18,22 +18,22 @@ use ursa_backend::{ApiBackend, BoxFuture, ControlPlaneMode, EventSource, Propose
 
 /// An in-memory backend: a [`StoreState`] behind a mutex. Every proposal is applied at once. Clones share the state.
 #[derive(Clone)]
-pub struct Memory {
+pub struct MemoryBackend {
     role: ControlPlaneRole,
     inner: Arc<Mutex<Inner>>,
     observed: ObservedTier,
-    events: Arc<Happened>,
+    events: Arc<MemoryEvents>,
     views: watch::Sender<StoreView>,
 }
 
 /// Events in memory, with consecutive ids.
-pub struct Happened {
+pub struct MemoryEvents {
     all: Mutex<Vec<StoredEvent>>,
     newest: watch::Sender<u64>,
     tasks: TaskGroup,
 }
 
-impl Default for Happened {
+impl Default for MemoryEvents {
     fn default() -> Self {
         Self {
             all: Mutex::default(),
@@ -43,7 +43,7 @@ impl Default for Happened {
     }
 }
 
-impl EventSource for Happened {
+impl EventSource for MemoryEvents {
     fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>> {
         let all = self.all.lock();
         let older = all.iter().rev().filter(|event| than.is_none_or(|than| event.id < than));
@@ -80,7 +80,7 @@ struct Inner {
     proposals: usize,
 }
 
-impl Memory {
+impl MemoryBackend {
     pub fn new(site: &ControlPlaneMode) -> Self {
         let memory = Self {
             role: if site.is_global() {
@@ -216,7 +216,7 @@ impl QueryHandler for Echo {
     }
 }
 
-impl ApiBackend for Memory {
+impl ApiBackend for MemoryBackend {
     fn catalog(&self, freshness: ReadFreshness) -> BoxFuture<'_, Result<ResourceCatalog, StoreUnavailable>> {
         let fault = self.inner.lock().read_fault.clone();
         let answer = match fault {

@@ -98,7 +98,7 @@ impl ZoneAuth for TokenAuth {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Memory;
+    use crate::testing::MemoryTiers;
     use std::time::Duration;
     use ursa_model::labels::WritingControlPlane;
     use ursa_pki::token::{SigningKey, issue};
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn token_is_checked_with_the_keys_of_the_store() {
-        let memory = Memory::new(ControlPlaneRole::Global, 1);
+        let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();
             memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", name, spec);
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn keys_are_read_once_until_a_secret_of_theirs_changes() {
-        let memory = Memory::new(ControlPlaneRole::Global, 1);
+        let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();
             memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", name, spec);

@@ -239,7 +239,7 @@ impl StoredDigests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Memory, key, labels_of};
+    use crate::testing::{MemoryTiers, key, labels_of};
     use proptest::prelude::*;
     use serde_json::json;
     use ursa_model::labels::ORIGIN;
@@ -269,7 +269,7 @@ mod tests {
         /// A digest that was updated step by step equals one that is computed from scratch, and only the peer's resources count.
         #[test]
         fn incremental_digest_equals_a_fresh_one(steps in proptest::collection::vec((0..6_usize, 0..3_u8, any::<bool>(), any::<bool>()), 1..40)) {
-            let memory = Memory::new(ControlPlaneRole::Zone, 1);
+            let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
             let mut tally = StoredDigests::new(ReceiverRole::Zone);
             for (slot, variant, delete, look) in steps {
                 let name = format!("a{slot}");

@@ -196,14 +196,14 @@ pub(crate) async fn barrier(sink: &dyn ChangesetSink, cancel: &CancellationToken
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Memory, key, put_op};
+    use crate::testing::{MemoryTiers, key, put_op};
     use futures::{FutureExt, future::BoxFuture};
     use serde_json::json;
     use ursa_model::{Kind, Labels};
     use ursa_state::{ControlPlaneRole, HistoryId};
 
     /// A sink that accepts at most three ops at once, and never the one named `big`.
-    struct Picky(Memory);
+    struct Picky(MemoryTiers);
 
     impl ChangesetSink for Picky {
         fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
@@ -223,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_batch_is_split_and_only_the_large_op_rejected() {
-        let sink = Picky(Memory::new(ControlPlaneRole::Zone, 1));
+        let sink = Picky(MemoryTiers::new(ControlPlaneRole::Zone, 1));
         let names = ["a", "b", "c", "d", "e", "f", "big"];
         let op = |name: &&str| put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}));
         let global = GlobalRevision {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     /// A sink that refuses this many proposals for lack of space.
-    struct Full(Memory, std::sync::atomic::AtomicU32);
+    struct Full(MemoryTiers, std::sync::atomic::AtomicU32);
 
     impl ChangesetSink for Full {
         fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
@@ -264,7 +264,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn full_store_is_retried_longer_than_an_unavailable_one() {
         let start = tokio::time::Instant::now();
-        let sink = Full(Memory::new(ControlPlaneRole::Global, 1), 100.into());
+        let sink = Full(MemoryTiers::new(ControlPlaneRole::Global, 1), 100.into());
         let outcome = store(&sink, vec![piece("a")], None, "", &CancellationToken::new(), None).await;
         assert_eq!(outcome.unwrap(), []);
         assert_eq!(meshes(&sink.0), ["a"]);
@@ -273,7 +273,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn first_write_to_a_full_store_gives_resource_exhausted() {
-        let sink = Full(Memory::new(ControlPlaneRole::Global, 1), u32::MAX.into());
+        let sink = Full(MemoryTiers::new(ControlPlaneRole::Global, 1), u32::MAX.into());
         let set = changeset(piece("a"), "");
         let refused = propose(&sink, &set, &CancellationToken::new(), None).await.unwrap_err();
         assert_eq!(status(&refused).code(), tonic::Code::ResourceExhausted);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     /// A sink that cancels the token during the first write, to simulate that a newer stream takes over.
-    struct Losing(Memory, CancellationToken);
+    struct Losing(MemoryTiers, CancellationToken);
 
     impl ChangesetSink for Losing {
         fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     /// A guard whose precondition is that a Mesh has a certain version.
-    struct OfMesh<'a>(&'a Memory, &'a CancellationToken);
+    struct OfMesh<'a>(&'a MemoryTiers, &'a CancellationToken);
 
     impl Guard for OfMesh<'_> {
         fn lost(&self) -> bool {
@@ -324,12 +324,12 @@ mod tests {
         vec![put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}))]
     }
 
-    fn meshes(memory: &Memory) -> Vec<String> {
+    fn meshes(memory: &MemoryTiers) -> Vec<String> {
         memory.view().list(Kind::Mesh).map(|m| m.name().to_owned()).collect()
     }
 
     /// A sink that changes the guard's mesh while the first changeset is on its way.
-    struct Racing(Memory, std::sync::atomic::AtomicBool, Labels);
+    struct Racing(MemoryTiers, std::sync::atomic::AtomicBool, Labels);
 
     impl ChangesetSink for Racing {
         fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
@@ -349,7 +349,7 @@ mod tests {
     async fn late_changeset_commits_only_if_its_condition_still_holds() {
         let (never, cancel) = (CancellationToken::new(), CancellationToken::new());
         for (labels, lands) in [(Labels::new(), true), (crate::testing::labels_of(&[("taken", "yes")]), false)] {
-            let memory = Memory::new(ControlPlaneRole::Global, 1);
+            let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
             memory.ops(piece("guard"));
             let sink = Racing(memory.clone(), false.into(), labels);
             let bad = WriteOp::Put(ursa_state::PutOp {
@@ -376,7 +376,7 @@ mod tests {
     #[tokio::test]
     async fn stream_that_lost_its_claim_proposes_nothing_more() {
         let lost = CancellationToken::new();
-        let memory = Memory::new(ControlPlaneRole::Global, 1);
+        let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
         memory.ops(piece("guard"));
         let sink = Losing(memory.clone(), lost.clone());
         let cancel = CancellationToken::new();

@@ -17,7 +17,7 @@ use ursa_state::{
 
 /// Both tiers of one control plane.
 #[derive(Clone)]
-pub struct Memory {
+pub struct MemoryTiers {
     pub role: ControlPlaneRole,
     state: Arc<Mutex<(StoreState, u64)>>,
     views: watch::Sender<StoreView>,
@@ -62,7 +62,7 @@ pub fn each(ops: Vec<WriteOp>, global: Option<GlobalRevision>) -> Changeset {
     }
 }
 
-impl Memory {
+impl MemoryTiers {
     pub fn new(role: ControlPlaneRole, history: u128) -> Self {
         let mut state = StoreState::default();
         state.apply(

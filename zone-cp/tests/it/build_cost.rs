@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::{MESH, Zone, spiffe_id};
+use crate::support::{MESH, ZoneFixture, spiffe_id};
 use hdrhistogram::Histogram;
 use serde_json::json;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ fn networking(i: usize, address: u32) -> serde_json::Value {
 #[test]
 #[ignore = "a measurement"]
 fn endpoint_change_rebuilds_only_the_proxies_that_use_it() {
-    let mut zone = Zone::new("east");
+    let mut zone = ZoneFixture::new("east");
     zone.put_default_policies();
     let ports = json!([{"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"}]);
     for i in 0..SERVICES {
@@ -103,14 +103,14 @@ fn endpoint_change_rebuilds_only_the_proxies_that_use_it() {
 #[ignore = "a measurement"]
 fn measure_world_rebuild_in_a_large_zone() {
     for proxies in [1_000, 10_000] {
-        let mut zone = Zone::new("east");
+        let mut zone = ZoneFixture::new("east");
         zone.put_default_policies();
         let services = proxies / 10;
         let ports = json!([{"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"}]);
         for i in 0..services {
             zone.put_service(&format!("s{i}"), "east", ports.clone(), &[spiffe_id("east", "x")], false);
         }
-        let put = |zone: &mut Zone, i: usize, round: u32| {
+        let put = |zone: &mut ZoneFixture, i: usize, round: u32| {
             zone.put_dataplane(&format!("p{i}"), &format!("s{}", i % services), networking(i, round));
         };
         for i in 0..proxies {
@@ -118,7 +118,7 @@ fn measure_world_rebuild_in_a_large_zone() {
         }
         let mut times: BTreeMap<&str, Histogram<u64>> = BTreeMap::new();
         let mut world = zone.world();
-        let mut measure = |what, zone: &mut Zone| {
+        let mut measure = |what, zone: &mut ZoneFixture| {
             let start = Instant::now();
             let next = zone.next_world(&world);
             let micros = u64::try_from(start.elapsed().as_micros()).unwrap();
@@ -154,7 +154,7 @@ fn measure_world_rebuild_in_a_large_zone() {
 #[test]
 #[ignore = "a measurement"]
 fn measure_build_of_a_proxy_that_calls_every_service() {
-    let mut zone = Zone::new("east");
+    let mut zone = ZoneFixture::new("east");
     zone.put_default_policies();
     let ports = json!([{"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"}]);
     for i in 0..1_000 {

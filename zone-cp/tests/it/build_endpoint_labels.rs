@@ -11,11 +11,11 @@ use crate::{
     build_remote::add_labels,
     build_sick::{WELL, zone},
     demo::BACKEND_EAST,
-    support::{Zone, labels as label_map},
+    support::{ZoneFixture, labels as label_map},
 };
 
 /// Returns a zone with two workloads of each kind of caller: with a listed outbound, and with outbounds to all services.
-fn callers() -> (Zone, [[&'static str; 2]; 2]) {
+fn callers() -> (ZoneFixture, [[&'static str; 2]; 2]) {
     let mut zone = zone([WELL, WELL]);
     let own = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080});
     let listed = json!({"address": "10.0.1.1", "outbound": [{"port": 20001, "backendRef": own}]});
@@ -30,7 +30,7 @@ fn callers() -> (Zone, [[&'static str; 2]; 2]) {
     (zone, names)
 }
 
-fn endpoints(zone: &mut Zone, proxy: &str, encoder: &ProxyConfigEncoder) -> XdsResource {
+fn endpoints(zone: &mut ZoneFixture, proxy: &str, encoder: &ProxyConfigEncoder) -> XdsResource {
     zone.snapshot(proxy, encoder).of(XdsType::Endpoint)[BACKEND_EAST].clone()
 }
 

@@ -16,15 +16,15 @@ use ursa_zone_world::{addresses::IpAndPort, changes::DependencyTopic, proxy::Pro
 
 use crate::{
     demo::names,
-    support::{Addresses, MESH, Zone, ca, east, spiffe_id, west},
+    support::{DemoAddresses, MESH, ZoneFixture, ca, east, spiffe_id, west},
 };
 
 const API: &str = "kri_extsvc_default___api_443";
 const EGRESS: &str = "self_zoneegress_dp_egress";
 
 /// Zone east of the demo, where the frontend calls `api`.
-fn zone(egress: bool, service: Value) -> Zone {
-    let mut zone = east(&Addresses::default());
+fn zone(egress: bool, service: Value) -> ZoneFixture {
+    let mut zone = east(&DemoAddresses::default());
     let outbound = json!([{"port": 20002, "backendRef": {"kind": "MeshExternalService", "name": "api"}}]);
     zone.put_dataplane("frontend-1", "frontend", json!({"address": "127.0.1.10", "outbound": outbound}));
     zone.put_policy(Kind::MeshExternalService, "api", service);
@@ -254,7 +254,7 @@ fn external_service_gets_a_hostname_and_a_virtual_ip_of_its_own_range() {
 fn service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
     let mut east = zone(true, api(json!({})));
     east.put_pinned("api", "west", api(json!({})));
-    let closed = |zone: &mut Zone, why: &str| {
+    let closed = |zone: &mut ZoneFixture, why: &str| {
         let plan = zone.plan("frontend-1");
         assert!(plan.clusters.contains_key(API) && plan.endpoints[API].is_empty());
         assert!(plan.warnings.iter().any(|warning| warning.contains(why)), "{:?}", plan.warnings);
@@ -284,7 +284,7 @@ fn service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
     east.silent = [ingress.into()].into();
     closed(&mut east, "none of whose ingresses answers");
 
-    let mut west = west(&Addresses::default());
+    let mut west = west(&DemoAddresses::default());
     west.put_pinned("api", "west", api(json!({})));
     west.put_egress("127.0.2.30", 10002);
     let plan = west.plan("zone-ingress");
@@ -298,7 +298,7 @@ fn service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
 /// The zone's Helm chart runs proxies that are both ingress and egress.
 #[test]
 fn proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_other() {
-    let mut west = west(&Addresses::default());
+    let mut west = west(&DemoAddresses::default());
     west.put_pinned("api", "west", api(json!({})));
     west.put_egress("127.0.2.30", 10002);
     let egress = west

@@ -11,12 +11,12 @@ use crate::{
     demo::{changed, demo},
     gateway::{https, rule, to, to_backend},
     https::PublicCa,
-    support::{MESH, Zone, spiffe_id},
+    support::{MESH, ZoneFixture, spiffe_id},
 };
 
 const CERTIFICATE: &str = "system_gateway_certificate_shop";
 
-fn zone(ca: &PublicCa) -> Zone {
+fn zone(ca: &PublicCa) -> ZoneFixture {
     let (mut zone, _) = demo();
     zone.put_gateway_proxy("edge-1", "10.0.0.9");
     zone.put_secret("shop", &ca.issue(&["shop.test"]));
@@ -119,7 +119,7 @@ fn backend_uses_mtls_only_for_endpoints_with_a_sidecar() {
     zone.put_gateway(json!({"listeners": listeners, "backends": [{"name": "db", "endpoints": endpoints}]}));
     let rules = json!([rule("/", json!({"backendRefs": [{"kind": "GatewayBackend", "sectionName": "db"}]}))]);
     zone.put_policy(Kind::MeshHTTPRoute, "db", json!({"to": [to("http", &[], rules)]}));
-    let called = |zone: &mut Zone| {
+    let called = |zone: &mut ZoneFixture| {
         let (_, cluster) = zone
             .plan("edge-1")
             .clusters

@@ -39,11 +39,11 @@ use ursa_zone_envoy::{
 use ursa_zone_world::proxy::ProxyId;
 
 use crate::{
-    guards::{GatewayRoute, Ports, Service, Setup, Tokens, prepare},
-    support::{Addresses, MESH, Zone, east},
+    guards::{AuthServiceSetup, GatewayRoute, GuardPorts, GuardSetup, JwtSetup, prepare},
+    support::{DemoAddresses, MESH, ZoneFixture, east},
 };
 
-const PORTS: Ports = Ports {
+const PORTS: GuardPorts = GuardPorts {
     gateway: 80,
     gateway_tls: 443,
     sql: 5432,
@@ -55,8 +55,8 @@ const PORTS: Ports = Ports {
 };
 const GUARDED: [&str; 3] = ["backend-1", "edge-1", "zone-egress"];
 
-fn zone() -> Zone {
-    let a = Addresses::default();
+fn zone() -> ZoneFixture {
+    let a = DemoAddresses::default();
     let mut zone = east(&a);
     zone.put_gateway_proxy("edge-1", "10.0.0.9");
     prepare(&mut zone, &a, PORTS);
@@ -124,7 +124,7 @@ fn has_hosts(snapshot: &ProxySnapshot, name: &str) -> bool {
 
 /// Asserts that every route of `routes` that forwards requests runs the guards of `setup` behind the listeners of `listeners`. Returns the
 /// number of routes that it judged.
-fn judge_requests(proxy: &str, setup: &Setup, listeners: &ProxySnapshot, routes: &ProxySnapshot) -> usize {
+fn judge_requests(proxy: &str, setup: &GuardSetup, listeners: &ProxySnapshot, routes: &ProxySnapshot) -> usize {
     let mut judged = 0;
     let managers = handlers(listeners).into_iter();
     for manager in managers.filter_map(|any| unpacked::<HttpConnectionManager>(&any, ".HttpConnectionManager")) {
@@ -158,16 +158,18 @@ fn judge_requests(proxy: &str, setup: &Setup, listeners: &ProxySnapshot, routes:
             if let (GatewayRoute::Checked(service), true) = (setup.route, format!("{:?}", route.action).contains("opa_open")) {
                 checks.push(service);
             }
-            let tokens = if proxy == "zone-egress" { Tokens::Off } else { setup.tokens };
-            let is_broken = |service: &Service| *service == Service::Ambiguous || *service == Service::Missing && !setup.fails_open;
+            let tokens = if proxy == "zone-egress" { JwtSetup::Off } else { setup.tokens };
+            let is_broken = |service: &AuthServiceSetup| {
+                *service == AuthServiceSetup::Ambiguous || *service == AuthServiceSetup::Missing && !setup.fails_open
+            };
             let context = format!("{proxy}, route {} of {}, {setup:?}", route.name, config.name);
-            assert_eq!(refuses, tokens == Tokens::Unreadable || checks.iter().any(is_broken), "{context}");
+            assert_eq!(refuses, tokens == JwtSetup::Unreadable || checks.iter().any(is_broken), "{context}");
             assert_eq!(
                 asked,
-                checks.iter().filter(|service| **service == Service::Found).count(),
+                checks.iter().filter(|service| **service == AuthServiceSetup::Found).count(),
                 "{context}"
             );
-            let needs_token = matches!(tokens, Tokens::Required | Tokens::WithoutKeys);
+            let needs_token = matches!(tokens, JwtSetup::Required | JwtSetup::WithoutKeys);
             assert_eq!(runs("envoy.filters.http.jwt_authn"), needs_token, "{context}");
             if setup.denies_admin {
                 let has_permissions = manager.http_filters[0].name == "envoy.filters.http.rbac";
@@ -179,7 +181,7 @@ fn judge_requests(proxy: &str, setup: &Setup, listeners: &ProxySnapshot, routes:
     judged
 }
 
-fn judge_connections(proxy: &str, setup: &Setup, snapshot: &ProxySnapshot) {
+fn judge_connections(proxy: &str, setup: &GuardSetup, snapshot: &ProxySnapshot) {
     let tcp: Vec<TcpProxy> = handlers(snapshot).iter().filter_map(|any| unpacked(any, ".TcpProxy")).collect();
     assert!(!tcp.is_empty(), "{proxy} has a TCP port");
     let is_closed = match proxy {
@@ -213,7 +215,7 @@ fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
         zone.has_old_envoys = random.random_bool(0.3);
         let mut before: BTreeMap<&str, ProxySnapshot> = BTreeMap::new();
         for _ in 0..25 {
-            let setup = Setup::draw(&mut random);
+            let setup = GuardSetup::draw(&mut random);
             setup.apply(&mut zone, PORTS, "{}");
             let mut order = GUARDED;
             order.shuffle(&mut random);
@@ -241,9 +243,9 @@ fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
 fn change_of_tokens_or_keys_replaces_no_listener() {
     let (mut zone, encoder) = (zone(), ProxyConfigEncoder::default());
     let mut listeners = |tokens, keys: &str| {
-        Setup {
+        GuardSetup {
             tokens,
-            ..Setup::default()
+            ..GuardSetup::default()
         }
         .apply(&mut zone, PORTS, keys);
         ["backend-1", "edge-1"].map(|proxy| {
@@ -252,17 +254,17 @@ fn change_of_tokens_or_keys_replaces_no_listener() {
             all
         })
     };
-    let first = listeners(Tokens::Off, "{}");
-    assert_eq!(listeners(Tokens::Required, r#"{"keys": [{"kid": "1"}]}"#), first);
-    assert_eq!(listeners(Tokens::Required, r#"{"keys": [{"kid": "2"}]}"#), first);
+    let first = listeners(JwtSetup::Off, "{}");
+    assert_eq!(listeners(JwtSetup::Required, r#"{"keys": [{"kid": "1"}]}"#), first);
+    assert_eq!(listeners(JwtSetup::Required, r#"{"keys": [{"kid": "2"}]}"#), first);
 }
 
 #[test]
 fn patch_finds_guarded_routes_by_their_plain_name() {
     let mut zone = zone();
-    let setup = Setup {
-        tokens: Tokens::Required,
-        ..Setup::default()
+    let setup = GuardSetup {
+        tokens: JwtSetup::Required,
+        ..GuardSetup::default()
     };
     setup.apply(&mut zone, PORTS, "{}");
     let matching = json!({"name": "self_inbound_dp_http", "routeConfigurationName": "self_inbound_dp_http"});

@@ -8,18 +8,18 @@ use ursa_zone_xds::{
     snapshot::XdsType,
 };
 
-use crate::support::{Addresses, Zone, east, spiffe_id};
+use crate::support::{DemoAddresses, ZoneFixture, east, spiffe_id};
 
 fn exactly(workload: &str) -> Value {
     json!({"spiffeID": {"type": "Exact", "value": spiffe_id("east", workload)}})
 }
 
-fn permit(zone: &mut Zone, name: &str, lists: Value) {
+fn permit(zone: &mut ZoneFixture, name: &str, lists: Value) {
     zone.put_policy(Kind::MeshTrafficPermission, name, json!({"rules": [{"default": lists}]}));
 }
 
 /// Makes a change, and returns the positions of the proxy's chains that lose a caller by it.
-fn narrowed(zone: &mut Zone, proxy: &str, change: impl FnOnce(&mut Zone)) -> Vec<usize> {
+fn narrowed(zone: &mut ZoneFixture, proxy: &str, change: impl FnOnce(&mut ZoneFixture)) -> Vec<usize> {
     let (encoder, mut chains) = (ProxyConfigEncoder::default(), NarrowedChains::default());
     let before = GuardVersions::of(&zone.snapshot(proxy, &encoder));
     change(zone);
@@ -46,21 +46,21 @@ fn http_inbound_closes_only_when_a_caller_loses_access() {
         // Envoy crashes unless it replaces both chains together.
         (false, Some((Kind::MeshTLS, permissive)), &[0, 1]),
     ] {
-        let mut zone = east(&Addresses::default());
+        let mut zone = east(&DemoAddresses::default());
         zone.has_old_envoys = has_old_envoys;
         policy.iter().for_each(|(kind, spec)| zone.put_policy(*kind, "setup", spec.clone()));
-        let mut expect = |what: &str, closed: &[usize], change: &dyn Fn(&mut Zone)| {
+        let mut expect = |what: &str, closed: &[usize], change: &dyn Fn(&mut ZoneFixture)| {
             assert_eq!(
                 narrowed(&mut zone, "backend-1", change),
                 closed,
                 "{what}, {has_old_envoys}, {policy:?}"
             );
         };
-        let allow = |zone: &mut Zone, workloads: &[&str]| {
+        let allow = |zone: &mut ZoneFixture, workloads: &[&str]| {
             let callers = Vec::from_iter(workloads.iter().map(|workload| exactly(workload)));
             permit(zone, "allow", json!({"allow": callers}));
         };
-        let deny = |zone: &mut Zone, workload: &str| permit(zone, "deny", json!({"deny": [exactly(workload)]}));
+        let deny = |zone: &mut ZoneFixture, workload: &str| permit(zone, "deny", json!({"deny": [exactly(workload)]}));
         expect("first callers", &[], &|zone| allow(zone, &["a", "b"]));
         expect("one more caller", &[], &|zone| allow(zone, &["a", "b", "c"]));
         expect("a denial of a stranger", &[], &|zone| deny(zone, "stranger"));
@@ -75,7 +75,7 @@ fn http_inbound_closes_only_when_a_caller_loses_access() {
 
 #[test]
 fn egress_closes_only_the_external_service_that_loses_a_caller() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     zone.put_egress("127.0.1.30", 10002);
     for (name, protocol) in [("api", "http"), ("db", "tcp"), ("feed", "grpc")] {
         let spec = json!({"match": {"port": 443, "protocol": protocol}, "endpoints": [{"address": "192.0.2.1", "port": 8080}]});
@@ -85,7 +85,7 @@ fn egress_closes_only_the_external_service_that_loses_a_caller() {
     for (index, name) in ["api", "db", "feed"].into_iter().enumerate() {
         let mut entry = exactly("frontend");
         entry["sni"] = json!({"type": "Exact", "value": format!("sni.extsvc.default.{name}.443")});
-        let deny = |zone: &mut Zone| permit(zone, "deny", json!({"deny": [entry]}));
+        let deny = |zone: &mut ZoneFixture| permit(zone, "deny", json!({"deny": [entry]}));
         assert_eq!(narrowed(&mut zone, "zone-egress", deny), [index]);
     }
 }

@@ -8,17 +8,17 @@ use ursa_zone_envoy::{
 };
 use ursa_zone_world::proxy::SidecarFiles;
 
-use crate::support::{Addresses, Zone, east};
+use crate::support::{DemoAddresses, ZoneFixture, east};
 
 /// Builds a zone with a frontend whose work directory is `/run/a`. `conf` applies to the whole mesh.
-fn zone(conf: Value) -> Zone {
-    let mut zone = east(&Addresses::default());
+fn zone(conf: Value) -> ZoneFixture {
+    let mut zone = east(&DemoAddresses::default());
     zone.put_policy(Kind::MeshMetric, "all", json!({"default": conf}));
     connect(&mut zone, None);
     zone
 }
 
-fn connect(zone: &mut Zone, certificate: Option<&str>) {
+fn connect(zone: &mut ZoneFixture, certificate: Option<&str>) {
     let files = SidecarFiles {
         workdir: "/run/a/".into(),
         metrics_certificate: certificate.map(|name| (format!("/{name}.crt"), format!("/{name}.key"))),

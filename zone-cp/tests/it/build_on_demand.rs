@@ -22,17 +22,17 @@ use ursa_zone_world::{
 use ursa_zone_xds::ProxyConfigGenerator;
 
 use crate::{
-    ads::Ads,
-    envoy::{Envoy, binary},
-    support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
+    ads::TestAdsServer,
+    envoy::{RunningEnvoy, binary},
+    support::{DemoAddresses, MESH, ZoneFixture, east, labels as label_map, spiffe_id},
 };
 
 mod pods;
 
 const OUTBOUND: &str = "self_transparentproxy_passthrough_outbound_ipv4";
 
-fn zone(workdir: &str) -> Zone {
-    let mut zone = east(&Addresses::default());
+fn zone(workdir: &str) -> ZoneFixture {
+    let mut zone = east(&DemoAddresses::default());
     zone.put_raw(
         Kind::Mesh,
         "",
@@ -53,11 +53,11 @@ fn zone(workdir: &str) -> Zone {
 }
 
 /// Stores the MeshService of a Kubernetes Service, or of a Pod behind a headless one.
-fn put_service(zone: &mut Zone, name: &str, address: &str, is_pod: bool) {
+fn put_service(zone: &mut ZoneFixture, name: &str, address: &str, is_pod: bool) {
     put_service_at(zone, name, (address, 80), is_pod);
 }
 
-fn put_service_at(zone: &mut Zone, name: &str, (address, port): (&str, u16), is_pod: bool) {
+fn put_service_at(zone: &mut ZoneFixture, name: &str, (address, port): (&str, u16), is_pod: bool) {
     let labels = label_map([
         (labels::DISPLAY_NAME, name),
         (labels::ORIGIN, "zone"),
@@ -145,7 +145,7 @@ fn pod_address_serves_all_its_headless_services() {
     for (name, port) in [("a", 80), ("b", 9090), ("c", 80)] {
         put_service_at(&mut zone, name, ("10.244.1.5", port), true);
     }
-    let called = |zone: &mut Zone| {
+    let called = |zone: &mut ZoneFixture| {
         let (snapshot, _) = build(&zone.world(), &["10.244.1.5"]);
         assert_eq!(snapshot.warnings, Vec::<String>::new());
         services(&snapshot)
@@ -198,7 +198,7 @@ fn change_rebuilds_only_sidecars_that_hold_the_changed_service() {
     }
     let (first, asked) = (zone.world(), ["10.96.1.0", "10.96.1.1"]);
     let (before, reads) = build(&first, &asked);
-    let concerns = |change: &dyn Fn(&mut Zone)| {
+    let concerns = |change: &dyn Fn(&mut ZoneFixture)| {
         let mut zone = zone.clone();
         change(&mut zone);
         let second = zone.next_world(&first);
@@ -213,7 +213,7 @@ fn change_rebuilds_only_sidecars_that_hold_the_changed_service() {
         assert_eq!(is_concerned, versions(&before) != versions(&build(&second, &asked).0));
         is_concerned
     };
-    let permit = |zone: &mut Zone, caller: &str| {
+    let permit = |zone: &mut ZoneFixture, caller: &str| {
         let allow = json!([{"spiffeID": {"type": "Exact", "value": spiffe_id("east", caller)}}]);
         let target = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "s9"}});
         zone.put_policy(
@@ -240,7 +240,7 @@ fn change_rebuilds_only_sidecars_that_hold_the_changed_service() {
     assert!(concerns(&|zone| remember(zone, "web", "s9", 100)));
 }
 
-fn remember(zone: &mut Zone, workload: &str, service: &str, day: u64) {
+fn remember(zone: &mut ZoneFixture, workload: &str, service: &str, day: u64) {
     let calls = CalledDestinations {
         workload: WorkloadId {
             mesh: MESH.into(),
@@ -253,14 +253,14 @@ fn remember(zone: &mut Zone, workload: &str, service: &str, day: u64) {
     store(called::ops(&zone.world(), &[calls], day, false), zone);
 }
 
-fn store(ops: Vec<WriteOp>, zone: &mut Zone) {
+fn store(ops: Vec<WriteOp>, zone: &mut ZoneFixture) {
     ops.into_iter().for_each(|op| zone.apply(op));
 }
 
 #[test]
 fn unreadable_record_of_calls_stays_until_it_has_expired() {
     let (mut zone, name) = (zone("/run/web"), "ursa-called-9d7c4d446fc58294");
-    let stored = |zone: &Zone| ursa_state::records::get(zone.view(), name).cloned();
+    let stored = |zone: &ZoneFixture| ursa_state::records::get(zone.view(), name).cloned();
     remember(&mut zone, "web", "cart", 100);
     let text = r#"{"services":{"kri_msvc_default_east__cart_":100},"workload":{"mesh":"default","name":"web","namespace":""}}"#;
     assert_eq!(stored(&zone).unwrap().spec, json!({"config": text}));
@@ -308,7 +308,7 @@ fn sidecar_with_a_patch_or_a_list_gets_all_that_it_may_call() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_accepts_the_on_demand_chain_with_each_passthrough_mode() {
     let Some(binary) = binary() else { return };
-    let (dir, ads) = (tempfile::tempdir().unwrap(), Ads::start().await);
+    let (dir, ads) = (tempfile::tempdir().unwrap(), TestAdsServer::start().await);
     let mut zone = zone(dir.path().to_str().unwrap());
     put_service(&mut zone, "cart", "10.96.3.7", false);
     let matched = json!([{"type": "Domain", "value": "example.com", "port": 443, "protocol": "tls"}]);
@@ -320,7 +320,7 @@ async fn envoy_accepts_the_on_demand_chain_with_each_passthrough_mode() {
         zone.put_policy(Kind::MeshPassthrough, "out", json!({"default": conf}));
         let node = format!("default.{}", conf["passthroughMode"].as_str().unwrap());
         ads.serve(&node, build(&zone.world(), &["10.96.3.7", "241.0.1.1"]).0);
-        let envoy = Envoy::start(&binary, &node, &ads);
+        let envoy = RunningEnvoy::start(&binary, &node, &ads);
         assert_eq!(ads.settled(&node).await, Vec::<String>::new());
         assert_eq!(envoy.complaints().await, Vec::<String>::new());
     }

@@ -8,10 +8,10 @@ use ursa_zone_cp::{connections::ConnectedProxies, derive::derive};
 use ursa_zone_envoy::plan::ProxyConfigPlan;
 use ursa_zone_world::proxy::{ProxyId, SidecarFiles};
 
-use crate::support::{MESH, Zone, labels as label_map, spiffe_id};
+use crate::support::{MESH, ZoneFixture, labels as label_map, spiffe_id};
 
 /// Stores a zone ingress whose sidecar process supports relay tunnels, and marks it as connected.
-fn put_ingress(zone: &mut Zone, name: &str, address: &str, relay: Option<&str>) {
+fn put_ingress(zone: &mut ZoneFixture, name: &str, address: &str, relay: Option<&str>) {
     let mut own = label_map([(labels::WORKLOAD, "zone-ingress"), (relay::TUNNELS, "direct")]);
     own.extend(relay.map(|relay| (relay::RELAY.to_owned(), relay.to_owned())));
     let listener = json!({"type": "ZoneIngress", "address": address, "port": 10001, "name": "ingress"});
@@ -29,8 +29,8 @@ fn put_ingress(zone: &mut Zone, name: &str, address: &str, relay: Option<&str>) 
     zone.connect(name, files);
 }
 
-fn zone(name: &str, relay: Option<&str>) -> Zone {
-    let mut zone = Zone::new(name);
+fn zone(name: &str, relay: Option<&str>) -> ZoneFixture {
+    let mut zone = ZoneFixture::new(name);
     zone.put_identity();
     zone.put_trust_of_identity();
     put_ingress(&mut zone, "ingress", "10.0.0.1", relay);
@@ -38,7 +38,7 @@ fn zone(name: &str, relay: Option<&str>) -> Zone {
 }
 
 /// Stores the address of another zone, with the identity of its ingress.
-fn put_address(zone: &mut Zone, of_zone: &str, relay: Option<&str>) {
+fn put_address(zone: &mut ZoneFixture, of_zone: &str, relay: Option<&str>) {
     let mut published = label_map([(labels::ORIGIN, "global"), (labels::ZONE, of_zone)]);
     published.extend(relay.map(|relay| (relay::RELAY.to_owned(), relay.to_owned())));
     published.extend(relay::id_labels(&[spiffe_id(of_zone, "zone-ingress")]));
@@ -99,7 +99,7 @@ fn relay_has_one_chain_for_each_of_100_hidden_zones_and_none_for_their_services(
 }
 
 /// Derives and stores the MeshZoneAddress resources. Returns the relays that the labels of this zone's addresses name.
-fn published_relays(zone: &mut Zone) -> Vec<String> {
+fn published_relays(zone: &mut ZoneFixture) -> Vec<String> {
     let world = zone.world();
     for op in derive(&world, zone.view(), &ConnectedProxies::default(), Timestamp(1), &mut Vec::new()) {
         if !matches!(&op, WriteOp::Put(put) if put.key.kind() != Kind::MeshZoneAddress) {
@@ -114,7 +114,7 @@ fn published_relays(zone: &mut Zone) -> Vec<String> {
 #[test]
 fn hidden_zone_publishes_and_dials_only_a_usable_relay() {
     let mut shop = zone("shop", Some("hub"));
-    let problem = |shop: &mut Zone| settings(&shop.plan("ingress"))["problem"].as_str().unwrap_or_default().to_owned();
+    let problem = |shop: &mut ZoneFixture| settings(&shop.plan("ingress"))["problem"].as_str().unwrap_or_default().to_owned();
     assert!(problem(&mut shop).contains("is no zone with an ingress address"));
     assert!(published_relays(&mut shop).is_empty());
 

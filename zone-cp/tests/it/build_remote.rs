@@ -11,13 +11,13 @@ use ursa_zone_envoy::plan::ProxyConfigPlan;
 
 use crate::{
     demo::{BACKEND_EAST, BACKEND_WEST},
-    support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
+    support::{DemoAddresses, MESH, ZoneFixture, east, labels as label_map, spiffe_id},
 };
 
 const ALL_ZONES: &str = "kri_mzsvc_default___backend_http";
 
 /// Adds labels to a stored resource.
-pub fn add_labels(zone: &mut Zone, kind: Kind, name: &str, more: Labels) {
+pub fn add_labels(zone: &mut ZoneFixture, kind: Kind, name: &str, more: Labels) {
     let stored = zone
         .view()
         .iter()
@@ -28,7 +28,7 @@ pub fn add_labels(zone: &mut Zone, kind: Kind, name: &str, more: Labels) {
 }
 
 /// Stores the backend of another zone with these instance ids, and ingresses at these addresses.
-fn put_zone(zone: &mut Zone, name: &str, ids: Option<&str>, ingresses: &[&str]) {
+fn put_zone(zone: &mut ZoneFixture, name: &str, ids: Option<&str>, ingresses: &[&str]) {
     let ports = json!([{"name": "http", "port": 8080, "appProtocol": "http"}]);
     zone.put_service("backend", name, ports, &[spiffe_id(name, "backend")], true);
     if let Some(ids) = ids {
@@ -63,7 +63,7 @@ fn weights(plan: &ProxyConfigPlan, cluster: &str) -> BTreeMap<String, u32> {
 
 #[test]
 fn every_instance_gets_the_same_share_whatever_the_number_of_ingresses() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     put_zone(&mut zone, "west", Some("aaabbbccc"), &[]);
     put_zone(&mut zone, "north", Some("aaaddd"), &["127.0.3.1", "127.0.3.2"]);
     // Like a Kuma zone, this one lists no instances.
@@ -89,7 +89,7 @@ fn every_instance_gets_the_same_share_whatever_the_number_of_ingresses() {
 
 #[test]
 fn instances_of_a_large_service_take_turns_unless_requests_are_hashed() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     let ids = Vec::from_iter((0..1000).map(|n| format!("{n:03}")));
     let mut lanes = |count: usize, balancer: &str| {
         put_zone(&mut zone, "west", None, &[]);
@@ -111,7 +111,7 @@ fn instances_of_a_large_service_take_turns_unless_requests_are_hashed() {
 
 #[test]
 fn ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     put_zone(&mut zone, "west", None, &[]);
     put_zone(&mut zone, "lab", None, &["127.0.3.1"]);
     let group = MultiZoneServiceKey {
@@ -136,7 +136,7 @@ fn ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
     let own = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080});
     let networking = json!({"address": "127.0.1.10", "outbound": [{"port": 20002, "backendRef": own}]});
     zone.put_dataplane("frontend-1", "frontend", networking);
-    let others = |zone: &mut Zone| Vec::from_iter(weights(&zone.plan("frontend-1"), BACKEND_EAST).into_keys());
+    let others = |zone: &mut ZoneFixture| Vec::from_iter(weights(&zone.plan("frontend-1"), BACKEND_EAST).into_keys());
     assert_eq!(others(&mut zone), ["lab any", "west any"]);
 
     let target = json!({"kind": "MeshMultiZoneService", "labels": {labels::MULTI_ZONE_SERVICE: "backend"}});
@@ -152,7 +152,7 @@ fn ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
 #[test]
 fn list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
     for ids in ["aaab", "AAABBB", "a.abbb"] {
-        let mut zone = east(&Addresses::default());
+        let mut zone = east(&DemoAddresses::default());
         put_zone(&mut zone, "west", Some(ids), &[]);
         assert_eq!(
             weights(&zone.plan("frontend-1"), BACKEND_WEST),
@@ -164,7 +164,7 @@ fn list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
 
 #[test]
 fn kubernetes_egress_is_verified_by_its_pods_spiffe_id() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     // The MeshIdentity sets no `spiffeID`, so the path of a Pod's SPIFFE ID consists of its namespace and ServiceAccount.
     let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
     let identity = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use crate::{
-    ads::Ads,
+    ads::TestAdsServer,
     demo::*,
-    envoy::{Envoy, binary, free_addresses, get, wait_answer},
-    support::{COMPANY, Zone, east, labels as label_map, spiffe_id, trust_domain},
+    envoy::{RunningEnvoy, binary, free_addresses, get, wait_answer},
+    support::{COMPANY, ZoneFixture, east, labels as label_map, spiffe_id, trust_domain},
 };
 use axum::Router;
 use serde_json::{Value, json};
@@ -81,7 +81,7 @@ fn local_service_is_called_with_tls_once_all_its_proxies_are_ready() {
     let sans = &plan.clusters[BACKEND_EAST].tls.as_ref().unwrap().sans;
     assert_eq!(sans, &["spiffe://a/b".into(), spiffe_id("east", "backend")], "sorted");
 
-    let mut before = Zone::clone(&east);
+    let mut before = ZoneFixture::clone(&east);
     before.delete(Kind::MeshService, "backend");
     before.put_service("backend", "east", ports, &[], false);
     let plan = before.plan("frontend-1");
@@ -92,7 +92,7 @@ fn local_service_is_called_with_tls_once_all_its_proxies_are_ready() {
 #[test]
 fn inbounds_are_plain_without_a_mesh_identity_and_closed_without_a_certificate() {
     let (_, mut west) = demo();
-    let mut plain = Zone::clone(&west);
+    let mut plain = ZoneFixture::clone(&west);
     plain.svids = Default::default();
     plain.delete(Kind::MeshIdentity, &hashed("default", "identity", &[]));
     let plan = plain.plan("backend-1");
@@ -101,13 +101,13 @@ fn inbounds_are_plain_without_a_mesh_identity_and_closed_without_a_certificate()
     assert_eq!(plan.warnings, Vec::<String>::new());
 
     // The identity is new and has no MeshTrust yet, so it cannot have issued a certificate. The proxy still uses plaintext.
-    let mut early = Zone::clone(&west);
+    let mut early = ZoneFixture::clone(&west);
     early.svids = Default::default();
     early.delete(Kind::MeshTrust, "trust-west");
     assert!(early.plan("backend-1").listeners[INBOUND].chains[0].tls.is_none());
 
     // If the MeshIdentity has been ready before, its proxies never fall back to plaintext.
-    let mut before = Zone::clone(&early);
+    let mut before = ZoneFixture::clone(&early);
     before.put_identity_with(
         bundled(json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}})),
         true,
@@ -237,8 +237,8 @@ async fn envoy_trusts_an_intermediate_ca_only_through_its_root() {
     let ca = CertificateAuthority::load(COMPANY.0, COMPANY.1).unwrap();
     zone.issue_from(&ca, "frontend-1", "frontend");
     zone.issue_from(&ca, "backend-1", "backend");
-    let (ads, encoder) = (Ads::start().await, ProxyConfigEncoder::default());
-    let envoys = ["default.frontend-1", "default.backend-1"].map(|node| Envoy::start(&binary, node, &ads));
+    let (ads, encoder) = (TestAdsServer::start().await, ProxyConfigEncoder::default());
+    let envoys = ["default.frontend-1", "default.backend-1"].map(|node| RunningEnvoy::start(&binary, node, &ads));
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
     let root: String = ca.roots().iter().map(TrustedCa::to_pem).collect();
     let below_root = COMPANY.0.rsplit_once("subject=").unwrap().0;
@@ -282,7 +282,7 @@ fn invalid_trust_bundle_is_skipped_and_others_stay() {
 
 #[test]
 fn only_ready_inbounds_of_the_right_port_are_endpoints() {
-    let mut zone = Zone::new("east");
+    let mut zone = ZoneFixture::new("east");
     let inbounds = |state: &str| json!([{"port": 80, "name": "web", "protocol": "http", "state": state}, {"port": 81, "name": "other"}]);
     for (name, address, state) in [
         ("b", "10.0.0.2", "Ready"),
@@ -435,7 +435,7 @@ fn private_keys_are_not_printed_and_renewal_changes_only_the_secret() {
 #[test]
 fn equal_worlds_give_equal_versions_and_share_bytes() {
     let (mut east_a, _) = demo();
-    let mut east_b = Zone::clone(&east_a);
+    let mut east_b = ZoneFixture::clone(&east_a);
     let encoder = ProxyConfigEncoder::default();
     let a = east_a.snapshot("frontend-1", &encoder);
     let b = east_b.snapshot("frontend-1", &ProxyConfigEncoder::default());

@@ -12,11 +12,11 @@ use crate::{
     build_remote::add_labels,
     build_sick::{ALL_ZONES, WELL, cluster, zone},
     demo::BACKEND_EAST,
-    support::{MESH, Zone, labels as label_map},
+    support::{MESH, ZoneFixture, labels as label_map},
 };
 
 /// Makes `backend` the MeshService of a Kubernetes Service, which calls these addresses in plain text.
-fn set_plain(zone: &mut Zone, addresses: &[&str]) {
+fn set_plain(zone: &mut ZoneFixture, addresses: &[&str]) {
     zone.world();
     let stored = zone.view().list(Kind::MeshService).find(|service| service.name() == "backend");
     let stored = stored.unwrap().clone();
@@ -28,7 +28,7 @@ fn set_plain(zone: &mut Zone, addresses: &[&str]) {
 }
 
 /// Returns the hosts of zone east in a proxy's clusters, each with whether it is called in plain text.
-fn hosts(zone: &mut Zone, proxy: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, bool)> {
+fn hosts(zone: &mut ZoneFixture, proxy: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, bool)> {
     let plan = zone.plan(proxy);
     let groups = plan
         .endpoints

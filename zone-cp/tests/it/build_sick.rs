@@ -10,7 +10,7 @@ use ursa_zone_xds::snapshot::XdsType;
 use crate::{
     build_remote::add_labels,
     demo::BACKEND_EAST,
-    support::{Addresses, Zone, east, labels as label_map},
+    support::{DemoAddresses, ZoneFixture, east, labels as label_map},
 };
 
 const STOPPED: (&str, &str) = ("faults.ursa.io/port-8080", "not-listening");
@@ -18,8 +18,8 @@ pub const WELL: (&str, &str) = ("faults.ursa.io/port-9", "not-listening");
 pub const ALL_ZONES: &str = "kri_mzsvc_default___backend_http";
 
 /// Returns a zone with two backends that have these labels. Its frontend calls them alone, and as part of a service of two zones.
-pub fn zone(faults: [(&str, &str); 2]) -> Zone {
-    let mut zone = east(&Addresses::default());
+pub fn zone(faults: [(&str, &str); 2]) -> ZoneFixture {
+    let mut zone = east(&DemoAddresses::default());
     for (number, fault) in (1..).zip(faults) {
         let (name, inbound) = (
             format!("backend-{number}"),
@@ -38,7 +38,7 @@ pub fn zone(faults: [(&str, &str); 2]) -> Zone {
     zone
 }
 
-pub fn cluster(zone: &mut Zone) -> Cluster {
+pub fn cluster(zone: &mut ZoneFixture) -> Cluster {
     let snapshot = zone.snapshot("frontend-1", &ProxyConfigEncoder::default());
     Cluster::decode(&snapshot.of(XdsType::Cluster)[BACKEND_EAST].bytes[..]).unwrap()
 }

@@ -20,20 +20,20 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsName, XdsType},
 };
 
-use crate::support::{MESH, Zone, spiffe_id};
+use crate::support::{MESH, ZoneFixture, spiffe_id};
 
 fn kri(service: usize) -> String {
     format!("kri_msvc_default_east__svc-{service}_http")
 }
 
-fn put_instance(zone: &mut Zone, service: usize, number: usize) {
+fn put_instance(zone: &mut ZoneFixture, service: usize, number: usize) {
     let inbound = json!([{"port": 80, "servicePort": 8080, "name": "http", "protocol": "http"}]);
     let networking = json!({"address": format!("10.1.{service}.{number}"), "inbound": inbound});
     zone.put_dataplane(&format!("svc-{service}-{number}"), &format!("svc-{service}"), networking);
 }
 
-fn zone(services: usize) -> Zone {
-    let mut zone = Zone::new("east");
+fn zone(services: usize) -> ZoneFixture {
+    let mut zone = ZoneFixture::new("east");
     let listener = json!({"type": "ZoneIngress", "address": "10.0.0.1", "port": 10001, "name": "ingress"});
     zone.put_dataplane("ingress", "zone-ingress", json!({"address": "10.0.0.1", "listeners": [listener]}));
     zone.connect("ingress", SidecarFiles::default());

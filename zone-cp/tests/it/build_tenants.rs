@@ -9,15 +9,15 @@ use ursa_model::{Kind, Labels, labels, role};
 use ursa_zone_envoy::ProxyConfigPlan;
 
 use crate::{
-    hostile::{Policy, arb_policy},
-    support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
+    hostile::{HostilePolicy, arb_policy},
+    support::{DemoAddresses, MESH, ZoneFixture, east, labels as label_map, spiffe_id},
 };
 
 const PORTS: [(&str, u16); 3] = [("http", 80), ("grpc", 81), ("tcp", 82)];
 const ZONES: [&str; 2] = ["east", "west"];
 
 /// Stores a resource of a namespace, as the zone east has it.
-fn put(zone: &mut Zone, kind: Kind, [name, namespace, of_zone]: [&str; 3], more: Labels, spec: Value) {
+fn put(zone: &mut ZoneFixture, kind: Kind, [name, namespace, of_zone]: [&str; 3], more: Labels, spec: Value) {
     let mut all = label_map([
         (labels::DISPLAY_NAME, name),
         (labels::K8S_NAMESPACE, namespace),
@@ -29,7 +29,7 @@ fn put(zone: &mut Zone, kind: Kind, [name, namespace, of_zone]: [&str; 3], more:
     zone.put_at(kind, MESH, &format!("{name}.{namespace}.{of_zone}"), all, spec, status);
 }
 
-fn put_services(zone: &mut Zone, namespace: &str) {
+fn put_services(zone: &mut ZoneFixture, namespace: &str) {
     let ports = PORTS.map(|(name, port)| json!({"name": name, "port": port, "appProtocol": name}));
     for (name, of_zone) in ["backend", "canary", "opa"]
         .into_iter()
@@ -51,8 +51,8 @@ fn put_services(zone: &mut Zone, namespace: &str) {
 }
 
 /// Builds the zone. The tenant's services are the oldest, so they would win wherever age decides.
-fn zone(has_tenant: bool) -> Zone {
-    let mut zone = east(&Addresses::default());
+fn zone(has_tenant: bool) -> ZoneFixture {
+    let mut zone = east(&DemoAddresses::default());
     if has_tenant {
         put_services(&mut zone, "tenant");
     }
@@ -99,7 +99,7 @@ fn zone(has_tenant: bool) -> Zone {
     zone
 }
 
-fn plans(zone: &mut Zone) -> [ProxyConfigPlan; 2] {
+fn plans(zone: &mut ZoneFixture) -> [ProxyConfigPlan; 2] {
     ["pod.shop.east", "pod.bank.east"].map(|proxy| ProxyConfigPlan {
         // Each test zone issues its own certificates.
         secrets: Default::default(),
@@ -120,7 +120,7 @@ fn targets() -> Vec<Value> {
 }
 
 /// Generates any policy, often one that takes over or breaks calls. The test replaces the targets of its `to` items.
-fn policy() -> impl Strategy<Value = Policy> {
+fn policy() -> impl Strategy<Value = HostilePolicy> {
     let own = json!([{"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": 80}]);
     let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": own}}]);
     let log = json!([{"type": "File", "file": {"path": "/no/such/folder"}}]);
@@ -130,7 +130,7 @@ fn policy() -> impl Strategy<Value = Policy> {
         (Kind::MeshTimeout, json!({"default": {"http": {"requestTimeout": "1s"}}})),
         (Kind::MeshAccessLog, json!({"default": {"backends": log}})),
     ];
-    let harmful = harmful.map(|(kind, item)| Policy {
+    let harmful = harmful.map(|(kind, item)| HostilePolicy {
         kind,
         spec: json!({"to": [item]}),
     });
@@ -144,7 +144,7 @@ fn namespace_changes_no_call_between_other_namespaces() {
     let (mut runner, mut producers) = (TestRunner::deterministic(), 0);
     for _ in 0..100 {
         let (mut zone, mut written) = (with_tenant.clone(), Vec::new());
-        for (Policy { kind, mut spec }, target, of_zone) in policies.new_tree(&mut runner).unwrap().current() {
+        for (HostilePolicy { kind, mut spec }, target, of_zone) in policies.new_tree(&mut runner).unwrap().current() {
             spec.as_object_mut().unwrap().remove("targetRef");
             if let Some(items) = spec.get_mut("to").and_then(Value::as_array_mut) {
                 items.iter_mut().for_each(|item| item["targetRef"] = target.clone());

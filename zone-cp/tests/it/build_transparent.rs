@@ -14,14 +14,14 @@ use ursa_zone_world::proxy::NewStream;
 
 use crate::{
     demo::{BACKEND_EAST, BACKEND_WEST, INBOUND, names},
-    support::{Addresses, Zone, east},
+    support::{DemoAddresses, ZoneFixture, east},
 };
 
 const OUTBOUND: &str = "self_transparentproxy_passthrough_outbound_ipv4";
 
 /// Builds zone east of the demo, with a frontend that has transparent proxying and no explicit outbounds.
-fn redirected(of_proxy: Value) -> Zone {
-    let mut zone = east(&Addresses::default());
+fn redirected(of_proxy: Value) -> ZoneFixture {
+    let mut zone = east(&DemoAddresses::default());
     let mut proxying = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
     proxying.as_object_mut().unwrap().extend(of_proxy.as_object().unwrap().clone());
     zone.put_dataplane(
@@ -107,7 +107,7 @@ fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
 /// and the proxy listens on them.
 #[test]
 fn proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     let outbounds = |plan: &ProxyConfigPlan| {
         let outbounds = [BACKEND_EAST, BACKEND_WEST].into_iter().filter_map(|name| plan.listeners.get(name));
         outbounds.map(|listener| (listener.source, listener.socket.ip)).collect::<Vec<_>>()
@@ -235,7 +235,7 @@ fn undeclared_ports_are_closed_only_if_inbounds_require_mtls() {
     zone.issue("caller-1", "caller");
     assert_eq!(leads_to(&zone.plan("caller-1")), open, "it has no inbounds");
 
-    let mut without_identities = Zone::new("east");
+    let mut without_identities = ZoneFixture::new("east");
     let inbound = json!([{"port": 80, "name": "http", "protocol": "http"}]);
     without_identities.put_dataplane(
         "web-1",

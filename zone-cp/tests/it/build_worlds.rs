@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     arb::{PROXIES, arb_zone},
-    support::{MESH, Zone, labels as label_map},
+    support::{MESH, ZoneFixture, labels as label_map},
 };
 use envoy_types::pb::envoy::{
     config::{
@@ -41,7 +41,7 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{ProxyConfigGenerator, names};
 
-fn any_zone() -> impl Strategy<Value = Zone> {
+fn any_zone() -> impl Strategy<Value = ZoneFixture> {
     static ADDRESSES: OnceLock<Vec<String>> = OnceLock::new();
     let addresses = ADDRESSES.get_or_init(|| {
         ["10.0.0.1", "10.0.0.2", "127.0.0.1", "::1", "host.test", "0.0.0.0", ""]
@@ -187,7 +187,7 @@ proptest! {
 
         // Add resources that no proxy here depends on: an unused remote service, a policy for other proxies, and a second mesh. Only a proxy that
         // calls all services by name depends on every service.
-        let named = |zone: &mut Zone, encoder: &ProxyConfigEncoder| {
+        let named = |zone: &mut ZoneFixture, encoder: &ProxyConfigEncoder| {
             let mut all = all_snapshots(&zone.world(), encoder);
             all.retain(|_, snapshot| snapshot.names.is_none());
             content(&all)
@@ -288,7 +288,7 @@ fn endpoint_only_build_is_used_unless_warnings_change() {
     let named = json!({"address": "10.0.0.2", "outbound": outbound});
     let by_name = json!({"address": "10.0.0.2", "transparentProxying": {"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"}});
     for networking in [named, by_name] {
-        let mut zone = crate::support::east(&crate::support::Addresses::default());
+        let mut zone = crate::support::east(&crate::support::DemoAddresses::default());
         zone.put_dataplane("caller-1", "caller", networking);
         zone.issue("caller-1", "caller");
         let (first, caller) = (zone.world(), ProxyId::new(MESH, "caller-1"));
@@ -311,7 +311,7 @@ fn endpoint_only_build_is_used_unless_warnings_change() {
 
 #[test]
 fn change_rebuilds_only_the_proxies_that_read_it() {
-    let mut zone = crate::support::east(&crate::support::Addresses::default());
+    let mut zone = crate::support::east(&crate::support::DemoAddresses::default());
     let inbound = json!([{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]);
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     zone.put_service("other", "east", ports, &[crate::support::spiffe_id("east", "other")], true);
@@ -405,7 +405,7 @@ fn change_rebuilds_only_the_proxies_that_read_it() {
 /// The frontend of east calls the backends of west and north, each behind an ingress. East has a backend too.
 #[test]
 fn unresponsive_ingresses_get_the_lowest_priority() {
-    let mut zone = crate::support::east(&crate::support::Addresses::default());
+    let mut zone = crate::support::east(&crate::support::DemoAddresses::default());
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     zone.put_service("backend", "north", ports, &[crate::support::spiffe_id("north", "backend")], true);
     zone.put_zone_address("north", "127.0.3.2", 10001);
@@ -480,7 +480,7 @@ fn unresponsive_ingresses_get_the_lowest_priority() {
 
 #[test]
 fn outbound_is_rebuilt_only_when_its_inputs_change() {
-    let mut zone = crate::support::east(&crate::support::Addresses::default());
+    let mut zone = crate::support::east(&crate::support::DemoAddresses::default());
     let outbound =
         json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": 8080}}]);
     zone.put_dataplane("caller-1", "caller", json!({"address": "10.0.0.2", "outbound": outbound}));

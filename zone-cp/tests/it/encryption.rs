@@ -17,7 +17,7 @@ use ursa_runtime::{lease::within, tasks::TaskGroup};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_test_kit::{network, patience, wait};
 
-use crate::scanner::Scanner;
+use crate::scanner::SecretScanner;
 
 /// A running program. Dropping it ends the process.
 struct Program(Child);
@@ -79,7 +79,7 @@ async fn keys_of_a_zone_are_readable_nowhere_on_its_disk() {
         .await
         .unwrap();
     store.shutdown().await.unwrap();
-    let mut scanner = Scanner::default();
+    let mut scanner = SecretScanner::default();
     for (nth, value) in values.iter().enumerate() {
         scanner.search(value, &format!("key {nth}"));
     }

@@ -12,10 +12,10 @@ use ursa_model::{Kind, labels};
 use ursa_test_kit::{network, wait};
 
 use crate::{
-    envoy::{Connection, binary, get, wait_answer},
+    envoy::{EnvoyHttpConnection, binary, get, wait_answer},
     envoy_config::OneZone,
     envoy_permissions::status,
-    gateway::{Edge, proxies, rule, to, to_backend},
+    gateway::{GatewayFixture, proxies, rule, to, to_backend},
     support::spiffe_id,
 };
 
@@ -129,7 +129,7 @@ pub(crate) fn judged(mut auth: Value) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_route_calls_an_http_authorization_service() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let (at, listeners) = (
         it.at(it.ports[0]),
         json!([{"name": "http", "port": it.ports[0], "protocol": "HTTP"}]),
@@ -168,7 +168,7 @@ async fn gateway_route_calls_an_http_authorization_service() {
     assert_eq!(answer.header("set-cookie"), "renewed=1");
 
     let upload = async |body: &[u8]| {
-        Connection::new(TcpStream::connect(&at).await.unwrap())
+        EnvoyHttpConnection::new(TcpStream::connect(&at).await.unwrap())
             .send("POST", "/upload", &headers, body)
             .await
             .unwrap()

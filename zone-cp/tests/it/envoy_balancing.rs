@@ -14,7 +14,7 @@ use tokio::{
 use ursa_model::Kind;
 
 use crate::{
-    envoy::{Connection, binary},
+    envoy::{EnvoyHttpConnection, binary},
     new_mesh::{EAST, NewMesh, WEST},
 };
 
@@ -43,7 +43,7 @@ async fn application(address: &str, name: &'static str) -> Behaviour {
 /// Prints the latencies, and the share of the calls that the instance `odd` answers.
 async fn measure(title: &str, address: &str, odd: &str) {
     let caller = async |calls| {
-        let (mut connection, mut results) = (Connection::new(TcpStream::connect(address).await.unwrap()), Vec::new());
+        let (mut connection, mut results) = (EnvoyHttpConnection::new(TcpStream::connect(address).await.unwrap()), Vec::new());
         for _ in 0..calls {
             let began = Instant::now();
             let answer = connection.get("/", &[]).await.unwrap();

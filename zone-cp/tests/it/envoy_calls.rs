@@ -15,10 +15,10 @@ use ursa_traffic::{TrafficQuery, ledger::EdgeTraffic};
 use crate::{
     common::{MESH, put},
     envoy::binary,
-    life_support::{APPLICATION, INBOUND, Life, application, ask, until_answered_by},
+    life_support::{APPLICATION, INBOUND, RestartableZone, application, ask, until_answered_by},
 };
 
-async fn flows(life: &Life) -> Vec<EdgeTraffic> {
+async fn flows(life: &RestartableZone) -> Vec<EdgeTraffic> {
     let query = TrafficQuery {
         window: 120,
         ..TrafficQuery::default()
@@ -30,7 +30,7 @@ async fn flows(life: &Life) -> Vec<EdgeTraffic> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_of_a_kuma_sidecar_are_counted() {
     let Some(envoy) = binary() else { return };
-    let life = Life::start(envoy, "24h").await;
+    let life = RestartableZone::start(envoy, "24h").await;
     let at = |host, port| SocketAddr::new(life.ip(host).parse().unwrap(), port);
     let _backend = life.workload("backend-1", "backend", 10, None).await;
     // This proxy has no application, so each call fails.
@@ -74,7 +74,7 @@ async fn calls_of_a_kuma_sidecar_are_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxy_reports_only_its_own_calls_to_services_that_it_was_given() {
     let Some(envoy) = binary() else { return };
-    let life = Life::start(envoy, "24h").await;
+    let life = RestartableZone::start(envoy, "24h").await;
     let _backend = life.workload("backend-1", "backend", 10, None).await;
     let _web = life.workload("web-1", "web", 11, Some((9001, "backend"))).await;
     until_answered_by(SocketAddr::new(life.ip(11).parse().unwrap(), 9001), "backend-1").await;

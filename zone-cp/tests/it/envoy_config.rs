@@ -6,9 +6,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    ads::Ads,
-    envoy::{Connection, Envoy, binary, free_addresses, get, wait_answer},
-    support::{Addresses, Zone, east, spiffe_id, west},
+    ads::TestAdsServer,
+    envoy::{EnvoyHttpConnection, RunningEnvoy, binary, free_addresses, get, wait_answer},
+    support::{DemoAddresses, ZoneFixture, east, spiffe_id, west},
 };
 use axum::{Json, Router, extract::Request, http::StatusCode, response::IntoResponse};
 use hyper_util::rt::TokioIo;
@@ -58,12 +58,12 @@ pub(crate) async fn echo(instance: &'static str, address: String) {
 
 /// Two zones with an ADS server each.
 struct Demo {
-    pub(crate) a: Addresses,
-    east: Zone,
-    west: Zone,
+    pub(crate) a: DemoAddresses,
+    east: ZoneFixture,
+    west: ZoneFixture,
     encoder: ProxyConfigEncoder,
-    ads_east: Ads,
-    ads_west: Ads,
+    ads_east: TestAdsServer,
+    ads_west: TestAdsServer,
 }
 
 impl Demo {
@@ -78,7 +78,7 @@ impl Demo {
         }
     }
 
-    fn both(&mut self, change: impl Fn(&mut Zone)) {
+    fn both(&mut self, change: impl Fn(&mut ZoneFixture)) {
         change(&mut self.east);
         change(&mut self.west);
         self.push();
@@ -114,15 +114,15 @@ async fn traffic_between_zones_follows_the_policies() {
         east: east(&a),
         west: west(&a),
         encoder: ProxyConfigEncoder::default(),
-        ads_east: Ads::start().await,
-        ads_west: Ads::start().await,
+        ads_east: TestAdsServer::start().await,
+        ads_west: TestAdsServer::start().await,
         a: a.clone(),
     };
     demo.push();
-    let frontend = Envoy::start(&binary, "default.frontend-1", &demo.ads_east);
-    let backend_east = Envoy::start(&binary, "default.backend-1", &demo.ads_east);
-    let backend_west = Envoy::start(&binary, "default.backend-1", &demo.ads_west);
-    let ingress = Envoy::start(&binary, "default.zone-ingress", &demo.ads_west);
+    let frontend = RunningEnvoy::start(&binary, "default.frontend-1", &demo.ads_east);
+    let backend_east = RunningEnvoy::start(&binary, "default.backend-1", &demo.ads_east);
+    let backend_west = RunningEnvoy::start(&binary, "default.backend-1", &demo.ads_west);
+    let ingress = RunningEnvoy::start(&binary, "default.zone-ingress", &demo.ads_west);
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
 
     // Without a permission, the call is denied. The denial comes from the destination's Envoy, so the whole path works.
@@ -130,9 +130,9 @@ async fn traffic_between_zones_follows_the_policies() {
     assert_eq!(denied.body, "RBAC: access denied");
 
     // A new permission also applies to the open connection whose earlier request was denied.
-    let mut kept = Connection::new(TcpStream::connect(&outbound).await.unwrap());
+    let mut kept = EnvoyHttpConnection::new(TcpStream::connect(&outbound).await.unwrap());
     assert_eq!(kept.get("/", &[]).await.unwrap().status, 403);
-    demo.both(Zone::allow_frontend);
+    demo.both(ZoneFixture::allow_frontend);
     wait_answer("allowed", &outbound, "/", &[], |r| r.status == 200).await;
     let answer = kept
         .get(
@@ -217,12 +217,12 @@ async fn traffic_between_zones_follows_the_policies() {
 
 /// A test zone with a frontend and a backend. The backend serves HTTP on one port and plain TCP on a second port.
 pub(crate) struct OneZone {
-    pub(crate) a: Addresses,
-    pub(crate) zone: Zone,
+    pub(crate) a: DemoAddresses,
+    pub(crate) zone: ZoneFixture,
     encoder: ProxyConfigEncoder,
-    ads: Ads,
-    pub(crate) frontend: Envoy,
-    pub(crate) backend: Envoy,
+    ads: TestAdsServer,
+    pub(crate) frontend: RunningEnvoy,
+    pub(crate) backend: RunningEnvoy,
     /// Address of the frontend's outbound to the backend's HTTP port. `tcp` is the outbound to the TCP port.
     pub(crate) http: String,
     pub(crate) tcp: String,
@@ -261,10 +261,10 @@ impl OneZone {
                     {"address": a.frontend, "port": a.frontend_outbound, "backendRef": to(a.backend_inbound)},
                     {"address": a.frontend, "port": sql_outbound, "backendRef": to(sql)}]}),
         );
-        let ads = Ads::start().await;
+        let ads = TestAdsServer::start().await;
         let (frontend, backend) = (
-            Envoy::start(binary, "default.frontend-1", &ads),
-            Envoy::start(binary, "default.backend-1", &ads),
+            RunningEnvoy::start(binary, "default.frontend-1", &ads),
+            RunningEnvoy::start(binary, "default.backend-1", &ads),
         );
         let (http, tcp) = (
             format!("{}:{}", a.frontend, a.frontend_outbound),
@@ -287,7 +287,7 @@ impl OneZone {
     }
 
     /// Starts a second backend, which answers with its own name.
-    pub(crate) async fn add_backend(&mut self, binary: &std::path::Path) -> Envoy {
+    pub(crate) async fn add_backend(&mut self, binary: &std::path::Path) -> RunningEnvoy {
         let (address, a) = (self.a.backend_west.clone(), &self.a);
         echo("second", format!("{address}:{}", a.app_port)).await;
         let inbound =
@@ -296,7 +296,7 @@ impl OneZone {
             .put_dataplane("backend-2", "backend", json!({"address": address, "inbound": inbound}));
         self.zone.issue("backend-2", "backend");
         self.proxies.push("backend-2");
-        let envoy = Envoy::start(binary, "default.backend-2", &self.ads);
+        let envoy = RunningEnvoy::start(binary, "default.backend-2", &self.ads);
         self.push().await;
         envoy
     }
@@ -407,7 +407,7 @@ async fn routes_rewrite_redirect_and_fail_as_configured() {
     ] {
         assert_eq!(seen(asked).await, (path.to_owned(), host.to_owned()), "{asked}");
     }
-    let header = |answer: &crate::envoy::Answer, name: &str| answer.headers.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone());
+    let header = |answer: &crate::envoy::EnvoyResponse, name: &str| answer.headers.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone());
     let answer = get(&it.http, "/api", &[]).await.unwrap();
     assert_eq!(header(&answer, "x-answer").as_deref(), Some("50%"));
     for (asked, status, location) in [
@@ -440,7 +440,7 @@ async fn per_caller_rules_apply_to_open_connections() {
     );
     it.push().await;
     wait_answer("allowed", &it.http, "/", &[], |r| r.status == 200).await;
-    let mut kept = Connection::new(TcpStream::connect(&it.http).await.unwrap());
+    let mut kept = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
     assert_eq!(kept.get("/slow", &[]).await.unwrap().status, 200);
 
     let timeout_for = |caller: &str| {

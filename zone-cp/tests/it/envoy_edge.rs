@@ -8,12 +8,12 @@ use ursa_zone_world::proxy::NewStream;
 
 use crate::{
     envoy::{binary, get, wait_answer},
-    gateway::{Edge, https, rule, to, to_backend},
+    gateway::{GatewayFixture, https, rule, to, to_backend},
     https::PublicCa,
-    support::{Addresses, east},
+    support::{DemoAddresses, east},
 };
 
-fn put(it: &mut Edge, http: Value, rules: Value) {
+fn put(it: &mut GatewayFixture, http: Value, rules: Value) {
     let app = json!({"name": "app", "endpoints": [{"address": it.a.backend_east, "port": it.a.app_port}]});
     let listeners = json!([{"name": "http", "port": it.ports[0], "protocol": "HTTP"}]);
     it.zone
@@ -24,7 +24,7 @@ fn put(it: &mut Edge, http: Value, rules: Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slashes_stay_as_they_are_unless_a_route_looks_at_paths() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let (at, path) = (it.at(it.ports[0]), "/api//team%2Fshop");
     for (http, prefix, is_unchanged) in [
         (json!({}), "/", true),
@@ -45,7 +45,7 @@ async fn slashes_stay_as_they_are_unless_a_route_looks_at_paths() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_handles_upgrades_underscore_headers_and_redirects() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let at = it.at(it.ports[0]);
     let to_https = json!({"filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]});
     let rules = json!([
@@ -69,7 +69,7 @@ async fn gateway_handles_upgrades_underscore_headers_and_redirects() {
 
 #[test]
 fn all_addresses_binds_ipv6_only_if_the_machine_has_it() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     zone.put_gateway_proxy("edge-1", "127.0.1.60");
     zone.put_gateway(json!({"allAddresses": true, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]}));
     for (has_ipv6, wanted) in [(false, &["0.0.0.0"][..]), (true, &["0.0.0.0", "::"])] {
@@ -92,7 +92,7 @@ fn all_addresses_binds_ipv6_only_if_the_machine_has_it() {
 
 #[test]
 fn bad_renewal_keeps_the_last_certificate_and_warns_of_its_expiry() {
-    let (mut zone, ca) = (east(&Addresses::default()), PublicCa::new());
+    let (mut zone, ca) = (east(&DemoAddresses::default()), PublicCa::new());
     zone.put_gateway(json!({"listeners": [https("shop", 443, "shop.test")]}));
     zone.put_secret("shop", &ca.issue(&["shop.test"]));
     let good = zone.world();

@@ -20,12 +20,12 @@ use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
-    ads::Ads,
+    ads::TestAdsServer,
     common::{MESH, put},
-    envoy::{Envoy, binary, free_addresses, get, wait_answer},
+    envoy::{RunningEnvoy, binary, free_addresses, get, wait_answer},
     envoy_config::shout,
-    life_support::{APPLICATION, Life, Traffic, application, until_answered_by},
-    support::{Zone, east, spiffe_id, west},
+    life_support::{APPLICATION, RestartableZone, TrafficGenerator, application, until_answered_by},
+    support::{ZoneFixture, east, spiffe_id, west},
 };
 
 /// The host name in the external server's certificate.
@@ -108,8 +108,8 @@ impl Outside {
 }
 
 struct Lab {
-    zone: Zone,
-    ads: Ads,
+    zone: ZoneFixture,
+    ads: TestAdsServer,
     encoder: ProxyConfigEncoder,
 }
 
@@ -188,8 +188,8 @@ async fn external_services_are_reached_through_the_egress_if_permitted() {
     let networking = json!({"address": a.frontend, "inbound": inbound, "outbound": outbounds});
     zone.put_dataplane("frontend-1", "frontend", networking);
     zone.put_egress(&a.ingress, a.ingress_port);
-    let ads = Ads::start().await;
-    let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), &ads));
+    let ads = TestAdsServer::start().await;
+    let envoys = ["frontend-1", "zone-egress"].map(|proxy| RunningEnvoy::start(&binary, &format!("default.{proxy}"), &ads));
     let mut lab = Lab {
         zone,
         ads,
@@ -251,18 +251,22 @@ async fn server_pinned_to_another_zone_is_reached_through_the_egress_there() {
         json!([{"address": a.frontend, "port": a.frontend_outbound, "backendRef": {"kind": "MeshExternalService", "name": "api"}}]);
     east.put_dataplane("frontend-1", "frontend", json!({"address": a.frontend, "outbound": outbound}));
     west.put_egress(&a.backend_east, a.backend_inbound);
-    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, ProxyConfigEncoder::default());
+    let (ads_east, ads_west, encoder) = (
+        TestAdsServer::start().await,
+        TestAdsServer::start().await,
+        ProxyConfigEncoder::default(),
+    );
     ads_east.serve("default.frontend-1", east.snapshot("frontend-1", &encoder));
-    let serve_west = |west: &mut Zone| {
+    let serve_west = |west: &mut ZoneFixture| {
         for proxy in ["zone-ingress", "zone-egress"] {
             ads_west.serve(&format!("default.{proxy}"), west.snapshot(proxy, &encoder));
         }
     };
     serve_west(&mut west);
     let envoys = [
-        Envoy::start(&binary, "default.frontend-1", &ads_east),
-        Envoy::start(&binary, "default.zone-ingress", &ads_west),
-        Envoy::start(&binary, "default.zone-egress", &ads_west),
+        RunningEnvoy::start(&binary, "default.frontend-1", &ads_east),
+        RunningEnvoy::start(&binary, "default.zone-ingress", &ads_west),
+        RunningEnvoy::start(&binary, "default.zone-egress", &ads_west),
     ];
     let call = format!("{}:{}", a.frontend, a.frontend_outbound);
     let denied = wait_answer("denied by default", &call, "/", &[], |r| r.status == 403).await;
@@ -283,7 +287,7 @@ async fn server_pinned_to_another_zone_is_reached_through_the_egress_there() {
 async fn egress_that_stops_in_order_fails_no_call() {
     const EGRESS: &str = "kuma.io/listener-zoneegress";
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let at = |host: u8, port: u16| SocketAddr::new(life.ip(host).parse().unwrap(), port);
     application("outside", at(40, APPLICATION)).await;
     let hello = json!({"match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": life.ip(40), "port": APPLICATION}]});
@@ -305,7 +309,7 @@ async fn egress_that_stops_in_order_fails_no_call() {
 
     let second = life.run("egress-2", listener(60), &[EGRESS]).await;
     wait::until("both are called", async || frontend.stat(hosts).await == 2).await;
-    let traffic = Traffic::start(call, 200);
+    let traffic = TrafficGenerator::start(call, 200);
     wait::until("there is traffic", async || traffic.so_far().right() > 100).await;
     first.stop().await;
     wait::until("one is left", async || frontend.stat(hosts).await == 1).await;

@@ -16,11 +16,11 @@ use ursa_model::{
 use ursa_test_kit::{network, wait};
 
 use crate::{
-    envoy::{Connection, binary},
+    envoy::{EnvoyHttpConnection, binary},
     envoy_authorization::{judged, serve_http_judge},
     envoy_permissions::{at_backend, path},
     envoy_tokens::Issuer,
-    gateway::{Edge, proxies, rule, to, to_backend},
+    gateway::{GatewayFixture, proxies, rule, to, to_backend},
     support::spiffe_id,
 };
 
@@ -106,7 +106,7 @@ fn spoiled(whole: &Value) -> Vec<(String, Value)> {
 }
 
 /// Applies a setup at a new port, so that no earlier listener answers. Returns the requests that reach the application.
-async fn let_in(it: &mut Edge, setup: &Value, tokens: &[(&str, String)]) -> BTreeSet<String> {
+async fn let_in(it: &mut GatewayFixture, setup: &Value, tokens: &[(&str, String)]) -> BTreeSet<String> {
     let port = network::next_port();
     it.zone
         .put_gateway(json!({"listeners": [{"name": "http", "port": port, "protocol": "HTTP"}], "backends": setup["backends"]}));
@@ -128,7 +128,7 @@ async fn let_in(it: &mut Edge, setup: &Value, tokens: &[(&str, String)]) -> BTre
     for (user, token) in tokens {
         for (method, judged) in [("GET", "good"), ("GET", "bad"), ("POST", "good"), ("POST", "bad")] {
             for path in PATHS.into_iter().chain(["/c/../a", "/d/..;/c", "//d"]) {
-                let mut connection = Connection::new(TcpStream::connect(&at).await.unwrap());
+                let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&at).await.unwrap());
                 let answer = connection
                     .request(method, path, &[("x-token", token), ("authorization", judged)])
                     .await
@@ -143,7 +143,7 @@ async fn let_in(it: &mut Edge, setup: &Value, tokens: &[(&str, String)]) -> BTre
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_or_corrupt_config_part_admits_no_additional_request() {
     let Some(binary) = binary() else { return };
-    let (mut it, issuer) = (Edge::start(&binary).await, Issuer::new());
+    let (mut it, issuer) = (GatewayFixture::start(&binary).await, Issuer::new());
     let judge = serve_http_judge(&it.a.backend_west).await;
     let token = |name| (name, issuer.sign(json!({"iss": name}), 600));
     let tokens = [token("staff"), token("guests"), ("nobody", String::new())];

@@ -19,12 +19,12 @@ use ursa_zone_envoy::{ProxyConfigEncoder, snapshot::XdsType};
 use ursa_zone_world::external_sources::SecretText;
 
 use crate::{
-    ads::Ads,
+    ads::TestAdsServer,
     demo::changed,
-    envoy::{Connection, Envoy, binary, free_addresses, get, wait_answer},
+    envoy::{EnvoyHttpConnection, RunningEnvoy, binary, free_addresses, get, wait_answer},
     gateway::secret,
     https::PublicCa,
-    support::{MESH, Zone, east, spiffe_id},
+    support::{MESH, ZoneFixture, east, spiffe_id},
 };
 
 fn hex(bytes: impl AsRef<[u8]>) -> String {
@@ -86,7 +86,7 @@ fn cloud() -> Router {
         .layer(DefaultBodyLimit::disable())
 }
 
-fn put_keys(zone: &mut Zone, key: &str) {
+fn put_keys(zone: &mut ZoneFixture, key: &str) {
     zone.put_secret(
         "aws",
         &format!("\u{feff}[default]\r\naws_access_key_id = {key}\r\naws_secret_access_key = secret-of-{key}\r\n"),
@@ -122,9 +122,9 @@ async fn egress_signs_function_calls_and_key_rotation_fails_none() {
     zone.put_dataplane("frontend-1", "frontend", json!({"address": a.frontend, "outbound": outbounds}));
     zone.put_egress(&a.ingress, a.ingress_port);
     zone.connect_bound("zone-egress", None, &ca.file());
-    let (ads, encoder) = (Ads::start().await, ProxyConfigEncoder::default());
-    let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), &ads));
-    let push = async |zone: &mut Zone| {
+    let (ads, encoder) = (TestAdsServer::start().await, ProxyConfigEncoder::default());
+    let envoys = ["frontend-1", "zone-egress"].map(|proxy| RunningEnvoy::start(&binary, &format!("default.{proxy}"), &ads));
+    let push = async |zone: &mut ZoneFixture| {
         for proxy in ["frontend-1", "zone-egress"] {
             ads.serve(&format!("default.{proxy}"), zone.snapshot(proxy, &encoder));
             assert_eq!(ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
@@ -168,7 +168,7 @@ async fn egress_signs_function_calls_and_key_rotation_fails_none() {
         .await;
         assert_eq!(answer.json()["host"], host);
     }
-    let mut connection = Connection::new(TcpStream::connect(&at[0]).await.unwrap());
+    let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&at[0]).await.unwrap());
     let large = connection
         .send("POST", "/", &[("content-type", "image/png")], &vec![7; 5_000_000])
         .await

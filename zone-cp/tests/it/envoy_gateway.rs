@@ -12,10 +12,10 @@ use ursa_test_kit::wait;
 use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
-    ads::Ads,
-    envoy::{Answer, Connection, Envoy, binary, get, wait_answer},
+    ads::TestAdsServer,
+    envoy::{EnvoyHttpConnection, EnvoyResponse, RunningEnvoy, binary, get, wait_answer},
     envoy_config::echo,
-    gateway::{Edge, https, proxies, rule, to, to_backend},
+    gateway::{GatewayFixture, https, proxies, rule, to, to_backend},
     support::west,
 };
 
@@ -28,7 +28,7 @@ fn http(port: u16) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_and_host_names_change_without_a_failed_request() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let [plain, secure] = it.ports;
     let mut shop = https("shop", secure, "shop.test");
     shop["http3"] = true.into();
@@ -98,7 +98,11 @@ async fn certificates_and_host_names_change_without_a_failed_request() {
             let stream = it.ca.connect(TcpStream::connect(&at).await.unwrap(), "shop.test").await.unwrap();
             let is_new = stream.get_ref().1.peer_certificates().unwrap()[0] == CertificateDer::from_pem_slice(renewed.as_bytes()).unwrap();
             assert_eq!(
-                Connection::new(stream).get("/app", &[("host", "shop.test")]).await.unwrap().status,
+                EnvoyHttpConnection::new(stream)
+                    .get("/app", &[("host", "shop.test")])
+                    .await
+                    .unwrap()
+                    .status,
                 200
             );
             is_new
@@ -130,18 +134,18 @@ async fn certificates_and_host_names_change_without_a_failed_request() {
 }
 
 /// Connects from the local address `client`, writes `first`, and then sends a request.
-async fn from(client: &str, to: &str, first: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
+async fn from(client: &str, to: &str, first: &str, path: &str, headers: &[(&str, &str)]) -> Result<EnvoyResponse, String> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{client}:0").parse().unwrap()).unwrap();
     let mut stream = socket.connect(to.parse().unwrap()).await.map_err(|error| error.to_string())?;
     stream.write_all(first.as_bytes()).await.unwrap();
-    Connection::new(stream).get(path, headers).await
+    EnvoyHttpConnection::new(stream).get(path, headers).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_cannot_forge_their_address_and_are_limited_separately() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let ([port, _], one, other) = (it.ports, it.a.ingress.clone(), it.a.backend_west.clone());
     let at = it.at(port);
     let rules = json!([rule("/a", to_backend()), rule("/b", to_backend())]);
@@ -206,7 +210,7 @@ async fn clients_cannot_forge_their_address_and_are_limited_separately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endpoint_with_a_sidecar_is_called_with_mutual_tls() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let endpoint = json!({"address": it.a.backend_east, "port": it.a.backend_inbound, "dataplane": "backend-1"});
     it.zone
         .put_gateway(json!({"listeners": [http(it.ports[0])], "backends": [{"name": "pods", "endpoints": [endpoint]}]}));
@@ -230,7 +234,7 @@ async fn endpoint_with_a_sidecar_is_called_with_mutual_tls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_routes_limit_bodies_handle_cors_and_reach_unmeshed_servers() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let ([port, secure], host) = (it.ports, it.a.backend_west.clone());
     echo("plain", format!("{host}:{}", it.a.app_port)).await;
     let own_tls = it.ca.serve(&host, &["db.test"], Router::new().fallback(async || "through")).await;
@@ -259,7 +263,7 @@ async fn gateway_routes_limit_bodies_handle_cors_and_reach_unmeshed_servers() {
     })
     .await;
     let send = async |method, path, headers: &[(&str, &str)], bytes| {
-        let mut connection = Connection::new(TcpStream::connect(&at).await.unwrap());
+        let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&at).await.unwrap());
         connection.send(method, path, headers, &vec![b'x'; bytes]).await.unwrap()
     };
     for (path, bytes, status) in [
@@ -291,10 +295,10 @@ async fn gateway_routes_limit_bodies_handle_cors_and_reach_unmeshed_servers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_zone_answers_when_the_local_service_is_lost() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let ([port, _], a) = (it.ports, it.a.clone());
     echo("west", format!("{}:{}", a.backend_west, a.app_port)).await;
-    let (mut west, ads) = (west(&a), Ads::start().await);
+    let (mut west, ads) = (west(&a), TestAdsServer::start().await);
     let selector = json!({"meshService": {"matchLabels": {labels::DISPLAY_NAME: "backend"}}});
     let service = json!({"selector": selector, "ports": [{"port": a.backend_inbound, "appProtocol": "http"}]});
     for zone in [&mut it.zone, &mut west] {
@@ -305,7 +309,7 @@ async fn another_zone_answers_when_the_local_service_is_lost() {
     for proxy in ["backend-1", "zone-ingress"] {
         let node = format!("default.{proxy}");
         ads.serve(&node, west.snapshot(proxy, &ProxyConfigEncoder::default()));
-        others.push(Envoy::start(&binary, &node, &ads));
+        others.push(RunningEnvoy::start(&binary, &node, &ads));
     }
     for envoy in [("backend-1", &others[0]), ("zone-ingress", &others[1])] {
         assert_eq!(ads.settled(&format!("default.{}", envoy.0)).await, NO_WARNINGS);

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    ads::Ads,
+    ads::TestAdsServer,
     arb::arb_zone,
-    envoy::{Envoy, binary, free_addresses},
-    hostile::{Policy, arb_policy, arb_regex},
-    support::{MESH, Zone, spiffe_id},
+    envoy::{RunningEnvoy, binary, free_addresses},
+    hostile::{HostilePolicy, arb_policy, arb_regex},
+    support::{MESH, ZoneFixture, spiffe_id},
 };
 use proptest::{
     strategy::{Strategy, ValueTree},
@@ -30,20 +30,20 @@ const NODE: &str = "default.p0";
 
 /// A proxy with everything that a policy can apply to: inbounds and outbounds for HTTP, gRPC and TCP, and redirected traffic.
 struct Proxy {
-    zone: Zone,
+    zone: ZoneFixture,
     networking: Value,
     ports: Value,
     encoder: ProxyConfigEncoder,
-    ads: Ads,
+    ads: TestAdsServer,
     /// The kind of the last policy that Envoy was given.
     policy: Option<Kind>,
     /// The Envoy, which runs until this is dropped.
-    _envoy: Envoy,
+    _envoy: RunningEnvoy,
 }
 
 impl Proxy {
     async fn start(binary: &std::path::Path, host: &str) -> Self {
-        let mut zone = Zone::new("east");
+        let mut zone = ZoneFixture::new("east");
         zone.put_identity();
         zone.put_trust("east");
         let protocols = ["http", "grpc", "tcp"];
@@ -79,9 +79,9 @@ impl Proxy {
         };
         zone.connect("p0", files);
         let encoder = ProxyConfigEncoder::default();
-        let ads = Ads::start().await;
+        let ads = TestAdsServer::start().await;
         ads.serve(NODE, zone.snapshot("p0", &encoder));
-        let envoy = Envoy::start(binary, NODE, &ads);
+        let envoy = RunningEnvoy::start(binary, NODE, &ads);
         assert_eq!(ads.settled(NODE).await, Vec::<String>::new());
         Self {
             zone,
@@ -132,7 +132,7 @@ async fn envoy_accepts_valid_policies(tries: usize) {
     let mut taken: BTreeMap<Kind, usize> = BTreeMap::new();
     let mut refused = BTreeMap::new();
     for _ in 0..tries {
-        let Policy { kind, spec } = strategy.new_tree(&mut runner).unwrap().current();
+        let HostilePolicy { kind, spec } = strategy.new_tree(&mut runner).unwrap().current();
         let Ok(canonical) = (kind.descriptor().canonical)(spec) else {
             continue;
         };
@@ -343,10 +343,10 @@ async fn regex_validation_agrees_with_envoy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_accepts_configs_built_from_random_zones() {
     let Some(binary) = binary() else { return };
-    let ads = Ads::start().await;
+    let ads = TestAdsServer::start().await;
     let node = "default.p0";
     ads.serve(node, ProxySnapshot::default());
-    let envoy = Envoy::start(&binary, node, &ads);
+    let envoy = RunningEnvoy::start(&binary, node, &ads);
     let encoder = ProxyConfigEncoder::default();
     let mut runner = TestRunner::deterministic();
     let a = free_addresses();

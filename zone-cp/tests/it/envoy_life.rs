@@ -10,7 +10,7 @@ use std::{
 use crate::{
     common::{MESH, put},
     envoy::binary,
-    life_support::{Life, Outcome, Sidecar, Traffic, stored, until_answered_by},
+    life_support::{RestartableZone, RunningSidecar, TrafficGenerator, TrafficOutcome, stored, until_answered_by},
 };
 use serde_json::json;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ const OUTBOUND: u16 = 20001;
 const RATE: u32 = 200;
 
 /// Starts a frontend and two backends, and waits until both backends respond. Also returns the address of the frontend's outbound.
-async fn three(life: &Life) -> (Sidecar, [Sidecar; 2], SocketAddr) {
+async fn three(life: &RestartableZone) -> (RunningSidecar, [RunningSidecar; 2], SocketAddr) {
     let one = life.workload("backend-1", "backend", 20, None).await;
     let two = life.workload("backend-2", "backend", 30, None).await;
     let frontend = life.workload("frontend-1", "frontend", 10, Some((OUTBOUND, "backend"))).await;
@@ -33,7 +33,7 @@ async fn three(life: &Life) -> (Sidecar, [Sidecar; 2], SocketAddr) {
     (frontend, [one, two], call)
 }
 
-fn all_right(outcome: &Outcome) {
+fn all_right(outcome: &TrafficOutcome) {
     let first: Vec<_> = outcome.failed.iter().take(10).collect();
     assert!(
         outcome.failed.is_empty(),
@@ -46,11 +46,11 @@ fn all_right(outcome: &Outcome) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn graceful_sidecar_stop_fails_no_call() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let (_frontend, backends, call) = three(&life).await;
-    let traffic = Traffic::start(call, RATE);
+    let traffic = TrafficGenerator::start(call, RATE);
     let hosts = [("backend-1", 20), ("backend-2", 30)];
-    let mut running: Vec<Sidecar> = backends.into();
+    let mut running: Vec<RunningSidecar> = backends.into();
     for _round in 0..2 {
         for (name, host) in hosts {
             let sidecar = running.remove(0);
@@ -73,12 +73,12 @@ async fn graceful_sidecar_stop_fails_no_call() {
 /// the connections between the proxies.
 async fn renewals(seconds: u64, expiry: &str, connections: &str) {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, expiry).await;
+    let life = RestartableZone::start(binary, expiry).await;
     let closed = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": connections}}}]});
     life.store.put(vec![put(Kind::MeshTimeout, MESH, "closed", &[], closed)]);
     let (frontend, backends, call) = three(&life).await;
     let before = frontend.stat("ssl.handshake").await;
-    let issued = |life: &Life| {
+    let issued = |life: &RestartableZone| {
         let view = life.observed.view();
         let renewals = view
             .list(Kind::DataplaneInsight)
@@ -86,7 +86,7 @@ async fn renewals(seconds: u64, expiry: &str, connections: &str) {
         renewals.min().unwrap_or(0)
     };
     let first = issued(&life);
-    let traffic = Traffic::start(call, RATE);
+    let traffic = TrafficGenerator::start(call, RATE);
     let end = Instant::now() + Duration::from_secs(seconds);
     until_instant(end).await;
     let outcome = traffic.stop().await;
@@ -126,9 +126,9 @@ async fn certificates_of_30_s_are_renewed_under_traffic_for_five_minutes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_plane_restart_does_not_disturb_proxies() {
     let Some(binary) = binary() else { return };
-    let mut life = Life::start(binary, "24h").await;
+    let mut life = RestartableZone::start(binary, "24h").await;
     let (frontend, backends, call) = three(&life).await;
-    let changes = async |sidecar: &Sidecar| {
+    let changes = async |sidecar: &RunningSidecar| {
         (
             sidecar.stat("cluster.*membership_change").await,
             sidecar
@@ -140,7 +140,7 @@ async fn control_plane_restart_does_not_disturb_proxies() {
     let before = changes(&frontend).await;
     let dataplanes = || ["backend-1", "backend-2", "frontend-1"].map(|n| stored(&life.store, Kind::Dataplane, n).unwrap());
     let was = dataplanes();
-    let traffic = Traffic::start(call, RATE);
+    let traffic = TrafficGenerator::start(call, RATE);
 
     life.stop_plane().await;
     let so_far = traffic.so_far().right();
@@ -176,7 +176,7 @@ async fn control_plane_restart_does_not_disturb_proxies() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxy_finds_a_control_plane_that_is_called_localhost() {
     let Some(binary) = binary() else { return };
-    let life = Life::start_as(binary, "24h", Some(("localhost", IpAddr::V4(Ipv4Addr::LOCALHOST))), None).await;
+    let life = RestartableZone::start_as(binary, "24h", Some(("localhost", IpAddr::V4(Ipv4Addr::LOCALHOST))), None).await;
     let sidecar = life.workload("backend-1", "backend", 20, None).await; // returns when the proxy is ready
     assert_eq!(sidecar.stat("control_plane.connected_state").await, 1);
     sidecar.stop().await;
@@ -186,7 +186,7 @@ async fn proxy_finds_a_control_plane_that_is_called_localhost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listener_whose_port_was_taken_listens_once_it_is_free() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let inbound: SocketAddr = (life.ip(20).parse::<std::net::IpAddr>().unwrap(), crate::life_support::INBOUND).into();
     let other = tokio::net::TcpListener::bind(inbound).await.unwrap();
     let sidecar = life.workload("backend-1", "backend", 20, None).await;
@@ -211,7 +211,7 @@ async fn listener_whose_port_was_taken_listens_once_it_is_free() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_kuma_proxy_is_withdrawn_and_exits_gracefully() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let stock = life.stock("backend-1", "backend", 20).await;
     let two = life.workload("backend-2", "backend", 30, None).await;
     let _frontend = life.workload("frontend-1", "frontend", 10, Some((OUTBOUND, "backend"))).await;
@@ -223,7 +223,7 @@ async fn draining_kuma_proxy_is_withdrawn_and_exits_gracefully() {
     };
     // Wait until the Envoy of the unmodified kuma-dp has reported at least once that it is live.
     wait::until("a report of health", async || life.stock_is_live(&stock).await).await;
-    let traffic = Traffic::start(call, RATE);
+    let traffic = TrafficGenerator::start(call, RATE);
     stock.admin.fail_health_checks().await.unwrap();
     life.wait("it is withdrawn", |v| state(v) == Some(true)).await;
     let revision = life.store.view().revision();

@@ -14,9 +14,9 @@ use ursa_model::Kind;
 use ursa_test_kit::wait;
 
 use crate::{
-    envoy::{Answer, binary},
+    envoy::{EnvoyResponse, binary},
     envoy_tokens::Issuer,
-    gateway::{Edge, https, proxies, rule, secret, to, to_backend},
+    gateway::{GatewayFixture, https, proxies, rule, secret, to, to_backend},
 };
 
 const CLIENT_SECRET: &str = "the-client-secret";
@@ -51,7 +51,7 @@ fn provider(issuer: Arc<Issuer>, url: Arc<str>, renewals: Arc<AtomicU32>) -> Rou
 struct Browser(BTreeMap<String, String>);
 
 impl Browser {
-    async fn get(&mut self, it: &Edge, at: &str, host: &str, path: &str) -> Answer {
+    async fn get(&mut self, it: &GatewayFixture, at: &str, host: &str, path: &str) -> EnvoyResponse {
         let cookies: Vec<String> = self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let answer = it
             .get(at, host, path, &[("cookie", &cookies.join("; ")), ("x-user", "forged")])
@@ -67,7 +67,7 @@ impl Browser {
     }
 
     /// Starts the login at the first gateway replica, and sends the provider's callback to the second. Returns the final redirect.
-    async fn log_in(&mut self, it: &Edge, replicas: &[String; 2], user: &str) -> String {
+    async fn log_in(&mut self, it: &GatewayFixture, replicas: &[String; 2], user: &str) -> String {
         let away = self.get(it, &replicas[0], "shop.test", "/my?a=b").await;
         let (endpoint, query) = away.header("location").split_once('?').unwrap_or_else(|| panic!("{away:?}"));
         let query = fields(query);
@@ -85,14 +85,14 @@ impl Browser {
     }
 }
 
-fn user(answer: &Answer) -> (u16, Value) {
+fn user(answer: &EnvoyResponse) -> (u16, Value) {
     (answer.status, answer.json()["headers"]["x-user"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let ([port, _], second) = (it.ports, it.a.ingress.clone());
     it.zone.put_gateway_proxy("edge-2", &second);
     it.run(&binary, "edge-2");
@@ -191,7 +191,7 @@ async fn browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listeners_that_share_a_port_each_have_their_own_policy() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let listener = |name, hostname| json!({"name": name, "port": it.ports[0], "protocol": "HTTP", "hostname": hostname});
     it.zone
         .put_gateway(json!({"listeners": [listener("open", None), listener("api", Some("api.test"))]}));
@@ -228,7 +228,7 @@ async fn listeners_that_share_a_port_each_have_their_own_policy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_preflight_reaches_a_service_without_a_token() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let [port, _] = it.ports;
     it.zone.put_secret("client", CLIENT_SECRET);
     for name in ["shop", "api"] {

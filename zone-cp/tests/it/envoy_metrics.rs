@@ -30,7 +30,7 @@ use ursa_test_kit::wait;
 use crate::{
     common::{MESH, put},
     envoy::{self, binary},
-    life_support::{Life, http, until_answered_by},
+    life_support::{RestartableZone, http, until_answered_by},
 };
 
 /// The port that Prometheus scrapes.
@@ -58,7 +58,7 @@ fn address(ip: &str, port: u16) -> SocketAddr {
     SocketAddr::new(ip.parse().unwrap(), port)
 }
 
-fn all(life: &Life, conf: Value) {
+fn all(life: &RestartableZone, conf: Value) {
     life.store
         .put(vec![put(Kind::MeshMetric, MESH, "all", &[], json!({"default": conf}))]);
 }
@@ -66,7 +66,7 @@ fn all(life: &Life, conf: Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prometheus_scrapes_proxy_and_application_metrics() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let _backend = life.workload("backend-1", "backend", 20, None).await;
     let _frontend = life.workload("frontend-1", "frontend", 10, Some((OUTBOUND, "backend"))).await;
     let ip = life.ip(20);
@@ -83,7 +83,7 @@ async fn prometheus_scrapes_proxy_and_application_metrics() {
 
     let call = address(&life.ip(10), OUTBOUND);
     until_answered_by(call, "backend-1").await;
-    let mut before = http::Connection::open(call).await.unwrap();
+    let mut before = http::PlainHttpConnection::open(call).await.unwrap();
     assert_eq!(before.get().await.unwrap().status, 200);
 
     let applications = [("shop", GOOD), ("garbage", GARBAGE), ("endless", ENDLESS), ("silent", SILENT)];
@@ -147,7 +147,7 @@ async fn prometheus_scrapes_proxy_and_application_metrics() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prometheus_scrapes_over_tls_if_the_policy_requires_it() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let tls = life.dir.path().join("tls");
     let certificate = (tls.join("server.crt"), tls.join("server.key"));
     let _proxy = life.proxy_with_certificate("backend-1", 20, certificate).await;
@@ -170,7 +170,7 @@ async fn prometheus_scrapes_over_tls_if_the_policy_requires_it() {
         let Ok(stream) = connector.connect(host.into(), stream).await else {
             return false;
         };
-        let answer = envoy::Connection::new(stream).get("/metrics", &[]).await;
+        let answer = envoy::EnvoyHttpConnection::new(stream).get("/metrics", &[]).await;
         answer.is_ok_and(|answer| answer.body.contains("\nenvoy_server_live{"))
     })
     .await;
@@ -184,7 +184,7 @@ async fn prometheus_scrapes_over_tls_if_the_policy_requires_it() {
         let Ok(stream) = TcpStream::connect(at).await else { return false };
         // In TLS 1.3, the client sees the refusal only after its handshake has finished.
         match connector.connect(host.into(), stream).await {
-            Ok(stream) => envoy::Connection::new(stream).get("/metrics", &[]).await.is_err(),
+            Ok(stream) => envoy::EnvoyHttpConnection::new(stream).get("/metrics", &[]).await.is_err(),
             Err(_) => true,
         }
     })
@@ -226,7 +226,7 @@ async fn orders(reports: &mut mpsc::Receiver<ExportMetricsServiceRequest>) -> Ve
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn collectors_get_reports_over_grpc_and_over_http() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let _backend = life.workload("backend-1", "backend", 20, None).await;
     shop(&life.ip(20)).await;
     let (send, mut by_grpc) = mpsc::channel(1024);

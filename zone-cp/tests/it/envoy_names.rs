@@ -9,8 +9,8 @@ use ursa_test_kit::network;
 use ursa_zone_envoy::{ProxyConfigEncoder, add_dynamic_config_listener};
 
 use crate::{
-    ads::Ads,
-    envoy::{Connection, Envoy, binary, free_addresses},
+    ads::TestAdsServer,
+    envoy::{EnvoyHttpConnection, RunningEnvoy, binary, free_addresses},
     support::east,
 };
 
@@ -36,13 +36,13 @@ async fn kuma_sidecar_gets_dns_names_from_its_envoy() {
     let encoder = ProxyConfigEncoder::default();
     let mut snapshot = zone.snapshot("frontend-1", &encoder);
     add_dynamic_config_listener(&encoder, &mut snapshot, dir.path().to_str().unwrap());
-    let ads = Ads::start().await;
+    let ads = TestAdsServer::start().await;
     ads.serve("default.frontend-1", snapshot.clone());
-    let envoy = Envoy::start(&binary, "default.frontend-1", &ads);
+    let envoy = RunningEnvoy::start(&binary, "default.frontend-1", &ads);
     assert_eq!(ads.settled("default.frontend-1").await, Vec::<String>::new());
 
     let socket = dir.path().join("kuma-mesh-metric-config.sock");
-    let mut client = Connection::new(UnixStream::connect(&socket).await.unwrap());
+    let mut client = EnvoyHttpConnection::new(UnixStream::connect(&socket).await.unwrap());
     let answer = client.get("/dns", &[]).await.unwrap();
     let said: Value = serde_json::from_str(&answer.body).unwrap();
     assert_eq!(said["records"][1]["name"], "backend.svc.mesh.local");

@@ -10,12 +10,12 @@ use ursa_model::Kind;
 use ursa_test_kit::{network, wait};
 
 use crate::{
-    envoy::{Connection, binary, get, wait_answer},
+    envoy::{EnvoyHttpConnection, binary, get, wait_answer},
     envoy_authorization::{judged, serve_http_judge},
     envoy_config::{echo, say, shout},
     envoy_tokens::Issuer,
-    gateway::{Edge, rule, to, to_backend},
-    guards::{GatewayRoute, ISSUER, Ports, Service, Setup, Tokens, prepare},
+    gateway::{GatewayFixture, rule, to, to_backend},
+    guards::{AuthServiceSetup, GatewayRoute, GuardPorts, GuardSetup, ISSUER, JwtSetup, prepare},
 };
 
 const UPGRADE: [(&str, &str); 2] = [("connection", "upgrade"), ("upgrade", "websocket")];
@@ -56,11 +56,11 @@ fn probes() -> Vec<Probe> {
 
 impl Probe {
     /// Whether the manual says that this request reaches the application.
-    fn is_allowed(&self, setup: &Setup) -> bool {
+    fn is_allowed(&self, setup: &GuardSetup) -> bool {
         let passes = |service| match service {
-            Service::Found => self.is_welcome,
-            Service::Missing => setup.fails_open,
-            Service::Ambiguous => false,
+            AuthServiceSetup::Found => self.is_welcome,
+            AuthServiceSetup::Missing => setup.fails_open,
+            AuthServiceSetup::Ambiguous => false,
         };
         let has_route = match setup.route {
             _ if !self.at_gateway => true,
@@ -68,26 +68,26 @@ impl Probe {
             GatewayRoute::Open => true,
             GatewayRoute::Checked(service) => passes(service),
         };
-        let is_authenticated = setup.tokens == Tokens::Off || setup.tokens == Tokens::Required && self.has_token;
-        let is_guarded = setup.tokens != Tokens::Off || setup.check.is_some() || setup.denies_admin;
+        let is_authenticated = setup.tokens == JwtSetup::Off || setup.tokens == JwtSetup::Required && self.has_token;
+        let is_guarded = setup.tokens != JwtSetup::Off || setup.check.is_some() || setup.denies_admin;
         let is_denied = setup.denies_admin && self.path.ends_with("dmin") || self.is_upgrade && (self.at_gateway || is_guarded);
         has_route && is_authenticated && setup.check.is_none_or(passes) && !is_denied
     }
 }
 
 struct Lab {
-    it: Edge,
-    ports: Ports,
+    it: GatewayFixture,
+    ports: GuardPorts,
     issuer: Issuer,
-    setup: Setup,
+    setup: GuardSetup,
 }
 
 impl Lab {
     async fn start(binary: &Path, has_old_envoys: bool) -> Self {
-        let mut it = Edge::start(binary).await;
+        let mut it = GatewayFixture::start(binary).await;
         let judge = serve_http_judge(&it.a.backend_west).await;
         let [sql, sql_app, check, open, outbound] = [(); 5].map(|()| network::next_port());
-        let ports = Ports {
+        let ports = GuardPorts {
             gateway: it.ports[0],
             gateway_tls: it.ports[1],
             check_app: judge["endpoints"][0]["port"].as_u64().unwrap().try_into().unwrap(),
@@ -102,22 +102,22 @@ impl Lab {
         prepare(&mut it.zone, &it.a, ports);
         it.zone.has_old_envoys = has_old_envoys;
         it.run(binary, "opa-1");
-        let (issuer, setup) = (Issuer::new(), Setup::default());
+        let (issuer, setup) = (Issuer::new(), GuardSetup::default());
         let mut lab = Self { it, ports, issuer, setup };
         lab.apply(setup).await;
         lab
     }
 
-    async fn connect(&self, probe: &Probe) -> Option<Connection<TcpStream>> {
+    async fn connect(&self, probe: &Probe) -> Option<EnvoyHttpConnection<TcpStream>> {
         let address = match probe.at_gateway {
             true => self.it.at(self.ports.gateway),
             false => format!("{}:{}", self.it.a.backend_east, self.it.a.backend_inbound),
         };
-        TcpStream::connect(address).await.ok().map(Connection::new)
+        TcpStream::connect(address).await.ok().map(EnvoyHttpConnection::new)
     }
 
     /// Whether the request reaches the application. `None` if the connection is closed.
-    async fn reaches(&self, probe: &Probe, connection: &mut Connection<TcpStream>) -> Option<bool> {
+    async fn reaches(&self, probe: &Probe, connection: &mut EnvoyHttpConnection<TcpStream>) -> Option<bool> {
         let token = self.issuer.sign(json!({"iss": ISSUER}), 600);
         let mut headers = vec![("authorization", if probe.is_welcome { "good" } else { "bad" })];
         headers.extend(probe.has_token.then_some(("x-token", token.as_str())));
@@ -129,7 +129,7 @@ impl Lab {
     }
 
     /// Applies a setup, and waits until new connections get exactly what it allows.
-    async fn apply(&mut self, setup: Setup) {
+    async fn apply(&mut self, setup: GuardSetup) {
         setup.apply(&mut self.it.zone, self.ports, &self.issuer.set);
         self.it.push().await;
         self.setup = setup;
@@ -154,7 +154,7 @@ impl Lab {
     }
 
     /// Changes the setup while a connection is open for each probe. Returns how many of these connections still answered.
-    async fn change(&mut self, after: Setup) -> usize {
+    async fn change(&mut self, after: GuardSetup) -> usize {
         let (before, mut open) = (self.setup, Vec::new());
         for probe in probes() {
             let mut connection = self.connect(&probe).await.unwrap();
@@ -169,7 +169,7 @@ impl Lab {
             // If guards are in the listener, its open connections keep all of the old rules. Otherwise they follow the new ones at once.
             let has_tokens = [before, after]
                 .iter()
-                .any(|setup| matches!(setup.tokens, Tokens::Required | Tokens::WithoutKeys));
+                .any(|setup| matches!(setup.tokens, JwtSetup::Required | JwtSetup::WithoutKeys));
             let may_keep_rules = before.is_patched || after.is_patched || self.it.zone.has_old_envoys && (!probe.at_gateway || has_tokens);
             let is_allowed = probe.is_allowed(&after) || may_keep_rules && probe.is_allowed(&before);
             assert!(
@@ -184,50 +184,50 @@ impl Lab {
 async fn nobody_gets_past_a_guard(has_old_envoys: bool) {
     let Some(binary) = binary() else { return };
     let mut lab = Lab::start(&binary, has_old_envoys).await;
-    let none = Setup::default();
-    let open = Setup {
+    let none = GuardSetup::default();
+    let open = GuardSetup {
         route: GatewayRoute::Open,
         ..none
     };
-    let with_tokens = Setup {
-        tokens: Tokens::Required,
+    let with_tokens = GuardSetup {
+        tokens: JwtSetup::Required,
         ..open
     };
     let chosen = [
-        Setup {
-            route: GatewayRoute::Checked(Service::Found),
+        GuardSetup {
+            route: GatewayRoute::Checked(AuthServiceSetup::Found),
             ..none
         },
         none,
         with_tokens,
-        Setup {
+        GuardSetup {
             is_renamed: true,
             ..with_tokens
         },
         none,
-        Setup {
+        GuardSetup {
             denies_admin: true,
             ..open
         },
         none,
-        Setup {
-            check: Some(Service::Found),
+        GuardSetup {
+            check: Some(AuthServiceSetup::Found),
             is_closed: true,
             ..open
         },
-        Setup {
-            check: Some(Service::Ambiguous),
+        GuardSetup {
+            check: Some(AuthServiceSetup::Ambiguous),
             fails_open: true,
             ..open
         },
-        Setup { is_patched: true, ..none },
-        Setup {
+        GuardSetup { is_patched: true, ..none },
+        GuardSetup {
             is_patched: true,
             ..with_tokens
         },
     ];
     let mut random = StdRng::seed_from_u64(has_old_envoys.into());
-    let (mut answered, drawn) = (0, std::iter::repeat_with(|| Setup::draw(&mut random)).take(15));
+    let (mut answered, drawn) = (0, std::iter::repeat_with(|| GuardSetup::draw(&mut random)).take(15));
     for setup in chosen.into_iter().chain(drawn) {
         answered += lab.change(setup).await;
     }
@@ -247,7 +247,7 @@ async fn no_request_bypasses_a_guard_in_an_older_envoys_listener() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_upgrade_keeps_its_method_or_is_rejected() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let at = it.at(it.ports[0]);
     let endpoints = json!([{"address": it.a.backend_east, "port": it.a.app_port}]);
     let backends = json!([{"name": "one", "endpoints": endpoints}, {"name": "two", "http2": true, "endpoints": endpoints}]);
@@ -265,7 +265,7 @@ async fn http_upgrade_keeps_its_method_or_is_rejected() {
         ("POST", "/one", "SPDY/3.1", 101),
         ("POST", "/two", "SPDY/3.1", 400),
     ] {
-        let mut connection = Connection::new(TcpStream::connect(&at).await.unwrap());
+        let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&at).await.unwrap());
         let answer = connection.request(method, path, &[UPGRADE[0], ("upgrade", protocol)]).await;
         assert_eq!(answer.unwrap().status, status, "{method} {path} {protocol}");
     }
@@ -274,7 +274,7 @@ async fn http_upgrade_keeps_its_method_or_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_cannot_forge_the_headers_of_an_authorization_service_on_an_open_route() {
     let Some(binary) = binary() else { return };
-    let mut it = Edge::start(&binary).await;
+    let mut it = GatewayFixture::start(&binary).await;
     let (at, judge) = (it.at(it.ports[0]), serve_http_judge(&it.a.backend_west).await);
     let listeners = json!([{"name": "http", "port": it.ports[0], "protocol": "HTTP"}]);
     it.zone.put_gateway(json!({"listeners": listeners, "backends": [judge]}));

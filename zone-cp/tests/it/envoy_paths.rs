@@ -6,7 +6,7 @@ use tokio::net::{TcpListener, TcpStream};
 use ursa_model::Kind;
 
 use crate::{
-    envoy::{Connection, binary, wait_answer},
+    envoy::{EnvoyHttpConnection, binary, wait_answer},
     new_mesh::{EAST, NewMesh, WEST},
 };
 
@@ -22,7 +22,7 @@ async fn path_route_gets_only_normalized_paths() {
     let address = &outbounds[0];
     wait_answer("the mesh works", address, "/", &[], |answer| answer.status == 200).await;
 
-    let mut old = Connection::new(TcpStream::connect(address).await.unwrap());
+    let mut old = EnvoyHttpConnection::new(TcpStream::connect(address).await.unwrap());
     assert_eq!(old.get("/a/../admin", &[]).await.unwrap().status, 200);
     let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "elsewhere"}});
     let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/admin"}}], "default": {"filters": [redirect]}}]);

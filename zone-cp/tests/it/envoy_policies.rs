@@ -13,9 +13,9 @@ use ursa_test_kit::{patience, wait};
 
 use crate::{
     common::{MESH, put},
-    envoy::{Connection, binary},
+    envoy::{EnvoyHttpConnection, binary},
     envoy_config::OneZone,
-    life_support::{Life, until_answered_by},
+    life_support::{RestartableZone, until_answered_by},
     support::{self, spiffe_id},
 };
 
@@ -49,7 +49,7 @@ async fn access_logs_record_requests_and_connections_with_their_fields() {
     let outbound = json!([{"targetRef": {"kind": "Mesh"}, "default": file("outbound", plain)}]);
     it.zone.put_policy(Kind::MeshAccessLog, "outbound", json!({"to": outbound}));
     it.push().await;
-    let mut connection = Connection::new(TcpStream::connect(&it.http).await.unwrap());
+    let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
     assert_eq!(connection.get("/hello", &[]).await.unwrap().status, 200);
     assert_eq!(it.say("hello").await, "HELLO");
     drop(connection);
@@ -109,7 +109,7 @@ async fn connections_go_where_a_route_sends_them() {
     let route = |backends: Value| json!({"to": [{"targetRef": sql, "rules": [{"default": {"backendRefs": backends}}]}]});
     it.zone.put_policy(Kind::MeshTCPRoute, "elsewhere", route(json!([web])));
     it.push().await;
-    let mut connection = Connection::new(TcpStream::connect(&it.tcp).await.unwrap());
+    let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&it.tcp).await.unwrap());
     assert_eq!(connection.get("/", &[]).await.unwrap().status, 200, "it speaks HTTP");
     it.zone
         .put_policy(Kind::MeshTCPRoute, "elsewhere", route(json!([service("nowhere")])));
@@ -149,7 +149,7 @@ async fn spans_arrive_with_their_tags() {
     let conf = json!({"backends": [{"type": "Zipkin", "zipkin": zipkin}], "tags": tags});
     it.zone.put_policy(Kind::MeshTrace, "all", json!({"default": conf}));
     it.push().await;
-    let mut connection = Connection::new(TcpStream::connect(&it.http).await.unwrap());
+    let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
     // Envoy sends spans in batches of five.
     for _ in 0..10 {
         assert_eq!(connection.get("/", &[("x-client", "me")]).await.unwrap().status, 200);
@@ -182,7 +182,7 @@ const OUTBOUND: u16 = 20001;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn patch_that_envoy_rejects_does_not_block_other_patches() {
     let Some(binary) = binary() else { return };
-    let life = Life::start(binary, "24h").await;
+    let life = RestartableZone::start(binary, "24h").await;
     let _backend = life.workload("backend-1", "backend", 20, None).await;
     let _frontend = life.workload("frontend-1", "frontend", 10, Some((OUTBOUND, "backend"))).await;
     let call: SocketAddr = (life.ip(10).parse::<std::net::IpAddr>().unwrap(), OUTBOUND).into();
@@ -192,7 +192,7 @@ async fn patch_that_envoy_rejects_does_not_block_other_patches() {
         json!({"virtualHost": {"match": {"origin": "outbound"}, "operation": "Patch", "value": value}})
     };
     let has = async |name: &str| {
-        let mut connection = Connection::new(TcpStream::connect(call).await.unwrap());
+        let mut connection = EnvoyHttpConnection::new(TcpStream::connect(call).await.unwrap());
         let answer = connection.get("/", &[]).await.unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.headers.iter().any(|(header, value)| header == name && value == "yes")

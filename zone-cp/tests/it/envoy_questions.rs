@@ -22,15 +22,15 @@ use ursa_test_kit::wait;
 use crate::{
     common::{MESH, put},
     envoy::binary,
-    life_support::Life,
+    life_support::RestartableZone,
 };
 
-fn dataplane(life: &Life, name: &str) -> Arc<Resource> {
+fn dataplane(life: &RestartableZone, name: &str) -> Arc<Resource> {
     let key = ResourceKey::new(Kind::Dataplane, MESH, name).unwrap();
     life.store.view().get(&key).cloned().unwrap()
 }
 
-async fn ask(life: &Life, dataplane: &Resource, question: DiagnosticQuery) -> Result<String, QueryError> {
+async fn ask(life: &RestartableZone, dataplane: &Resource, question: DiagnosticQuery) -> Result<String, QueryError> {
     let inspection = &life.plane.as_ref().unwrap().inspection;
     let answer = inspection.ask(dataplane, question).await?;
     Ok(String::from_utf8(answer.into()).unwrap())
@@ -39,7 +39,7 @@ async fn ask(life: &Life, dataplane: &Resource, question: DiagnosticQuery) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_plane_relays_redacted_envoy_admin_pages() {
     let Some(envoy) = binary() else { return };
-    let mut life = Life::start(envoy, "24h").await;
+    let mut life = RestartableZone::start(envoy, "24h").await;
     let web = life.workload("web-1", "web", 10, None).await;
     let proxy = dataplane(&life, "web-1");
     let get = async |question| ask(&life, &proxy, question).await.unwrap_or_else(|why| panic!("{why}"));
@@ -105,7 +105,7 @@ async fn control_plane_relays_redacted_envoy_admin_pages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shadow_policies_are_shown_and_change_nothing() {
     let Some(envoy) = binary() else { return };
-    let life = Life::start(envoy, "24h").await;
+    let life = RestartableZone::start(envoy, "24h").await;
     let _web = life.workload("web-1", "web", 10, None).await;
     let shadow = [("kuma.io/effect", "shadow"), ("kuma.io/origin", "zone")];
     let rules = json!({"rules": [{"default": {"connectionTimeout": "77s"}}]});
@@ -128,7 +128,7 @@ async fn shadow_policies_are_shown_and_change_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kuma_sidecars_admin_port_accepts_only_the_control_plane() {
     let Some(envoy) = binary() else { return };
-    let life = Life::start(envoy, "24h").await;
+    let life = RestartableZone::start(envoy, "24h").await;
     let _stock = life.stock("old-1", "old", 30).await;
     let at = format!("{}:9901", life.ip(30));
     wait::until("its Envoy is connected", async || {

@@ -31,7 +31,7 @@ use ursa_zone_xds::quotas::{KEY, RATE_LIMIT_TIMEOUT};
 use crate::{
     common::{MESH, MemoryStore, put},
     envoy::binary,
-    life_support::{Life, http::Connection, until_answered_by},
+    life_support::{RestartableZone, http::PlainHttpConnection, until_answered_by},
 };
 
 const OUTBOUND: u16 = 20001;
@@ -71,7 +71,7 @@ impl QuotaGrantor for Global {
 }
 
 /// Stores a MeshGlobalRateLimit that allows `requests` requests to the workload in 31 days.
-fn limit(life: &Life, name: &str, workload: &str, requests: u32) {
+fn limit(life: &RestartableZone, name: &str, workload: &str, requests: u32) {
     let headers = json!({"set": [{"name": "x-limited", "value": "100 % yes"}]});
     let http = json!({"requestRate": {"num": requests, "interval": "744h"}, "onRateLimit": {"headers": headers}});
     let spec = json!({"targetRef": {"kind": "Dataplane", "labels": {labels::WORKLOAD: workload}}, "rules": [{"default": {"http": http}}]});
@@ -80,7 +80,7 @@ fn limit(life: &Life, name: &str, workload: &str, requests: u32) {
 
 /// Sends `requests` requests one after the other, and returns their statuses.
 async fn statuses(call: SocketAddr, requests: u32) -> Vec<u16> {
-    let mut connection = Connection::open(call).await.unwrap();
+    let mut connection = PlainHttpConnection::open(call).await.unwrap();
     let mut statuses = Vec::new();
     for _ in 0..requests {
         statuses.push(connection.get().await.unwrap().status);
@@ -92,7 +92,7 @@ async fn statuses(call: SocketAddr, requests: u32) -> Vec<u16> {
 async fn limit_counts_for_all_zones_and_holds_without_the_global() {
     let Some(binary) = binary() else { return };
     let global = Global::default();
-    let mut life = Life::start_with_quotas(binary, Arc::new(global.clone())).await;
+    let mut life = RestartableZone::start_with_quotas(binary, Arc::new(global.clone())).await;
     // One proxy runs like Ursa's sidecar, and one like a stock kuma-dp.
     let _backend = life.workload("backend-1", "backend", 20, None).await;
     let _stock = life.stock("old-1", "old", 30).await;

@@ -10,7 +10,7 @@ use crate::{
     envoy::{binary, get, wait_answer},
     envoy_tokens::Issuer,
     gateway::proxies,
-    life_support::{INBOUND, Life},
+    life_support::{INBOUND, RestartableZone},
 };
 
 /// A regular expression that Envoy rejects. Validation refuses it too, so the test stores it unchecked.
@@ -27,7 +27,7 @@ fn policy(kind: Kind, spec: Value, pattern: &str) -> WriteOp {
 }
 
 /// Stores a change, waits until the proxies have answered all of it, and then until each address gives this status.
-async fn expect(life: &Life, what: &str, change: WriteOp, addresses: &[String], status: u16) {
+async fn expect(life: &RestartableZone, what: &str, change: WriteOp, addresses: &[String], status: u16) {
     let revision = life.store.put(vec![change]).revision;
     let applied = life.connections().applied(revision, patience::deadline()).await;
     assert!(applied.behind.is_empty(), "{what}: {applied:?}");
@@ -39,7 +39,7 @@ async fn expect(life: &Life, what: &str, change: WriteOp, addresses: &[String], 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_guard_closes_its_port_and_no_other_rejection_does() {
     let Some(binary) = binary() else { return };
-    let (life, issuer) = (Life::start(binary, "24h").await, Issuer::new());
+    let (life, issuer) = (RestartableZone::start(binary, "24h").await, Issuer::new());
     let matches = json!([{"headers": [{"type": "RegularExpression", "name": "x-a", "value": "PATTERN"}]}]);
     let tokens = |pattern| {
         let conf =
@@ -100,7 +100,7 @@ async fn rejected_guard_closes_its_port_and_no_other_rejection_does() {
     }
     let token = format!("Bearer {}", issuer.sign(json!({"iss": "a"}), 600));
     let with_token = [("authorization", token.as_str())];
-    let is_named = |answer: &crate::envoy::Answer| (answer.status, answer.header("server")) == (200, "hidden");
+    let is_named = |answer: &crate::envoy::EnvoyResponse| (answer.status, answer.header("server")) == (200, "hidden");
     wait_answer("the patched server name is sent", &all[0], "/", &with_token, is_named).await;
     expect(&life, "a rejected patch", of_manager("/statPrefix", ""), direct, 401).await;
     assert_eq!(get(&all[0], "/", &with_token).await.unwrap().status, 200);

@@ -27,10 +27,10 @@ use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_world::proxy::{NewStream, ProxyCapacity};
 
 use crate::{
-    ads::Ads,
-    envoy::{Envoy, binary, free_addresses},
+    ads::TestAdsServer,
+    envoy::{RunningEnvoy, binary, free_addresses},
     gateway::{rule, to, to_backend},
-    support::{Addresses, MESH, Zone, east, spiffe_id, west},
+    support::{DemoAddresses, MESH, ZoneFixture, east, spiffe_id, west},
 };
 
 const UNDELIVERED: &str = "x-ursa-undelivered";
@@ -86,11 +86,11 @@ struct Destination {
 
 /// Two zones with the policies of a new mesh. East has a frontend, a gateway and a backend; west has an ingress and a backend.
 struct TwoZones {
-    a: Addresses,
+    a: DemoAddresses,
     grpc_port: u16,
-    zones: [(Zone, Ads); 2],
+    zones: [(ZoneFixture, TestAdsServer); 2],
     /// The running Envoys, by zone index and proxy name.
-    envoys: BTreeMap<(usize, &'static str), Envoy>,
+    envoys: BTreeMap<(usize, &'static str), RunningEnvoy>,
     received: Received,
     local: Destination,
     remote: Destination,
@@ -125,7 +125,7 @@ impl TwoZones {
                 http: gateway.clone(),
                 grpc: gateway,
             },
-            zones: [(east(&a), Ads::start().await), (west(&a), Ads::start().await)],
+            zones: [(east(&a), TestAdsServer::start().await), (west(&a), TestAdsServer::start().await)],
             envoys: BTreeMap::new(),
             received: Received::default(),
             grpc_port,
@@ -180,7 +180,7 @@ impl TwoZones {
     }
 
     fn run(&mut self, binary: &Path, zone: usize, proxy: &'static str) {
-        let envoy = Envoy::start(binary, &format!("default.{proxy}"), &self.zones[zone].1);
+        let envoy = RunningEnvoy::start(binary, &format!("default.{proxy}"), &self.zones[zone].1);
         self.envoys.insert((zone, proxy), envoy);
     }
 

@@ -7,10 +7,10 @@ use ursa_model::{Kind, labels};
 use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
-    ads::Ads,
-    envoy::{Connection, Envoy, binary, free_addresses, wait_answer},
+    ads::TestAdsServer,
+    envoy::{EnvoyHttpConnection, RunningEnvoy, binary, free_addresses, wait_answer},
     envoy_config::{OneZone, echo, instance, say, shout},
-    support::{Zone, east, spiffe_id, west},
+    support::{ZoneFixture, east, spiffe_id, west},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,7 +19,7 @@ async fn rate_limit_rejects_excess_requests_without_closing_connections() {
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
     it.push().await;
-    let mut kept = Connection::new(TcpStream::connect(&it.http).await.unwrap());
+    let mut kept = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
     assert_eq!(kept.get("/", &[]).await.unwrap().status, 200);
     let taken = it.backend.stat("http.self_inbound_dp_http.downstream_cx_total").await;
 
@@ -79,8 +79,12 @@ async fn multi_zone_service_prefers_the_local_zone_and_fails_over() {
         "frontend",
         json!({"address": a.frontend, "inbound": inbound, "outbound": outbound}),
     );
-    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, ProxyConfigEncoder::default());
-    let serve = |ads: &Ads, zone: &mut Zone, proxies: [&str; 2]| {
+    let (ads_east, ads_west, encoder) = (
+        TestAdsServer::start().await,
+        TestAdsServer::start().await,
+        ProxyConfigEncoder::default(),
+    );
+    let serve = |ads: &TestAdsServer, zone: &mut ZoneFixture, proxies: [&str; 2]| {
         for proxy in proxies {
             ads.serve(&format!("default.{proxy}"), zone.snapshot(proxy, &encoder));
         }
@@ -88,18 +92,18 @@ async fn multi_zone_service_prefers_the_local_zone_and_fails_over() {
     serve(&ads_east, &mut east, ["frontend-1", "backend-1"]);
     serve(&ads_west, &mut west, ["backend-1", "zone-ingress"]);
     let mut envoys = vec![
-        Envoy::start(&binary, "default.backend-1", &ads_east),
-        Envoy::start(&binary, "default.backend-1", &ads_west),
-        Envoy::start(&binary, "default.zone-ingress", &ads_west),
+        RunningEnvoy::start(&binary, "default.backend-1", &ads_east),
+        RunningEnvoy::start(&binary, "default.backend-1", &ads_west),
+        RunningEnvoy::start(&binary, "default.zone-ingress", &ads_west),
     ];
     // Start the caller's Envoy last. If a host does not answer its first request, Envoy ejects that host for ten seconds.
     for (ads, proxy) in [(&ads_east, "backend-1"), (&ads_west, "backend-1"), (&ads_west, "zone-ingress")] {
         assert_eq!(ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
     }
-    envoys.push(Envoy::start(&binary, "default.frontend-1", &ads_east));
+    envoys.push(RunningEnvoy::start(&binary, "default.frontend-1", &ads_east));
     let address = format!("{}:{}", a.frontend, a.frontend_outbound);
     wait_answer("an answer", &address, "/", &[], |r| r.status == 200).await;
-    let mut kept = Connection::new(TcpStream::connect(&address).await.unwrap());
+    let mut kept = EnvoyHttpConnection::new(TcpStream::connect(&address).await.unwrap());
     for _ in 0..20 {
         assert_eq!(instance(&kept.get("/", &[]).await.unwrap().body), "east", "its own zone goes first");
     }
@@ -142,14 +146,18 @@ async fn new_connection_fails_over_when_all_local_endpoints_are_dead() {
     let everywhere = json!({"kind": "MeshMultiZoneService", "labels": {labels::DISPLAY_NAME: "everywhere"}, "port": a.backend_inbound});
     let outbound = json!([{"address": a.frontend, "port": a.frontend_outbound, "backendRef": everywhere}]);
     east.put_dataplane("frontend-1", "frontend", json!({"address": a.frontend, "outbound": outbound}));
-    let (ads_east, ads_west, encoder) = (Ads::start().await, Ads::start().await, ProxyConfigEncoder::default());
+    let (ads_east, ads_west, encoder) = (
+        TestAdsServer::start().await,
+        TestAdsServer::start().await,
+        ProxyConfigEncoder::default(),
+    );
     for proxy in ["backend-1", "zone-ingress"] {
         ads_west.serve(&format!("default.{proxy}"), west.snapshot(proxy, &encoder));
     }
     let envoys = [
-        Envoy::start(&binary, "default.backend-1", &ads_west),
-        Envoy::start(&binary, "default.zone-ingress", &ads_west),
-        Envoy::start(&binary, "default.frontend-1", &ads_east),
+        RunningEnvoy::start(&binary, "default.backend-1", &ads_west),
+        RunningEnvoy::start(&binary, "default.zone-ingress", &ads_west),
+        RunningEnvoy::start(&binary, "default.frontend-1", &ads_east),
     ];
     for proxy in ["backend-1", "zone-ingress"] {
         assert_eq!(ads_west.settled(&format!("default.{proxy}")).await, Vec::<String>::new());

@@ -12,7 +12,7 @@ use crate::{
     envoy_authorization::{judged, serve_http_judge},
     envoy_permissions::{at_backend, path, status},
     envoy_tokens::Issuer,
-    gateway::{Edge, proxies, rule, to, to_backend},
+    gateway::{GatewayFixture, proxies, rule, to, to_backend},
 };
 
 /// How a request relates to the rules of [`matches`].
@@ -76,8 +76,8 @@ fn routes(rules: Value) -> Value {
 }
 
 /// Starts a gateway that forwards every request, and a sidecar that takes plain text too. Also returns their addresses.
-async fn start(binary: &Path) -> (Edge, String, String) {
-    let mut it = Edge::start(binary).await;
+async fn start(binary: &Path) -> (GatewayFixture, String, String) {
+    let mut it = GatewayFixture::start(binary).await;
     let judge = serve_http_judge(&it.a.backend_west).await;
     it.zone
         .put_gateway(json!({"listeners": [{"name": "http", "port": it.ports[0], "protocol": "HTTP"}], "backends": [judge]}));
@@ -92,7 +92,7 @@ async fn start(binary: &Path) -> (Edge, String, String) {
 }
 
 /// Stores a guard under the name `edge`, and waits until the whole table gets the right answers at each address.
-async fn try_table(it: &mut Edge, kind: Kind, spec: Value, protects: bool, addresses: &[&str]) {
+async fn try_table(it: &mut GatewayFixture, kind: Kind, spec: Value, protects: bool, addresses: &[&str]) {
     let refusal = match kind {
         Kind::MeshJWT => 401,
         Kind::MeshHTTPRoute => 302,

@@ -9,7 +9,7 @@ use ursa_model::{Kind, labels};
 use ursa_test_kit::wait;
 
 use crate::{
-    envoy::{Connection, binary, get},
+    envoy::{EnvoyHttpConnection, binary, get},
     envoy_config::OneZone,
 };
 
@@ -149,7 +149,7 @@ async fn preflight_needs_a_token_unless_a_requirement_exempts_it() {
     let http = it.http.clone();
     // Sends a request. Returns the status, and whether the application answered.
     let send = async |method: &str, headers: &[(&str, &str)]| {
-        let mut connection = Connection::new(TcpStream::connect(&http).await.unwrap());
+        let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&http).await.unwrap());
         let answer = connection.request(method, "/admin", headers).await.unwrap();
         (answer.status, answer.json()["instance"] == "east")
     };

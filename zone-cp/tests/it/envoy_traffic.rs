@@ -9,7 +9,7 @@ use tokio_rustls::TlsConnector;
 use ursa_model::{Kind, labels};
 
 use crate::{
-    envoy::{Connection, Envoy, binary, get, wait_answer},
+    envoy::{EnvoyHttpConnection, RunningEnvoy, binary, get, wait_answer},
     envoy_config::{OneZone, instance},
     support::spiffe_id,
 };
@@ -23,7 +23,7 @@ fn to_backend(conf: &Value) -> Value {
     json!({"to": [{"targetRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}}, "default": conf}]})
 }
 
-async fn no_complaints<const N: usize>(envoys: [Envoy; N]) {
+async fn no_complaints<const N: usize>(envoys: [RunningEnvoy; N]) {
     for envoy in envoys {
         assert_eq!(envoy.complaints().await, Vec::<String>::new());
     }
@@ -35,7 +35,7 @@ async fn fault_injection_fails_requests_without_closing_connections() {
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
     it.push().await;
-    let mut kept = Connection::new(TcpStream::connect(&it.http).await.unwrap());
+    let mut kept = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
     assert_eq!(kept.get("/", &[]).await.unwrap().status, 200);
     let taken = it.backend.stat("http.self_inbound_dp_http.downstream_cx_total").await;
 

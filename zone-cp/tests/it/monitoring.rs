@@ -12,7 +12,7 @@ use ursa_runtime::serve::ShutdownSignal;
 use ursa_zone_cp::monitoring;
 use ursa_zone_world::world::ZoneSnapshot;
 
-use crate::support::{Addresses, Zone, east};
+use crate::support::{DemoAddresses, ZoneFixture, east};
 
 /// Sends a request as Prometheus does.
 async fn ask(router: &Router, client: &str, version: &str, wait: &str) -> (u16, Value) {
@@ -43,14 +43,14 @@ fn targets(answer: &Value) -> Vec<String> {
     targets.map(url).collect()
 }
 
-fn metrics(zone: &mut Zone, backends: Value) -> Arc<ZoneSnapshot> {
+fn metrics(zone: &mut ZoneFixture, backends: Value) -> Arc<ZoneSnapshot> {
     zone.put_policy(Kind::MeshMetric, "all", json!({"default": {"backends": backends}}));
     Arc::new(zone.world())
 }
 
 #[tokio::test(start_paused = true)]
 async fn prometheus_discovery_lists_the_proxies_metrics_addresses() {
-    let mut zone = east(&Addresses::default());
+    let mut zone = east(&DemoAddresses::default());
     let (worlds, views) = watch::channel(Arc::new(zone.world()));
     let router = monitoring::router(views);
     let (status, nothing) = ask(&router, "any", "", "2m").await;

@@ -26,11 +26,11 @@ use ursa_zone_xds::holds::{LONGEST, ScaleFromZeroHold};
 
 use crate::{
     demo::{changed, demo},
-    support::{MESH, Zone, labels},
+    support::{MESH, ZoneFixture, labels},
 };
 
 /// Stores the Service `web` in the namespace `shop`. `deployment` is the value of its scale-from-zero label.
-fn put_web(zone: &mut Zone, state: &str, deployment: &str) {
+fn put_web(zone: &mut ZoneFixture, state: &str, deployment: &str) {
     let labels = labels([
         (label::DISPLAY_NAME, "web"),
         (label::MESH, MESH),
@@ -44,7 +44,7 @@ fn put_web(zone: &mut Zone, state: &str, deployment: &str) {
     zone.put(Kind::MeshService, "web.shop", labels, spec);
 }
 
-fn zone_with_web(state: &str, deployment: &str) -> Zone {
+fn zone_with_web(state: &str, deployment: &str) -> ZoneFixture {
     let (mut zone, _) = demo();
     let web = json!({"kind": "MeshService", "labels": {label::DISPLAY_NAME: "web", label::K8S_NAMESPACE: "shop"}, "port": 80});
     let networking = json!({"address": "10.0.0.8", "inbound": [{"port": 8080}], "outbound": [{"port": 20001, "backendRef": web}]});
@@ -85,7 +85,7 @@ fn state_of_a_service_that_does_not_scale_from_zero_concerns_no_proxy() {
 #[test]
 fn requests_to_a_multi_zone_service_are_held_once_it_runs_in_no_zone() {
     let mut zone = zone_with_web("Unavailable", "web");
-    let put_in_west = |zone: &mut Zone, state: &str| {
+    let put_in_west = |zone: &mut ZoneFixture, state: &str| {
         let labels = labels([(label::DISPLAY_NAME, "web"), (label::ORIGIN, "global"), (label::ZONE, "west")]);
         let spec = json!({"state": state, "selector": {}, "ports": [{"port": 80, "appProtocol": "http"}]});
         zone.put(Kind::MeshService, "web-west", labels, spec);

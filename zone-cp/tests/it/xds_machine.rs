@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::xds_support::{BAD, Config, Envoy, KINDS, Link, Refusal, is_bad, snapshot};
+use crate::xds_support::{BAD, EnvoyModel, KINDS, NackBehavior, VersionedXdsConfig, XdsLink, is_bad, snapshot};
 use proptest::prelude::*;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 use ursa_zone_xds::{
@@ -17,7 +17,7 @@ use ursa_zone_xds::{
 
 #[derive(Clone, Debug)]
 enum Step {
-    Snapshot(Config),
+    Snapshot(VersionedXdsConfig),
     Envoy,
     Machine,
     Reconnect,
@@ -27,7 +27,7 @@ enum Step {
     Retry,
 }
 
-fn arb_config(worst: u8) -> impl Strategy<Value = Config> {
+fn arb_config(worst: u8) -> impl Strategy<Value = VersionedXdsConfig> {
     let cluster = (0..6u8).prop_map(|i| format!("c{i}"));
     let named = prop::collection::vec(any::<prop::sample::Index>(), 0..3);
     (
@@ -38,10 +38,10 @@ fn arb_config(worst: u8) -> impl Strategy<Value = Config> {
         .prop_map(|(clusters, endpoint_versions, listeners)| {
             let names: Vec<String> = clusters.keys().cloned().collect();
             let endpoints = names.iter().zip(endpoint_versions).map(|(n, v)| (n.clone(), v)).collect();
-            let mut config = Config {
+            let mut config = VersionedXdsConfig {
                 clusters,
                 endpoints,
-                ..Config::default()
+                ..VersionedXdsConfig::default()
             };
             for (i, picks, listener, route) in listeners {
                 let named = picks
@@ -64,21 +64,21 @@ fn arb_script(worst: u8) -> impl Strategy<Value = Vec<Step>> {
     )
 }
 
-fn arb_refusal() -> impl Strategy<Value = Refusal> {
-    prop_oneof![Just(Refusal::Whole), Just(Refusal::Named), Just(Refusal::Lying)]
+fn arb_refusal() -> impl Strategy<Value = NackBehavior> {
+    prop_oneof![Just(NackBehavior::Whole), Just(NackBehavior::Named), Just(NackBehavior::Lying)]
 }
 
-fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
-    let mut link = Link {
+fn play(refusal: NackBehavior, script: Vec<Step>) -> Result<(), TestCaseError> {
+    let mut link = XdsLink {
         machine: AdsStateMachine::new(),
-        envoy: Envoy {
+        envoy: EnvoyModel {
             refusal,
-            ..Envoy::default()
+            ..EnvoyModel::default()
         },
         unanswered: BTreeMap::new(),
         settled: None,
     };
-    let mut newest = Config::default();
+    let mut newest = VersionedXdsConfig::default();
     let mut revision = 1;
     link.feed(AdsEvent::Snapshot(snapshot(&newest, revision)))?;
     link.envoy.connect();
@@ -143,7 +143,7 @@ proptest! {
 
     #[test]
     fn xds_stream_converges_under_random_changes(script in arb_script(2)) {
-        play(Refusal::Whole, script)?;
+        play(NackBehavior::Whole, script)?;
     }
 
     #[test]
@@ -174,7 +174,7 @@ fn dialogue(machine: &mut AdsStateMachine, mut actions: Vec<AdsAction>, bad: &[&
                 code: 13,
                 message: "Proto constraint validation failed".into(),
             }),
-            ..Envoy::request(kind)
+            ..EnvoyModel::request(kind)
         })));
         sent.push(names);
         assert!(sent.len() < 1_000, "endless");
@@ -186,12 +186,12 @@ fn dialogue(machine: &mut AdsStateMachine, mut actions: Vec<AdsAction>, bad: &[&
 fn bad_cluster_among_hundreds_is_found_in_a_few_steps() {
     let mut machine = AdsStateMachine::new();
     let clusters: BTreeMap<String, u8> = (0..500).map(|i| (format!("c{i:03}"), 1)).collect();
-    let config = Config {
+    let config = VersionedXdsConfig {
         clusters,
-        ..Config::default()
+        ..VersionedXdsConfig::default()
     };
     machine.handle(AdsEvent::Snapshot(snapshot(&config, 1)));
-    let first = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
+    let first = machine.handle(AdsEvent::Request(EnvoyModel::request(XdsType::Cluster)));
     let sent = dialogue(&mut machine, first, &["c123"]);
     // All clusters are sent once together. Then each step of the binary search for the bad cluster sends two halves.
     assert!(sent.len() <= 1 + 2 * 9, "{} responses", sent.len());
@@ -215,19 +215,19 @@ fn bad_cluster_among_hundreds_is_found_in_a_few_steps() {
 #[test]
 fn new_changes_are_sent_while_a_nack_is_being_bisected() {
     let mut machine = AdsStateMachine::new();
-    let mut config = Config {
+    let mut config = VersionedXdsConfig {
         clusters: (0..16).map(|i| (format!("c{i:02}"), 1)).collect(),
-        ..Config::default()
+        ..VersionedXdsConfig::default()
     };
     machine.handle(AdsEvent::Snapshot(snapshot(&config, 1)));
-    let actions = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
+    let actions = machine.handle(AdsEvent::Request(EnvoyModel::request(XdsType::Cluster)));
     let Some(AdsAction::Send { response, .. }) = actions.into_iter().find(|a| matches!(a, AdsAction::Send { .. })) else {
         panic!("nothing sent")
     };
     let actions = machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
         response_nonce: response.head.nonce,
         error_detail: Some(ErrorDetail::default()),
-        ..Envoy::request(XdsType::Cluster)
+        ..EnvoyModel::request(XdsType::Cluster)
     }));
     // The rejected clusters were split into two halves. Before the client acknowledges the first half, change `c15`, which is in the second
     // half, and add a new cluster.
@@ -246,13 +246,13 @@ fn new_changes_are_sent_while_a_nack_is_being_bisected() {
 #[test]
 fn request_with_a_stale_nonce_is_ignored() {
     let mut machine = AdsStateMachine::new();
-    let config = Config {
+    let config = VersionedXdsConfig {
         clusters: [("c0".into(), 1)].into(),
         endpoints: [("c0".into(), 1)].into(),
-        ..Config::default()
+        ..VersionedXdsConfig::default()
     };
     machine.handle(AdsEvent::Snapshot(snapshot(&config, 1)));
-    let first = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
+    let first = machine.handle(AdsEvent::Request(EnvoyModel::request(XdsType::Cluster)));
     assert!(matches!(
         first.as_slice(),
         [AdsAction::Send {
@@ -260,7 +260,7 @@ fn request_with_a_stale_nonce_is_ignored() {
             ..
         }]
     ));
-    let mut stale = Envoy::request(XdsType::Cluster);
+    let mut stale = EnvoyModel::request(XdsType::Cluster);
     stale.response_nonce = "77".into();
     assert!(machine.handle(AdsEvent::Request(stale)).is_empty());
 }
@@ -268,8 +268,8 @@ fn request_with_a_stale_nonce_is_ignored() {
 #[test]
 fn unknown_resource_name_is_reported_as_removed_once() {
     let mut machine = AdsStateMachine::new();
-    machine.handle(AdsEvent::Snapshot(snapshot(&Config::default(), 1)));
-    let mut request = Envoy::request(XdsType::Route);
+    machine.handle(AdsEvent::Snapshot(snapshot(&VersionedXdsConfig::default(), 1)));
+    let mut request = EnvoyModel::request(XdsType::Route);
     request.resource_names_subscribe = vec!["nowhere".into()];
     let actions = machine.handle(AdsEvent::Request(request));
     let [AdsAction::Send { response, .. }] = actions.as_slice() else {
@@ -281,8 +281,8 @@ fn unknown_resource_name_is_reported_as_removed_once() {
 #[test]
 fn starting_envoy_gets_an_answer_even_when_there_is_nothing() {
     let mut machine = AdsStateMachine::new();
-    machine.handle(AdsEvent::Snapshot(snapshot(&Config::default(), 1)));
-    let actions = machine.handle(AdsEvent::Request(Envoy::request(XdsType::Cluster)));
+    machine.handle(AdsEvent::Snapshot(snapshot(&VersionedXdsConfig::default(), 1)));
+    let actions = machine.handle(AdsEvent::Request(EnvoyModel::request(XdsType::Cluster)));
     assert!(matches!(
         actions.as_slice(),
         [AdsAction::Send {
@@ -295,7 +295,7 @@ fn starting_envoy_gets_an_answer_even_when_there_is_nothing() {
 #[test]
 fn garbage_closes_the_stream_with_a_typed_status() {
     let mut machine = AdsStateMachine::new();
-    let mut long = Envoy::request(XdsType::Endpoint);
+    let mut long = EnvoyModel::request(XdsType::Endpoint);
     long.resource_names_subscribe = vec!["x".repeat(5_000)];
     let actions = machine.handle(AdsEvent::Request(long));
     assert!(matches!(actions.as_slice(), [AdsAction::Close(s)] if s.code() == tonic::Code::InvalidArgument));
@@ -311,7 +311,7 @@ fn settled_machine() -> AdsStateMachine {
     let mut machine = AdsStateMachine::new();
     let mut actions = machine.handle(AdsEvent::Snapshot(snapshot(&with_listener("l0", 1), 1)));
     for kind in [XdsType::Cluster, XdsType::Endpoint, XdsType::Listener, XdsType::Route] {
-        let mut request = Envoy::request(kind);
+        let mut request = EnvoyModel::request(kind);
         match kind {
             XdsType::Endpoint => request.resource_names_subscribe = vec!["c0".into()],
             XdsType::Route => request.resource_names_subscribe = vec!["r0".into()],
@@ -323,11 +323,11 @@ fn settled_machine() -> AdsStateMachine {
     machine
 }
 
-fn with_listener(name: &str, version: u8) -> Config {
-    let mut config = Config {
+fn with_listener(name: &str, version: u8) -> VersionedXdsConfig {
+    let mut config = VersionedXdsConfig {
         clusters: [("c0".into(), 1)].into(),
         endpoints: [("c0".into(), 1)].into(),
-        ..Config::default()
+        ..VersionedXdsConfig::default()
     };
     config.listeners.insert(name.into(), version);
     config.routes.insert("r0".into(), (["c0".into()].into(), 1));
@@ -341,7 +341,7 @@ fn acknowledge(machine: &mut AdsStateMachine, actions: Vec<AdsAction>) -> Vec<Ad
         if let AdsAction::Send { kind, response, .. } = action {
             after.extend(machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
                 response_nonce: response.head.nonce,
-                ..Envoy::request(kind)
+                ..EnvoyModel::request(kind)
             })));
         }
     }
@@ -359,7 +359,7 @@ fn refuse(machine: &mut AdsStateMachine, actions: &[AdsAction], message: &str) -
             code: 13,
             message: message.into(),
         }),
-        ..Envoy::request(*kind)
+        ..EnvoyModel::request(*kind)
     }))
 }
 
@@ -435,7 +435,7 @@ fn clusters_stay_while_envoy_keeps_the_old_version_of_a_rejected_route() {
     (config.clusters, config.endpoints) = ([("c1".into(), 1)].into(), [("c1".into(), 1)].into());
     config.routes.insert("r0".into(), (["c1".into()].into(), 1));
     let mut actions = machine.handle(AdsEvent::Snapshot(snapshot(&config, 2)));
-    let mut subscribe = Envoy::request(XdsType::Endpoint);
+    let mut subscribe = EnvoyModel::request(XdsType::Endpoint);
     subscribe.resource_names_subscribe = vec!["c1".into()];
     actions.extend(machine.handle(AdsEvent::Request(subscribe)));
     let actions = acknowledge(&mut machine, actions);
@@ -456,7 +456,7 @@ fn clusters_stay_while_envoy_keeps_the_old_version_of_a_rejected_route() {
             code: 13,
             message: "bad".into(),
         }),
-        ..Envoy::request(XdsType::Route)
+        ..EnvoyModel::request(XdsType::Route)
     };
     let actions = machine.handle(AdsEvent::Request(refusal));
     assert!(
@@ -490,10 +490,10 @@ fn clusters_stay_while_envoy_keeps_the_old_version_of_a_rejected_route() {
 
 #[test]
 fn cluster_that_changed_while_envoy_was_disconnected_gets_its_endpoints_again() {
-    let config = Config {
+    let config = VersionedXdsConfig {
         clusters: [("c0".to_owned(), 2)].into(),
         endpoints: [("c0".to_owned(), 1)].into(),
-        ..Config::default()
+        ..VersionedXdsConfig::default()
     };
     let (mut machine, snapshot) = (AdsStateMachine::new(), snapshot(&config, 1));
     machine.handle(AdsEvent::Snapshot(snapshot.clone()));
@@ -502,7 +502,7 @@ fn cluster_that_changed_while_envoy_was_disconnected_gets_its_endpoints_again() 
         let actions = machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
             resource_names_subscribe: vec!["c0".to_owned()],
             initial_resource_versions: [("c0".to_owned(), version)].into(),
-            ..Envoy::request(wanted)
+            ..EnvoyModel::request(wanted)
         }));
         assert!(
             matches!(actions[..], [AdsAction::Send { kind, .. }] if kind == wanted),

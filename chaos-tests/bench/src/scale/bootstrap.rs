@@ -14,7 +14,7 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(500), Duration::fr
 
 /// The parts of an Envoy bootstrap that a simulated Envoy uses.
 #[derive(Clone, Debug)]
-pub struct Bootstrap {
+pub struct SimulatedBootstrap {
     /// The node identity. It is kept encoded to save memory, because each connection needs it only once.
     node: Box<[u8]>,
     /// Timeout for the TCP and TLS handshakes together.
@@ -23,7 +23,7 @@ pub struct Bootstrap {
     pub back_off: (Duration, Duration),
 }
 
-impl Bootstrap {
+impl SimulatedBootstrap {
     /// Parses a bootstrap response.
     ///
     /// # Errors
@@ -66,7 +66,7 @@ impl Bootstrap {
     /// Decodes the node identity that the Envoy sends.
     ///
     /// # Errors
-    /// This does not fail in practice, because [`Bootstrap::parse`] encoded the identity.
+    /// This does not fail in practice, because [`SimulatedBootstrap::parse`] encoded the identity.
     pub fn node(&self) -> Result<Node, prost::DecodeError> {
         Node::decode(&*self.node)
     }
@@ -122,7 +122,7 @@ mod tests {
                 {"envoy_grpc": {"retry_policy": {"retry_back_off": {"base_interval": "0.1s", "max_interval": "2s"}}}}]}},
             "static_resources": {"clusters": [{"connect_timeout": "10s"}]},
         });
-        let bootstrap = Bootstrap::parse(&all.to_string()).unwrap();
+        let bootstrap = SimulatedBootstrap::parse(&all.to_string()).unwrap();
         let node = bootstrap.node().unwrap();
         assert_eq!((node.id.as_str(), node.cluster.as_str()), ("default.a", "svc"));
         assert_eq!(node.metadata.unwrap().fields.len(), 3);
@@ -130,10 +130,10 @@ mod tests {
         let pauses = [0, 1, 4, 5, 99].map(|failures| bootstrap.pause(failures, 1.0).as_millis());
         assert_eq!(pauses, [100, 200, 1600, 2000, 2000]);
         let yaml = "{node: {id: a.b, cluster: c, metadata: {}}, staticResources: {clusters: [{connectTimeout: 1s}]}}";
-        let other = Bootstrap::parse(yaml).unwrap();
+        let other = SimulatedBootstrap::parse(yaml).unwrap();
         assert_eq!((other.connect_timeout, other.back_off), (Duration::from_secs(1), BACK_OFF));
         all["static_resources"] = json!({"clusters": [{"connect_timeout": "soon"}]});
-        let told = Bootstrap::parse(&all.to_string()).unwrap_err().to_string();
+        let told = SimulatedBootstrap::parse(&all.to_string()).unwrap_err().to_string();
         assert!(told.contains("connect_timeout in the bootstrap is no duration"), "{told}");
     }
 }

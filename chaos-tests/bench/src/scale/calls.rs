@@ -13,9 +13,9 @@ use anyhow::Context as _;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api};
-use ursa_harness::report::{Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::client::{TestHttpClient, TimedResponse};
+use ursa_harness::report::{ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 
 use self::path::{CallPath, ENVOYS};
 
@@ -28,7 +28,7 @@ const MAX_POLICIES: u8 = 20;
 
 /// Options of the cross-zone call benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct CallBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// The files of the policies to compare, with one policy in each file. The policies must belong to the mesh `default`.
@@ -40,7 +40,7 @@ pub struct Options {
 /// The measurements of the calls to one address, summed over all rounds.
 #[derive(Debug, Default)]
 struct Measured {
-    times: Times,
+    times: DurationHistogram,
     took: Duration,
     /// CPU seconds of each proxy, in the order of [`ENVOYS`].
     cpu_s: [f64; 3],
@@ -50,7 +50,7 @@ struct Measured {
 ///
 /// # Errors
 /// If a policy cannot be read, a program does not start, or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &CallBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     anyhow::ensure!(
         options.policies.len() <= MAX_POLICIES.into(),
         "give at most {MAX_POLICIES} policies"
@@ -89,12 +89,12 @@ fn read_policy(file: &Path) -> anyhow::Result<Value> {
 
 impl Measured {
     /// Makes calls at the highest possible rate for one `ROUND`, and adds the measurements to `self`.
-    async fn add(&mut self, path: &CallPath, api: &Api, callers: usize) -> anyhow::Result<()> {
+    async fn add(&mut self, path: &CallPath, api: &TestHttpClient, callers: usize) -> anyhow::Result<()> {
         let (began, before) = (Instant::now(), path.cpu_s()?);
-        let caller = async |api: Api| {
-            let mut times = Times::default();
+        let caller = async |api: TestHttpClient| {
+            let mut times = DurationHistogram::default();
             while began.elapsed() < ROUND {
-                times.record(api.get("/").await.and_then(Answer::success).context("a call")?.took());
+                times.record(api.get("/").await.and_then(TimedResponse::success).context("a call")?.took());
             }
             anyhow::Ok(times)
         };
@@ -113,7 +113,7 @@ impl Measured {
     }
 }
 
-fn report_results(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &mut Report) {
+fn report_results(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &mut ScenarioReport) {
     report.fact("without proxies", format!("{:.0} calls/s", direct.rate()));
     for (name, measured) in &through {
         let each_us = measured.cpu_s.map(|cpu_s| cpu_s * 1e6 / measured.times.count() as f64);
@@ -134,7 +134,7 @@ fn report_results(group: &str, direct: Measured, through: Vec<(&str, Measured)>,
         let passed = measured.cpu_s.iter().zip(direct.cpu_s).all(|(busy, idle)| *busy > 2.0 * idle);
         report.check(&format!("{group}, {name}: calls pass all three Envoys"), passed, envoys.join(", "));
     }
-    let row = |(name, measured): (&str, Measured)| Row {
+    let row = |(name, measured): (&str, Measured)| TimingRow {
         group: group.into(),
         name: name.into(),
         times: measured.times,

@@ -11,13 +11,13 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_harness::builder::{MeshBuilder, port};
-use ursa_harness::clouds::proxies::{Destination, resource};
-use ursa_harness::clouds::{Clouds, HostApi, Paths, node_name, until};
+use ursa_harness::clouds::proxies::{BackendDestination, resource};
+use ursa_harness::clouds::{HostApi, TestMesh, TestMeshPaths, node_name, until};
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::report::{Bound, Report, milliseconds};
-use ursa_harness::times::Times;
-use ursa_test_kit::links::Link;
-use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
+use ursa_harness::times::DurationHistogram;
+use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 use super::on_own_thread;
 
@@ -38,13 +38,13 @@ const DOWNLOAD: (u32, usize) = (100, 60_000_000);
 /// Rate limit of the link in Mbit/s, and size of a download in bytes, while small calls are timed. Two such downloads fill the link.
 const LOAD: (u32, usize) = (20, 15_000_000);
 /// The ratio of a small call beside downloads to its baseline.
-const BESIDE_DOWNLOADS: Bound = Bound::strict(2.0);
+const BESIDE_DOWNLOADS: MeasurementBound = MeasurementBound::strict(2.0);
 /// The ratio of a call or a download to its baseline.
-const OVERHEAD: Bound = Bound::strict(1.1);
+const OVERHEAD: MeasurementBound = MeasurementBound::strict(1.1);
 
 /// The settings of `bench scale clouds`.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct MultiCloudBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// The round-trip times to simulate, one after another.
@@ -55,10 +55,10 @@ pub struct Options {
 ///
 /// # Errors
 /// If a program does not start, or a write or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &MultiCloudBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     // Each round trip gets a new mesh. A proxy keeps its connections, and BBR takes seconds to find that their link is fast again.
     for (index, &round_trip) in options.round_trips.iter().enumerate() {
-        let paths = Paths {
+        let paths = TestMeshPaths {
             bin: bin.canonicalize()?,
             envoy: options.envoy.canonicalize()?,
             data: data.canonicalize()?.join(index.to_string()),
@@ -69,12 +69,12 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     Ok(())
 }
 
-async fn measure(paths: Paths, round_trip: Duration, report: &mut Report) -> anyhow::Result<()> {
+async fn measure(paths: TestMeshPaths, round_trip: Duration, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!("Round trip: {}", milliseconds(round_trip)));
     let mut clouds = MeshBuilder::new(paths).nodes(3).hosts();
     // A link gets its delay before a proxy connects. BBR takes its first pace from the handshake's round trip, and never lowers it during its
     // startup: `bbr_init_pacing_rate_from_rtt` and `bbr_set_pacing_rate` in Linux's `net/ipv4/tcp_bbr.c`.
-    let link = Link::new(round_trip);
+    let link = LinkProfile::new(round_trip);
     clouds.link_zones(link);
     clouds.start_global(port::KDS).await?;
     clouds.start_zones().await?;
@@ -83,10 +83,13 @@ async fn measure(paths: Paths, round_trip: Duration, report: &mut Report) -> any
     let _backend = clouds.start_backend(1).await?;
     let server = clouds
         .west
-        .run(Server::start("bare", Protocol::Http1, clouds.west.socket(8000)))
+        .run(WorkloadServer::start("bare", WorkloadProtocol::Http1, clouds.west.socket(8000)))
         .await;
-    let bare = clouds.east.run(Caller::start(Protocol::Http1, server.address())).await;
-    let mesh = clouds.caller(Destination::West, Protocol::Http1).await?;
+    let bare = clouds
+        .east
+        .run(WorkloadClient::start(WorkloadProtocol::Http1, server.address()))
+        .await;
+    let mesh = clouds.caller(BackendDestination::West, WorkloadProtocol::Http1).await?;
     clouds.link_nodes(link);
     for node in &clouds.nodes {
         clouds.network.set_link(node, &clouds.east, link);
@@ -99,7 +102,7 @@ async fn measure(paths: Paths, round_trip: Duration, report: &mut Report) -> any
     let term = clouds.node(1)?.get("/cluster").await?["term"].take();
     changes(&clouds, measured, &mut results).await?;
     let [download, beside_downloads] = downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
-    clouds.link_zones(Link::new(Duration::ZERO));
+    clouds.link_zones(LinkProfile::new(Duration::ZERO));
     let near = warm_call(&mesh).await?;
     results.report.fact("a warm call without distance", milliseconds(near));
     results.add(
@@ -125,13 +128,13 @@ async fn measure(paths: Paths, round_trip: Duration, report: &mut Report) -> any
 
 /// Adds the results for one round-trip time to a report.
 struct Results<'a> {
-    report: &'a mut Report,
+    report: &'a mut ScenarioReport,
     round_trip: Duration,
 }
 
 impl Results<'_> {
     /// Reports `time` and its ratio to the baseline `bare`. Judges the ratio if it has a `bound`.
-    fn add(&mut self, name: &str, time: Duration, bare: Duration, bound: Option<Bound>) {
+    fn add(&mut self, name: &str, time: Duration, bare: Duration, bound: Option<MeasurementBound>) {
         let ratio = time.as_secs_f64() / bare.as_secs_f64();
         let detail = format!("{} against {}", milliseconds(time), milliseconds(bare));
         self.report.about(&format!("{} ms: {name}", self.round_trip.as_millis()), ratio);
@@ -142,25 +145,25 @@ impl Results<'_> {
     }
 }
 
-fn succeeded(outcome: &Outcome) -> anyhow::Result<Duration> {
+fn succeeded(outcome: &ObservedCall) -> anyhow::Result<Duration> {
     anyhow::ensure!(outcome.is_ok(), "a call failed: {outcome:?}");
     Ok(outcome.duration)
 }
 
 /// Returns the median time of a call on an open connection.
-async fn warm_call(caller: &Caller) -> anyhow::Result<Duration> {
-    let (caller, mut times) = (caller.clone().reuse_connections(), Times::default());
+async fn warm_call(caller: &WorkloadClient) -> anyhow::Result<Duration> {
+    let (caller, mut times) = (caller.clone().reuse_connections(), DurationHistogram::default());
     for _ in 0..SAMPLES {
-        times.record(succeeded(&caller.call(Call::default()).await)?);
+        times.record(succeeded(&caller.call(CallSpec::default()).await)?);
     }
     Ok(times.quantile(0.5))
 }
 
 /// Times small calls, each on a new connection, while two downloads fill the link. A call does not wait for the previous one,
 /// because most samples would then come from the moments when calls are fast.
-async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<()> {
-    let small = caller.call_steadily(Call::default(), SMALL_CALLS);
-    let downloads = join_all([0, 1].map(|_| caller.call(Call::default().download(Body::bytes(LOAD.1))))).await;
+async fn beside_downloads(caller: &WorkloadClient, times: &mut DurationHistogram) -> anyhow::Result<()> {
+    let small = caller.call_steadily(CallSpec::default(), SMALL_CALLS);
+    let downloads = join_all([0, 1].map(|_| caller.call(CallSpec::default().download(BodyShape::bytes(LOAD.1))))).await;
     for outcome in small.stop().await {
         times.record(succeeded(&outcome)?);
     }
@@ -170,12 +173,17 @@ async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<
 /// Returns each caller's times of a single download, and then those of small calls during downloads. The callers take turns.
 ///
 /// `set_rate` limits the link, in Mbit/s. The higher rate comes first, because a kept connection is slow to use a raised rate.
-async fn time_downloads<const N: usize>(callers: [&Caller; N], set_rate: impl Fn(u32)) -> anyhow::Result<[[Times; N]; 2]> {
-    let [mut alone, mut beside] = [(); 2].map(|()| callers.map(|_| Times::default()));
+async fn time_downloads<const N: usize>(
+    callers: [&WorkloadClient; N],
+    set_rate: impl Fn(u32),
+) -> anyhow::Result<[[DurationHistogram; N]; 2]> {
+    let [mut alone, mut beside] = [(); 2].map(|()| callers.map(|_| DurationHistogram::default()));
     set_rate(DOWNLOAD.0);
     for _ in 0..DOWNLOADS {
         for (caller, times) in callers.iter().zip(&mut alone) {
-            times.record(succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)?);
+            times.record(succeeded(
+                &caller.call(CallSpec::default().download(BodyShape::bytes(DOWNLOAD.1))).await,
+            )?);
         }
     }
     set_rate(LOAD.0);
@@ -189,7 +197,12 @@ async fn time_downloads<const N: usize>(callers: [&Caller; N], set_rate: impl Fn
 
 /// Compares a single download, and small calls during downloads, without and with the mesh. Returns the median time of the
 /// download and of the small calls, both through the mesh.
-async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<[Duration; 2]> {
+async fn downloads(
+    clouds: &TestMesh,
+    link: LinkProfile,
+    callers: [&WorkloadClient; 2],
+    results: &mut Results<'_>,
+) -> anyhow::Result<[Duration; 2]> {
     let [alone, beside] = time_downloads(callers, |rate| clouds.link_zones(link.megabits(rate))).await?;
     for (name, [bare, mesh], quantile, bound) in [
         ("a download", &alone, 0.5, Some(OVERHEAD)),
@@ -211,10 +224,10 @@ async fn write(api: &HostApi, seconds: u32) -> anyhow::Result<Duration> {
 }
 
 /// Times writes at the leader and at a follower, and their propagation from the leader to a zone.
-async fn changes(clouds: &Clouds, round_trip: Duration, results: &mut Results<'_>) -> anyhow::Result<()> {
+async fn changes(clouds: &TestMesh, round_trip: Duration, results: &mut Results<'_>) -> anyhow::Result<()> {
     let id = clouds.leader().await?;
     let (leader, follower, zone) = (clouds.node(id)?, clouds.node(id % 3 + 1)?, clouds.zone("west")?);
-    let [mut at_leader, mut at_follower, mut to_zone] = <[Times; 3]>::default();
+    let [mut at_leader, mut at_follower, mut to_zone] = <[DurationHistogram; 3]>::default();
     for number in 1..=SAMPLES {
         let began = Instant::now();
         let arrival = until("the zone has the change", async || {
@@ -232,15 +245,15 @@ async fn changes(clouds: &Clouds, round_trip: Duration, results: &mut Results<'_
         "a write at a follower",
         at_follower.quantile(0.5),
         round_trip,
-        Some(Bound::strict(2.7)),
+        Some(MeasurementBound::strict(2.7)),
     );
     results.add("a change's way to a zone", to_zone.quantile(0.5), round_trip, None);
     Ok(())
 }
 
 /// Returns the median time from the death of the leader to the next acknowledged write.
-async fn fail_over(clouds: &mut Clouds) -> anyhow::Result<Duration> {
-    let mut times = Times::default();
+async fn fail_over(clouds: &mut TestMesh) -> anyhow::Result<Duration> {
+    let mut times = DurationHistogram::default();
     for number in 1..=KILLS {
         let id = clouds.leader().await?;
         let survivor = clouds.node(id % 3 + 1)?;

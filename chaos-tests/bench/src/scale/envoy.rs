@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prost::DecodeError;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Node};
 
-use super::references::References;
+use super::references::XdsReferences;
 
 /// Type URL of clusters.
 pub const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
@@ -38,19 +38,19 @@ pub struct ReferenceCache(Mutex<HashMap<(&'static str, Box<str>), CachedReferenc
 #[derive(Debug)]
 struct CachedReferences {
     version: Box<str>,
-    references: Arc<References>,
+    references: Arc<XdsReferences>,
 }
 
 impl ReferenceCache {
-    fn references(&self, kind: &'static str, name: &str, version: &str, encoded: &[u8]) -> Result<Arc<References>, DecodeError> {
+    fn references(&self, kind: &'static str, name: &str, version: &str, encoded: &[u8]) -> Result<Arc<XdsReferences>, DecodeError> {
         let mut known = self.0.lock();
         let key = (kind, Box::<str>::from(name));
         if let Some(seen) = known.get(&key).filter(|seen| *seen.version == *version) {
             return Ok(seen.references.clone());
         }
         let references = Arc::new(match kind {
-            CLUSTER => References::of_cluster(encoded)?,
-            _ => References::of_listener(encoded)?,
+            CLUSTER => XdsReferences::of_cluster(encoded)?,
+            _ => XdsReferences::of_listener(encoded)?,
         });
         // Only the newest version is kept: older ones are not sent any more.
         let seen = CachedReferences {
@@ -73,16 +73,16 @@ struct TypeState {
 
 /// A simulated Envoy's xDS state. The caller passes in responses and sends the requests that it returns.
 #[derive(Debug)]
-pub struct Envoy {
+pub struct SimulatedEnvoy {
     known: Arc<ReferenceCache>,
     held: BTreeMap<&'static str, TypeState>,
     /// The endpoints, secrets and routes that each cluster and listener refers to.
-    references: BTreeMap<(&'static str, Box<str>), Arc<References>>,
+    references: BTreeMap<(&'static str, Box<str>), Arc<XdsReferences>>,
     /// The clusters that the Envoy has requested on demand.
     on_demand: BTreeSet<Box<str>>,
 }
 
-impl Envoy {
+impl SimulatedEnvoy {
     /// Creates an Envoy that has no configuration yet.
     #[must_use]
     pub fn new(known: Arc<ReferenceCache>) -> Self {
@@ -243,7 +243,7 @@ impl Envoy {
 }
 
 /// Returns the names in `references` that belong to the resource type `kind`.
-fn named<'a>(references: &'a References, kind: &str) -> &'a [String] {
+fn named<'a>(references: &'a XdsReferences, kind: &str) -> &'a [String] {
     match kind {
         ENDPOINT => &references.endpoints,
         SECRET => &references.secrets,
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn simulated_envoy_subscribes_in_order_and_resumes_after_reconnect() {
-        let mut envoy = Envoy::new(Arc::default());
+        let mut envoy = SimulatedEnvoy::new(Arc::default());
         let node = || Node {
             id: "default.a".into(),
             ..Node::default()
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn undecodable_cluster_is_an_error() {
-        let mut envoy = Envoy::new(Arc::default());
+        let mut envoy = SimulatedEnvoy::new(Arc::default());
         envoy.connect(Node::default());
         assert!(envoy.take(&response(CLUSTER, &[("a", b"\xff")], &[])).is_err());
     }

@@ -3,25 +3,25 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use ursa_harness::client::Api;
+use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::Fleet;
+use ursa_harness::processes::ProcessFleet;
 
-use super::process::{ControlPlane, builder_in};
+use super::process::{BenchControlPlane, builder_in};
 
 /// A running global control plane that can start zones. The zones get the IP addresses that follow its own.
 #[derive(Debug)]
-pub struct Federation {
+pub struct MultiZoneDeployment {
     /// The global control plane.
-    pub global: ControlPlane,
-    zones: Zones,
+    pub global: BenchControlPlane,
+    zones: ZoneLauncher,
 }
 
 /// Starts zones for a global control plane of any number of nodes.
 #[derive(Debug)]
-pub struct Zones {
+pub struct ZoneLauncher {
     /// The REST API of the global control plane.
-    pub global: Api,
+    pub global: TestHttpClient,
     /// The addresses of the global control plane's nodes.
     pub nodes: Vec<Ipv4Addr>,
     /// Path of the CA that signed the nodes' certificates.
@@ -34,7 +34,7 @@ pub struct Zones {
     pub last: Ipv4Addr,
 }
 
-impl Federation {
+impl MultiZoneDeployment {
     /// Starts a global control plane of one node at `ip`.
     ///
     /// # Errors
@@ -43,13 +43,13 @@ impl Federation {
         Self::start_with(bin, data, ip, json!({})).await
     }
 
-    /// Like [`Federation::start`], with `more` settings.
+    /// Like [`MultiZoneDeployment::start`], with `more` settings.
     ///
     /// # Errors
     /// If the control plane does not start.
     pub async fn start_with(bin: &Path, data: &Path, ip: Ipv4Addr, more: Value) -> anyhow::Result<Self> {
-        let global = ControlPlane::start(bin, None, &data.join("global"), ip, |node| node.settings(more)).await?;
-        let zones = Zones {
+        let global = BenchControlPlane::start(bin, None, &data.join("global"), ip, |node| node.settings(more)).await?;
+        let zones = ZoneLauncher {
             global: global.api().clone(),
             nodes: vec![ip],
             ca_file: global.ca_file(),
@@ -64,28 +64,28 @@ impl Federation {
     ///
     /// # Errors
     /// If the control plane does not start.
-    pub async fn zone(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
+    pub async fn zone(&mut self, name: &str, more: Value) -> anyhow::Result<BenchControlPlane> {
         self.zones.start(name, more).await
     }
 
-    /// Splits the federation into the global control plane's process and a `Zones` value, which starts zones.
+    /// Splits the federation into the global control plane's process and a `ZoneLauncher` value, which starts zones.
     #[must_use]
-    pub fn into_parts(self) -> (Fleet, Zones) {
+    pub fn into_parts(self) -> (ProcessFleet, ZoneLauncher) {
         (self.global.fleet().clone(), self.zones)
     }
 }
 
-impl Zones {
+impl ZoneLauncher {
     /// Starts the control plane of a further zone, with `more` settings.
     ///
     /// # Errors
     /// If the control plane does not start.
-    pub async fn start(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
+    pub async fn start(&mut self, name: &str, more: Value) -> anyhow::Result<BenchControlPlane> {
         self.last = Ipv4Addr::from(u32::from(self.last) + 1);
         let builder = builder_in(&self.data, &self.bin, Path::new(""))?;
         let token = builder.zone_token(&self.global, name, name).await?;
         let nodes = self.nodes.iter().map(|node| SocketAddr::from((*node, port::KDS)));
-        ControlPlane::start(&self.bin, Some(name), &self.data.join(name), self.last, |node| {
+        BenchControlPlane::start(&self.bin, Some(name), &self.data.join(name), self.last, |node| {
             node.global(nodes, &self.ca_file, &token).settings(more)
         })
         .await

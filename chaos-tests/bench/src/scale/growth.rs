@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::report::Report;
+use ursa_harness::report::ScenarioReport;
 
-use super::process::{ControlPlane, put_timeout};
+use super::process::{BenchControlPlane, put_timeout};
 use super::proxies::{start, tell_problems};
-use super::sidecars::{Effect, Sidecars, counter, endpoint_joins, endpoint_leaves};
-use super::topology::{Size, service_name};
+use super::sidecars::{ChangeMeasurement, SimulatedSidecarFleet, counter, endpoint_joins, endpoint_leaves};
+use super::topology::{ZoneSize, service_name};
 
 /// Number of proxies in the small zone.
 const SMALL: usize = 40;
@@ -35,7 +35,7 @@ const IDLE: Duration = Duration::from_secs(1);
 
 /// Options of the benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct GrowthBenchOptions {
     /// The Envoy binary. Without it, no real proxy is measured.
     pub envoy: Option<PathBuf>,
     /// Whether the only real proxy is an ingress, among fewer services, and no time is checked.
@@ -51,7 +51,7 @@ struct Cost {
 }
 
 impl Cost {
-    fn least(effects: &[Effect]) -> Self {
+    fn least(effects: &[ChangeMeasurement]) -> Self {
         Self {
             built: effects.iter().map(|e| e.built).min().unwrap_or_default(),
             proxies: effects.iter().map(|e| e.accepted.count()).min().unwrap_or_default(),
@@ -64,7 +64,7 @@ impl Cost {
 ///
 /// # Errors
 /// If the control plane does not start, or ends.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &GrowthBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let Some(envoy) = &options.envoy else {
         report.skip("real proxies", "give --envoy");
         return with_sidecars(bin, data, report).await;
@@ -82,10 +82,10 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     Ok(())
 }
 
-async fn with_sidecars(bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+async fn with_sidecars(bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("Start of the zone control plane");
     let zone_cp = start(bin, data).await?;
-    let mut sidecars = Sidecars::new(&zone_cp)?;
+    let mut sidecars = SimulatedSidecarFleet::new(&zone_cp)?;
     let mut costs = Vec::new();
     for proxies in [SMALL, LARGE] {
         report.step(&format!("One change at a time with {proxies} proxies"));
@@ -107,12 +107,12 @@ const CHANGES: [(&str, usize); 2] = [("an endpoint", CALLERS), ("a policy for on
 
 /// Measures the costs with this many proxies. Returns `None` if not all of them connected.
 async fn measure(
-    zone_cp: &ControlPlane,
-    sidecars: &mut Sidecars,
+    zone_cp: &BenchControlPlane,
+    sidecars: &mut SimulatedSidecarFleet,
     proxies: usize,
-    report: &mut Report,
+    report: &mut ScenarioReport,
 ) -> anyhow::Result<Option<[Cost; 2]>> {
-    let size = Size {
+    let size = ZoneSize {
         proxies,
         services: proxies + 1,
         callers: CALLERS,
@@ -173,7 +173,7 @@ async fn measure(
     Ok(Some(costs))
 }
 
-fn compare(what: &str, concerned: usize, small: &Cost, large: &Cost, report: &mut Report) {
+fn compare(what: &str, concerned: usize, small: &Cost, large: &Cost, report: &mut ScenarioReport) {
     let concerned = u64::try_from(concerned).unwrap_or(u64::MAX);
     let counts = [
         ("configurations that are built", small.built, large.built),
@@ -203,7 +203,7 @@ mod tests {
             cpu_ms: 1.0,
         };
         let failed = |small: Cost, large: Cost| {
-            let mut report = Report::quiet("growth");
+            let mut report = ScenarioReport::quiet("growth");
             compare("an endpoint", 10, &small, &large, &mut report);
             report.failures().len()
         };

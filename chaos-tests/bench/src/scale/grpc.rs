@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Error};
 use tower::service_fn;
-use ursa_harness::client::Trust;
+use ursa_harness::client::TlsTrustRoots;
 
 /// Returns the connection settings for this address. tonic sees plain HTTP, because [`connect`] adds TLS below it.
 ///
@@ -21,13 +21,13 @@ pub fn endpoint(address: SocketAddr) -> Result<Endpoint, Error> {
 ///
 /// # Errors
 /// If the connection is refused or times out.
-pub async fn connect(endpoint: &Endpoint, address: SocketAddr, trust: &Trust) -> Result<Channel, Error> {
+pub async fn connect(endpoint: &Endpoint, address: SocketAddr, trust: &TlsTrustRoots) -> Result<Channel, Error> {
     let trust = trust.clone();
     let connector = service_fn(move |_uri| secure(address, trust.clone()));
     endpoint.connect_with_connector(connector).await
 }
 
-async fn secure(address: SocketAddr, trust: Trust) -> std::io::Result<TokioIo<TlsStream<TcpStream>>> {
+async fn secure(address: SocketAddr, trust: TlsTrustRoots) -> std::io::Result<TokioIo<TlsStream<TcpStream>>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(TokioIo::new(

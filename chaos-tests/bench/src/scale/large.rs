@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use serde_json::json;
 use ursa_harness::builder::merge;
-use ursa_harness::client::{Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::report::Report;
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::report::ScenarioReport;
 
 use super::calls::path::CallPath;
-use super::process::{ControlPlane, put};
+use super::process::{BenchControlPlane, put};
 use super::topology::{dataplane, service_name};
 
 /// Maximum number of sockets that this process holds: a listener for each instance of the large service, and two for each connection.
@@ -33,7 +33,7 @@ const KIB: f64 = 1024.0;
 
 /// Options of the benchmark of a large zone.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct LargeZoneBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// The folder with the programs of an earlier release, whose sidecars are measured too.
@@ -50,7 +50,7 @@ struct Mesh<'a> {
 /// A real sidecar in the zone east that calls one service.
 struct Caller {
     name: String,
-    outbound: Api,
+    outbound: TestHttpClient,
     admin: EnvoyAdmin,
 }
 
@@ -58,7 +58,7 @@ struct Caller {
 ///
 /// # Errors
 /// If a program does not start, a proxy does not get its endpoints, or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &LargeZoneBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let start = async |bin, folder: &str, last: u8| {
         let ip = Ipv4Addr::new(127, 0, 226, last);
         let path = Box::pin(CallPath::start(bin, &data.join(folder), &options.envoy, ip, None)).await?;
@@ -97,13 +97,13 @@ impl Mesh<'_> {
         east.fleet().wait_ready(&name, LIMIT).await?;
         Ok(Caller {
             admin: admin(east, &name),
-            outbound: Api::new(Target::Tcp(outbound)),
+            outbound: TestHttpClient::new(HttpTarget::Tcp(outbound)),
             name,
         })
     }
 }
 
-pub(super) fn admin(zone_cp: &ControlPlane, proxy: &str) -> EnvoyAdmin {
+pub(super) fn admin(zone_cp: &BenchControlPlane, proxy: &str) -> EnvoyAdmin {
     EnvoyAdmin::in_work_dir(&zone_cp.fleet().dir().join(proxy))
 }
 
@@ -128,8 +128,8 @@ pub(super) fn pod(pod: usize, service: usize) -> serde_json::Value {
 }
 
 /// Stores the Pods with these numbers. `service` returns the service of each.
-pub(super) async fn store_pods(zone_cp: &ControlPlane, pods: Range<usize>, service: impl Fn(usize) -> usize) -> anyhow::Result<()> {
-    let store = async |api: &Api, n: usize| {
+pub(super) async fn store_pods(zone_cp: &BenchControlPlane, pods: Range<usize>, service: impl Fn(usize) -> usize) -> anyhow::Result<()> {
+    let store = async |api: &TestHttpClient, n: usize| {
         let own = pod(pods.start + n, service(pods.start + n));
         put(api, &path_of(&own)?, &own).await
     };
@@ -137,10 +137,10 @@ pub(super) async fn store_pods(zone_cp: &ControlPlane, pods: Range<usize>, servi
 }
 
 /// Waits until a zone has derived its services, and its proxies run their newest configuration.
-pub(super) async fn is_at_rest(zone_cp: &ControlPlane) -> anyhow::Result<()> {
+pub(super) async fn is_at_rest(zone_cp: &BenchControlPlane) -> anyhow::Result<()> {
     let is_in_effect = async || {
         let answer = zone_cp.api().get_json("/_in-effect?wait=2s").await?;
-        Ok(Poll::when(answer["inEffect"] == true, (), || answer.to_string()))
+        Ok(PollOutcome::when(answer["inEffect"] == true, (), || answer.to_string()))
     };
     wait_through("the proxies run their configuration", LIMIT, STEP, is_in_effect)
         .await
@@ -152,7 +152,7 @@ async fn has_hosts(admin: &EnvoyAdmin, wanted: usize) -> anyhow::Result<()> {
     let look = async || {
         let stats = admin.stats().await?;
         let hosts = stats.sum(|name| name.starts_with("cluster.kri_") && name.ends_with(".membership_total"));
-        Ok(Poll::when(hosts >= wanted as u64, (), || format!("it has {hosts}")))
+        Ok(PollOutcome::when(hosts >= wanted as u64, (), || format!("it has {hosts}")))
     };
     wait_through(&format!("a proxy has {wanted} hosts"), LIMIT, STEP, look)
         .await

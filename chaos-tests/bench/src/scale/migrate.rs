@@ -4,11 +4,11 @@ use std::path::Path;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::report::{Bound, Report};
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
 
 const SIZES: [usize; 2] = [500, 5000];
 /// The ratio of the times for the two sizes.
-const RATIO: Bound = Bound::strict(15.0);
+const RATIO: MeasurementBound = MeasurementBound::strict(15.0);
 /// Number of conversions of each input. The fastest counts.
 const ROUNDS: usize = 3;
 /// The callers in the permission for the whole mesh, and the start of those for each service, as [`permission`] takes them.
@@ -18,7 +18,7 @@ const SHAPES: [(&str, &str); 4] = [("!*", ""), ("*", "!* "), ("* !env=dev", ""),
 ///
 /// # Errors
 /// If `ursactl` is missing, or does not convert an input.
-pub async fn run(bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!("Conversions of {} and {} services", SIZES[0], SIZES[1]));
     let shapes = SHAPES
         .into_iter()

@@ -51,11 +51,11 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use ursa_harness::mesh::programs::fresh_folder;
-use ursa_harness::report::Report;
+use ursa_harness::report::ScenarioReport;
 
 /// The folders that a benchmark uses.
 #[derive(Clone, Debug)]
-pub struct Paths {
+pub struct ScaleBenchPaths {
     /// Folder for reports and data.
     pub out: PathBuf,
     /// Folder of the built programs.
@@ -64,38 +64,38 @@ pub struct Paths {
 
 /// The benchmark to run.
 #[derive(Clone, Debug)]
-pub enum Part {
+pub enum ScaleBenchmark {
     /// A zone control plane with many sidecars ([`proxies`]).
-    Proxies(proxies::Options),
+    Proxies(proxies::ProxyBenchOptions),
     /// A global control plane with many zones ([`zones`]).
-    Zones(zones::Options),
+    Zones(zones::ZoneBenchOptions),
     /// Many clients that watch a list ([`watchers`]).
-    Watchers(watchers::Options),
+    Watchers(watchers::WatchBenchOptions),
     /// The cost of a change in a small and a large zone ([`growth`]).
-    Growth(growth::Options),
+    Growth(growth::GrowthBenchOptions),
     /// A storm of deploys in a small and a large zone ([`large::storm`]).
-    Storm(large::storm::Options),
+    Storm(large::storm::StormBenchOptions),
     /// The comparison with Kuma ([`cost`]).
-    Cost(cost::Options),
+    Cost(cost::CostBenchOptions),
     /// The cost of a sidecar among many services ([`start`]).
-    Start(start::Options),
+    Start(start::StartupBenchOptions),
     /// The cost of many Pods for real proxies ([`large`]).
-    Large(large::Options),
+    Large(large::LargeZoneBenchOptions),
     /// The growth of memory and disk in a long run ([`soak`]).
-    Soak(soak::Options),
+    Soak(soak::SoakOptions),
     /// The cost of collecting call statistics ([`traffic`]).
-    Traffic(traffic::Options),
+    Traffic(traffic::TrafficBenchOptions),
     /// The cost of a cross-zone call ([`calls`]).
-    Calls(calls::Options),
+    Calls(calls::CallBenchOptions),
     /// The effect of network latency between nodes and zones ([`clouds`]).
-    Clouds(clouds::Options),
+    Clouds(clouds::MultiCloudBenchOptions),
     /// How well rollouts detect bad policies ([`rollouts`]).
-    Rollouts(rollouts::Options),
+    Rollouts(rollouts::RolloutBenchOptions),
     /// The time that the conversion of Kuma's files takes ([`migrate`]).
     Migrate,
 }
 
-impl Part {
+impl ScaleBenchmark {
     /// The base name of the report files.
     fn name(&self) -> &'static str {
         match self {
@@ -138,28 +138,28 @@ impl Part {
 ///
 /// # Errors
 /// If there are too few file descriptors, a program is missing, an address is in use, or a control plane fails.
-pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
+pub async fn run(part: &ScaleBenchmark, places: &ScaleBenchPaths) -> anyhow::Result<bool> {
     descriptors::require(part.connections())?;
     let data = places.out.join(format!("{}-data", part.name()));
     let _lock = fresh_folder(&data)?;
-    let mut report = Report::new(part.name());
+    let mut report = ScenarioReport::new(part.name());
     report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
     report.about("debug_assertions", cfg!(debug_assertions));
     let done = match part {
-        Part::Proxies(options) => proxies::run(options, &places.bin, &data, &mut report).await,
-        Part::Zones(options) => zones::run(options, &places.bin, &data, &mut report).await,
-        Part::Watchers(options) => watchers::run(options, &places.bin, &data, &mut report).await,
-        Part::Growth(options) => Box::pin(growth::run(options, &places.bin, &data, &mut report)).await,
-        Part::Storm(options) => Box::pin(large::storm::run(options, &places.bin, &data, &mut report)).await,
-        Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
-        Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
-        Part::Large(options) => Box::pin(large::run(options, &places.bin, &data, &mut report)).await,
-        Part::Soak(options) => Box::pin(soak::run(options, &places.bin, &data, &mut report)).await,
-        Part::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
-        Part::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
-        Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
-        Part::Migrate => migrate::run(&places.bin, &data, &mut report).await,
-        Part::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Proxies(options) => proxies::run(options, &places.bin, &data, &mut report).await,
+        ScaleBenchmark::Zones(options) => zones::run(options, &places.bin, &data, &mut report).await,
+        ScaleBenchmark::Watchers(options) => watchers::run(options, &places.bin, &data, &mut report).await,
+        ScaleBenchmark::Growth(options) => Box::pin(growth::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Storm(options) => Box::pin(large::storm::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
+        ScaleBenchmark::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
+        ScaleBenchmark::Large(options) => Box::pin(large::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Soak(options) => Box::pin(soak::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
+        ScaleBenchmark::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Migrate => migrate::run(&places.bin, &data, &mut report).await,
+        ScaleBenchmark::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
     };
     if let Err(error) = &done {
         report.check("the run came to its end", false, format!("{error:#}"));
@@ -179,10 +179,10 @@ pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
 
 /// Runs `measure` on a new thread with its own runtime. Unlike the main thread, the new thread may switch to another network namespace.
 async fn on_own_thread(
-    report: &mut Report,
-    measure: impl AsyncFnOnce(&mut Report) -> anyhow::Result<()> + Send + 'static,
+    report: &mut ScenarioReport,
+    measure: impl AsyncFnOnce(&mut ScenarioReport) -> anyhow::Result<()> + Send + 'static,
 ) -> anyhow::Result<()> {
-    let mut moved = std::mem::replace(report, Report::quiet(""));
+    let mut moved = std::mem::replace(report, ScenarioReport::quiet(""));
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -9,17 +9,17 @@ use futures::future::try_join_all;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::builder::{self, Issuer as _, MeshBuilder, Paths, port};
-use ursa_harness::client::{Answer, Api, Target, Trust};
-use ursa_harness::processes::metrics::Metrics;
+use ursa_harness::builder::{self, MeshBuilder, TestMeshPaths, TokenIssuer as _, port};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse, TlsTrustRoots};
+use ursa_harness::processes::metrics::ScrapedMetrics;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{Fleet, POLL, Poll, Spec, ports, wait_through};
+use ursa_harness::processes::{POLL, PollOutcome, ProcessFleet, ProcessSpec, ports, wait_through};
 
-use crate::store::usage::Usage;
+use crate::store::usage::ProcessUsage;
 
 /// Time limit for the start, also while thousands of clients connect.
 const START: Duration = Duration::from_secs(120);
-/// Number of concurrent calls in [`ControlPlane::each`].
+/// Number of concurrent calls in [`BenchControlPlane::each`].
 const CALLS: usize = 32;
 /// The only mesh.
 pub const MESH: &str = "default";
@@ -28,21 +28,21 @@ pub const IDENTITY: &str = "identity";
 
 /// A running control plane and the clients of its APIs. Dropping it stops the process.
 #[derive(Debug)]
-pub struct ControlPlane {
+pub struct BenchControlPlane {
     /// The control plane's address.
     pub ip: Ipv4Addr,
     /// The CA that the control plane's clients trust.
-    pub trust: Trust,
+    pub trust: TlsTrustRoots,
     program: &'static str,
     /// The zone's name, or `None` for a global control plane.
     zone: Option<String>,
     builder: MeshBuilder,
-    fleet: Fleet,
-    api: Api,
-    diagnostics: Api,
+    fleet: ProcessFleet,
+    api: TestHttpClient,
+    diagnostics: TestHttpClient,
 }
 
-impl ControlPlane {
+impl BenchControlPlane {
     /// Starts the global control plane, or that of `zone`, with its data in `dir`, and waits until it is ready. `configure` can add
     /// settings.
     ///
@@ -53,7 +53,7 @@ impl ControlPlane {
         zone: Option<&str>,
         dir: &Path,
         ip: Ipv4Addr,
-        configure: impl FnOnce(builder::ControlPlane<'_>) -> builder::ControlPlane<'_>,
+        configure: impl FnOnce(builder::ControlPlaneBuilder<'_>) -> builder::ControlPlaneBuilder<'_>,
     ) -> anyhow::Result<Self> {
         let (program, server) = match zone {
             None => ("global-cp", port::KDS),
@@ -68,20 +68,20 @@ impl ControlPlane {
         let at = |port: u16| SocketAddr::from((ip, port));
         ports::require_free([port::API, port::DIAGNOSTICS, server].map(|port| (at(port), program)))?;
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        let fleet = Fleet::new(dir)?;
+        let fleet = ProcessFleet::new(dir)?;
         let builder = builder_in(dir, bin, Path::new(""))?;
         fleet.start(configure(builder.control_plane(zone, program, ip)).spec()?)?;
         fleet.wait_ready(program, START).await?;
         let ca_file = builder.ca_file(program);
         Ok(Self {
             ip,
-            trust: Trust::from_ca_file(&ca_file)?,
+            trust: TlsTrustRoots::from_ca_file(&ca_file)?,
             program,
             zone: zone.map(str::to_owned),
             fleet,
             api: builder.api(program, ip, &ca_file)?,
             builder,
-            diagnostics: Api::new(Target::Tcp(at(port::DIAGNOSTICS))),
+            diagnostics: TestHttpClient::new(HttpTarget::Tcp(at(port::DIAGNOSTICS))),
         })
     }
 
@@ -89,7 +89,7 @@ impl ControlPlane {
     ///
     /// # Errors
     /// If the Dataplane has no name, there is no token in time, or a file cannot be written.
-    pub async fn sidecar(&self, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    pub async fn sidecar(&self, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<ProcessSpec> {
         let name = own["name"].as_str().context("a Dataplane has a name")?;
         let builder = builder_in(self.fleet.dir(), bin, envoy)?;
         let sidecar = builder.sidecar(self.zone()?, name, self.ip, own)?.readiness((self.ip, readiness));
@@ -100,7 +100,7 @@ impl ControlPlane {
     ///
     /// # Errors
     /// If there is no token in time, or it cannot be saved.
-    pub async fn ingress(&self, name: &str, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    pub async fn ingress(&self, name: &str, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<ProcessSpec> {
         let builder = builder_in(self.fleet.dir(), bin, envoy)?;
         let ingress = builder.ingress(self.zone()?, name, self.ip, name).readiness((self.ip, readiness));
         ingress.spec(&self.api, &[self.ip], &self.ca_file()).await
@@ -142,7 +142,7 @@ impl ControlPlane {
     /// If the zone does not get the mesh in time.
     pub async fn wait_for_mesh(&self) -> anyhow::Result<()> {
         let claims = json!({"mesh": MESH, "name": "first", "validFor": "1m"});
-        let issued = async || Ok(Poll::Ready(self.api.issue("dataplane", &claims).await?));
+        let issued = async || Ok(PollOutcome::Ready(self.api.issue("dataplane", &claims).await?));
         wait_through("the zone has the mesh", START, POLL, issued).await.map(drop)
     }
 
@@ -161,11 +161,11 @@ impl ControlPlane {
     ///
     /// # Errors
     /// If the control plane is not running.
-    pub fn usage(&self) -> anyhow::Result<Usage> {
+    pub fn usage(&self) -> anyhow::Result<ProcessUsage> {
         let pids = self.fleet.pids();
         let own = pids.iter().find(|(name, _)| name == self.program);
         let (_, pid) = own.with_context(|| format!("{} does not run, see {}", self.program, self.log().display()))?;
-        Usage::of(*pid).with_context(|| format!("{} ended, see {}", self.program, self.log().display()))
+        ProcessUsage::of(*pid).with_context(|| format!("{} ended, see {}", self.program, self.log().display()))
     }
 
     /// Measures the control plane's CPU use for `time`, as a share of one processor.
@@ -188,9 +188,9 @@ impl ControlPlane {
     ///
     /// # Errors
     /// If the control plane does not answer.
-    pub async fn metrics(&self) -> anyhow::Result<Metrics> {
-        let answer = self.diagnostics.get("/metrics").await.and_then(Answer::success);
-        Ok(Metrics::parse(
+    pub async fn metrics(&self) -> anyhow::Result<ScrapedMetrics> {
+        let answer = self.diagnostics.get("/metrics").await.and_then(TimedResponse::success);
+        Ok(ScrapedMetrics::parse(
             &answer.with_context(|| format!("metrics of {}", self.program))?.text(),
         ))
     }
@@ -199,7 +199,7 @@ impl ControlPlane {
     ///
     /// # Errors
     /// If a call fails.
-    pub async fn each<T>(&self, count: usize, call: impl AsyncFn(&Api, usize) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
+    pub async fn each<T>(&self, count: usize, call: impl AsyncFn(&TestHttpClient, usize) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
         let call = &call;
         let callers = (0..CALLS).map(|first| {
             let api = self.api.fork();
@@ -216,9 +216,9 @@ impl ControlPlane {
         Ok(all.into_iter().map(|(_, given)| given).collect())
     }
 
-    /// Returns the `Fleet` (the process manager of the test harness) that runs this control plane.
+    /// Returns the `ProcessFleet` (the process manager of the test harness) that runs this control plane.
     #[must_use]
-    pub fn fleet(&self) -> &Fleet {
+    pub fn fleet(&self) -> &ProcessFleet {
         &self.fleet
     }
 
@@ -230,7 +230,7 @@ impl ControlPlane {
 
     /// A client of the control plane's REST API.
     #[must_use]
-    pub fn api(&self) -> &Api {
+    pub fn api(&self) -> &TestHttpClient {
         &self.api
     }
 
@@ -262,7 +262,7 @@ pub fn identity() -> Value {
 /// Returns a builder whose data folder is `data`. The folders may be relative.
 pub(super) fn builder_in(data: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<MeshBuilder> {
     let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
-    Ok(MeshBuilder::new(Paths {
+    Ok(MeshBuilder::new(TestMeshPaths {
         bin: absolute(bin)?,
         envoy: envoy.to_owned(),
         data: absolute(data)?,
@@ -273,8 +273,8 @@ pub(super) fn builder_in(data: &Path, bin: &Path, envoy: &Path) -> anyhow::Resul
 ///
 /// # Errors
 /// If the write is refused.
-pub async fn put(api: &Api, path: &str, resource: &Value) -> anyhow::Result<u64> {
-    let answer = api.put(path, resource).await.and_then(Answer::success);
+pub async fn put(api: &TestHttpClient, path: &str, resource: &Value) -> anyhow::Result<u64> {
+    let answer = api.put(path, resource).await.and_then(TimedResponse::success);
     let answer = answer.with_context(|| format!("PUT {path}"))?;
     answer.revision().with_context(|| format!("PUT {path}: the answer has no revision"))
 }
@@ -283,7 +283,7 @@ pub async fn put(api: &Api, path: &str, resource: &Value) -> anyhow::Result<u64>
 ///
 /// # Errors
 /// If the write is refused.
-pub async fn put_timeout(api: &Api, name: &str, workload: Option<&str>, seconds: usize) -> anyhow::Result<u64> {
+pub async fn put_timeout(api: &TestHttpClient, name: &str, workload: Option<&str>, seconds: usize) -> anyhow::Result<u64> {
     let target = match workload {
         Some(workload) => json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}}),
         None => json!({"kind": "Mesh"}),
@@ -301,7 +301,7 @@ mod tests {
     async fn missing_program_error_suggests_the_bin_flag() {
         let dir = tempfile::tempdir().unwrap();
         let ip = Ipv4Addr::new(127, 0, 220, 99);
-        let missing = ControlPlane::start(dir.path(), Some("east"), dir.path(), ip, |node| node).await;
+        let missing = BenchControlPlane::start(dir.path(), Some("east"), dir.path(), ip, |node| node).await;
         let told = format!("{:#}", missing.unwrap_err());
         assert!(told.contains("zone-cp is missing") && told.contains("--bin"), "{told}");
     }

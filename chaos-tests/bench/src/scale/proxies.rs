@@ -12,14 +12,14 @@ use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::report::{Report, Row, milliseconds};
-use ursa_harness::times::Times;
+use ursa_harness::report::{ScenarioReport, TimingRow, milliseconds};
+use ursa_harness::times::DurationHistogram;
 
 use self::real::Real;
-use super::process::{ControlPlane, MESH, put_timeout};
-use super::sidecars::{Effect, Sidecars, endpoint_joins, endpoint_leaves};
-use super::topology::{Size, ZONE};
-use crate::store::usage::Usage;
+use super::process::{BenchControlPlane, MESH, put_timeout};
+use super::sidecars::{ChangeMeasurement, SimulatedSidecarFleet, endpoint_joins, endpoint_leaves};
+use super::topology::{ZONE, ZoneSize};
+use crate::store::usage::ProcessUsage;
 
 /// Where the zone control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 1);
@@ -42,7 +42,7 @@ const REASONS: usize = 5;
 
 /// Options of the benchmark with many sidecars.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ProxyBenchOptions {
     /// The numbers of proxies to measure. Each gets a new control plane.
     pub proxies: Vec<usize>,
     /// The mesh sizes to measure, as numbers of services. Each size runs with every entry of `proxies`. The results are compared with the
@@ -60,15 +60,15 @@ pub struct Options {
 ///
 /// # Errors
 /// If the control plane does not start.
-pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<ControlPlane> {
-    let zone_cp = ControlPlane::start(bin, Some(ZONE), data, ADDRESS, |node| node).await?;
+pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<BenchControlPlane> {
+    let zone_cp = BenchControlPlane::start(bin, Some(ZONE), data, ADDRESS, |node| node).await?;
     zone_cp.make_mesh().await?;
     put_timeout(zone_cp.api(), "all", None, 5).await?;
     Ok(zone_cp)
 }
 
 /// Reports the errors that the sidecars saw, to explain why proxies are missing.
-pub fn tell_problems(sidecars: &Sidecars, zone_cp: &ControlPlane, report: &mut Report) {
+pub fn tell_problems(sidecars: &SimulatedSidecarFleet, zone_cp: &BenchControlPlane, report: &mut ScenarioReport) {
     let mut problems: Vec<(String, usize)> = sidecars.take_problems().into_iter().collect();
     problems.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     for (problem, count) in problems.iter().take(REASONS) {
@@ -81,8 +81,8 @@ pub fn tell_problems(sidecars: &Sidecars, zone_cp: &ControlPlane, report: &mut R
 ///
 /// # Errors
 /// If a control plane does not start, or ends.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let size = |(proxies, services): (&usize, &usize)| Size {
+pub async fn run(options: &ProxyBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
+    let size = |(proxies, services): (&usize, &usize)| ZoneSize {
         proxies: *proxies,
         services: *services,
         callers: CALLERS.min(*proxies),
@@ -92,9 +92,9 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         .proxies
         .iter()
         .flat_map(|proxies| std::iter::repeat(proxies).zip(&options.services));
-    let sizes: Vec<Size> = pairs.map(size).collect();
+    let sizes: Vec<ZoneSize> = pairs.map(size).collect();
     // Validate all sizes first, because each measurement takes minutes.
-    sizes.iter().try_for_each(Size::check)?;
+    sizes.iter().try_for_each(ZoneSize::check)?;
     let mut first: BTreeMap<usize, (usize, Value)> = BTreeMap::new();
     for size in sizes {
         let calls = if size.by_name { ", called by name" } else { "" };
@@ -121,22 +121,22 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 
 /// A benchmark run for one zone size.
 struct Run<'a> {
-    zone_cp: ControlPlane,
-    sidecars: Sidecars,
-    size: Size,
+    zone_cp: BenchControlPlane,
+    sidecars: SimulatedSidecarFleet,
+    size: ZoneSize,
     title: String,
     /// Share of a processor that the control plane uses when nothing happens.
     idle: f64,
     figures: serde_json::Map<String, Value>,
-    report: &'a mut Report,
+    report: &'a mut ScenarioReport,
 }
 
 impl<'a> Run<'a> {
-    async fn start(bin: &Path, data: &Path, size: Size, title: String, report: &'a mut Report) -> anyhow::Result<Self> {
+    async fn start(bin: &Path, data: &Path, size: ZoneSize, title: String, report: &'a mut ScenarioReport) -> anyhow::Result<Self> {
         report.step(&format!("{title}: preparations"));
         let began = Instant::now();
         let zone_cp = start(bin, data).await?;
-        let mut sidecars = Sidecars::new(&zone_cp)?;
+        let mut sidecars = SimulatedSidecarFleet::new(&zone_cp)?;
         sidecars.prepare(&zone_cp, size).await?;
         report.did("Dataplanes that do not connect, and tokens", began.elapsed());
         Ok(Self {
@@ -150,7 +150,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn all(mut self, options: &Options, bin: &Path) -> anyhow::Result<Value> {
+    async fn all(mut self, options: &ProxyBenchOptions, bin: &Path) -> anyhow::Result<Value> {
         if !self.join().await? {
             return Ok(self.figures.into());
         }
@@ -212,7 +212,14 @@ impl<'a> Run<'a> {
     }
 
     /// Reports how long the proxies took to get their configuration, and the CPU time and memory used. Returns whether all proxies got it.
-    fn report_joins(&mut self, name: &str, what: &str, times: Times, before: &Usage, own_before: &Usage) -> anyhow::Result<bool> {
+    fn report_joins(
+        &mut self,
+        name: &str,
+        what: &str,
+        times: DurationHistogram,
+        before: &ProcessUsage,
+        own_before: &ProcessUsage,
+    ) -> anyhow::Result<bool> {
         let (used, clients) = (self.zone_cp.usage()?.since(before), own()?.since(own_before));
         let (count, wanted) = (times.count(), u64::try_from(self.size.proxies)?);
         self.figures.insert(
@@ -262,13 +269,13 @@ impl<'a> Run<'a> {
             ("an endpoint leaves", leaves),
             ("a policy for all", policies),
         ];
-        let last = |effects: &[Effect]| {
-            let mut times = Times::default();
+        let last = |effects: &[ChangeMeasurement]| {
+            let mut times = DurationHistogram::default();
             effects.iter().for_each(|effect| times.record(effect.accepted.max()));
             times
         };
         let name = |what: &str| format!("{what}: the last proxy has it");
-        let rows: Vec<Row> = all.iter().map(|(what, effects)| self.row(&name(what), last(effects))).collect();
+        let rows: Vec<TimingRow> = all.iter().map(|(what, effects)| self.row(&name(what), last(effects))).collect();
         self.report.times(rows);
         for (what, effects) in &all {
             self.report_effects(what, effects, &last(effects));
@@ -321,12 +328,15 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn effect<'s>(&'s self, change: impl Future<Output = anyhow::Result<()>> + 's) -> LocalBoxFuture<'s, anyhow::Result<Effect>> {
+    fn effect<'s>(
+        &'s self,
+        change: impl Future<Output = anyhow::Result<()>> + 's,
+    ) -> LocalBoxFuture<'s, anyhow::Result<ChangeMeasurement>> {
         self.sidecars.effect(&self.zone_cp, self.idle, CHANGE, change)
     }
 
-    fn report_effects(&mut self, what: &str, effects: &[Effect], last: &Times) {
-        let mean = |of: fn(&Effect) -> f64| effects.iter().map(of).sum::<f64>() / effects.len().max(1) as f64;
+    fn report_effects(&mut self, what: &str, effects: &[ChangeMeasurement], last: &DurationHistogram) {
+        let mean = |of: fn(&ChangeMeasurement) -> f64| effects.iter().map(of).sum::<f64>() / effects.len().max(1) as f64;
         let (cpu, proxies) = (mean(|e| e.cpu_s), mean(|e| e.accepted.count() as f64));
         let (built, responses) = (mean(|e| e.built as f64), mean(|e| e.responses as f64));
         self.figures.insert(
@@ -367,7 +377,7 @@ impl<'a> Run<'a> {
             "restarted",
             "a proxy has all it needs from the new start",
             times,
-            &Usage::default(),
+            &ProcessUsage::default(),
             &own_before,
         )?;
         self.report.fact("ready after", milliseconds(ready));
@@ -398,8 +408,8 @@ impl<'a> Run<'a> {
         Ok(created)
     }
 
-    fn row(&self, name: &str, times: Times) -> Row {
-        Row {
+    fn row(&self, name: &str, times: DurationHistogram) -> TimingRow {
+        TimingRow {
             group: self.title.clone(),
             name: name.into(),
             times,
@@ -408,6 +418,6 @@ impl<'a> Run<'a> {
 }
 
 /// Returns the resource usage of this process, which runs all clients.
-fn own() -> anyhow::Result<Usage> {
-    Usage::of(i32::try_from(std::process::id())?)
+fn own() -> anyhow::Result<ProcessUsage> {
+    ProcessUsage::of(i32::try_from(std::process::id())?)
 }

@@ -11,7 +11,7 @@ const EDS: i32 = 3;
 
 /// The names of the resources that a cluster or listener refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct References {
+pub struct XdsReferences {
     /// Names of `ClusterLoadAssignment` resources.
     pub endpoints: Vec<String>,
     /// Names of `Secret` resources.
@@ -133,7 +133,7 @@ struct Rds {
     route_config_name: String,
 }
 
-impl References {
+impl XdsReferences {
     /// Extracts the references from an encoded `Cluster`.
     ///
     /// # Errors
@@ -237,15 +237,15 @@ mod tests {
             field(24, &tls("Upstream")),
         ]
         .concat();
-        let found = References::of_cluster(&cluster).unwrap();
+        let found = XdsReferences::of_cluster(&cluster).unwrap();
         assert_eq!(
             (found.endpoints, found.secrets),
             (vec!["backend".to_owned()], vec!["identity".into(), "trust".into()])
         );
         let renamed = [cluster, field(3, &field(2, b"other"))].concat();
-        assert_eq!(References::of_cluster(&renamed).unwrap().endpoints, ["other"]);
+        assert_eq!(XdsReferences::of_cluster(&renamed).unwrap().endpoints, ["other"]);
         let fixed = [field(1, b"local"), vec![2 << 3, 0]].concat();
-        assert_eq!(References::of_cluster(&fixed).unwrap(), References::default());
+        assert_eq!(XdsReferences::of_cluster(&fixed).unwrap(), XdsReferences::default());
     }
 
     #[test]
@@ -258,12 +258,12 @@ mod tests {
         let filters = [field(3, &field(4, &other)), field(3, &field(4, &manager))].concat();
         let chain = [filters, field(6, &tls("Downstream"))].concat();
         for number in [3, 25] {
-            let found = References::of_listener(&[field(1, b"name"), field(number, &chain)].concat()).unwrap();
+            let found = XdsReferences::of_listener(&[field(1, b"name"), field(number, &chain)].concat()).unwrap();
             assert_eq!(
                 (found.routes, found.secrets),
                 (vec!["outbound".to_owned()], vec!["identity".into(), "trust".into()])
             );
         }
-        assert!(References::of_listener(b"no listener").is_err());
+        assert!(XdsReferences::of_listener(b"no listener").is_err());
     }
 }

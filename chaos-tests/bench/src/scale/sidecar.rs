@@ -1,5 +1,5 @@
 //! One simulated sidecar. It requests its bootstrap as `kuma-dp` does, then keeps an xDS stream as Envoy does, and reconnects when the stream ends.
-//! It records its [`Progress`]. The xDS logic is in [`super::envoy`].
+//! It records its [`SidecarConfigProgress`]. The xDS logic is in [`super::envoy`].
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
-use ursa_harness::client::{Answer, Api, Mode, Target, Trust};
+use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient, TimedResponse, TlsTrustRoots};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::times::Times;
+use ursa_harness::times::DurationHistogram;
 use ursa_proto::discovery::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 
-use super::bootstrap::Bootstrap;
-use super::envoy::{CLUSTER, ENDPOINT, Envoy, LISTENER, ReferenceCache, SECRET};
+use super::bootstrap::SimulatedBootstrap;
+use super::envoy::{CLUSTER, ENDPOINT, LISTENER, ReferenceCache, SECRET, SimulatedEnvoy};
 use super::grpc;
-use super::process::{ControlPlane, MESH};
+use super::process::{BenchControlPlane, MESH};
 use super::topology::{ZONE, hostname, service_name};
 
 /// Capacity of the request queue: one request for each type, plus those that one response causes.
@@ -35,12 +35,12 @@ const MAX_PROBLEM_CHARS: usize = 200;
 
 /// What all sidecars of a zone share.
 #[derive(Debug)]
-pub struct Shared {
+pub struct SharedSidecarState {
     address: SocketAddr,
     /// The client for bootstrap requests. It opens a new connection for each.
-    bootstraps: Api,
+    bootstraps: TestHttpClient,
     endpoint: Endpoint,
-    trust: Trust,
+    trust: TlsTrustRoots,
     /// The CA certificate (PEM) that a sidecar sends to the control plane. If `None`, the control plane uses its own CA.
     ca: Option<String>,
     known: Arc<ReferenceCache>,
@@ -51,12 +51,12 @@ pub struct Shared {
     problems: Mutex<BTreeMap<String, usize>>,
 }
 
-impl Shared {
+impl SharedSidecarState {
     /// Creates the shared state for the sidecars of this zone control plane.
     ///
     /// # Errors
     /// This does not fail in practice, because every socket address is a valid URI.
-    pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+    pub fn new(zone_cp: &BenchControlPlane) -> anyhow::Result<Self> {
         Self::at((zone_cp.ip, port::DP_SERVER).into(), &zone_cp.trust, None)
     }
 
@@ -64,11 +64,11 @@ impl Shared {
     ///
     /// # Errors
     /// This does not fail in practice, because every socket address is a valid URI.
-    pub fn at(address: SocketAddr, trust: &Trust, ca: Option<String>) -> anyhow::Result<Self> {
-        let target = Target::Tls(address, trust.of_many("http/1.1"));
+    pub fn at(address: SocketAddr, trust: &TlsTrustRoots, ca: Option<String>) -> anyhow::Result<Self> {
+        let target = HttpTarget::Tls(address, trust.of_many("http/1.1"));
         Ok(Self {
             address,
-            bootstraps: Api::new(target).with_mode(Mode::NewConnection),
+            bootstraps: TestHttpClient::new(target).with_mode(ConnectionMode::NewConnection),
             endpoint: grpc::endpoint(address)?,
             trust: trust.of_many("h2"),
             ca,
@@ -96,7 +96,7 @@ impl Shared {
 
 /// Controls how the sidecars of a zone report their call statistics to the control plane, and collects the results.
 #[derive(Debug, Default)]
-pub struct Reports {
+pub struct TrafficReportControl {
     /// The period over which the sidecars spread their first reports, so that they do not all report at once.
     pub spread: Duration,
     /// Set this flag to stop the reports.
@@ -104,12 +104,12 @@ pub struct Reports {
     /// Total number of calls in the acknowledged reports.
     pub calls: AtomicU64,
     /// The duration of each acknowledged report.
-    pub times: Mutex<Times>,
+    pub times: Mutex<DurationHistogram>,
 }
 
 /// The configuration progress of a sidecar.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub struct SidecarConfigProgress {
     /// The number of the control plane process that issued the sidecar's certificate: 1 for the first start, 2 after one restart, and so
     /// on. 0 if there is no certificate yet.
     certified: u32,
@@ -124,7 +124,7 @@ pub struct Progress {
     pub has_endpoints: bool,
 }
 
-impl Progress {
+impl SidecarConfigProgress {
     /// Whether the sidecar has received a certificate.
     #[must_use]
     pub fn is_certified(&self) -> bool {
@@ -132,23 +132,23 @@ impl Progress {
     }
 }
 
-/// A simulated sidecar. [`Sidecar::run`] keeps it connected, and [`Sidecar::progress`] shows what it has received.
+/// A simulated sidecar. [`SimulatedSidecar::run`] keeps it connected, and [`SimulatedSidecar::progress`] shows what it has received.
 #[derive(Debug)]
-pub struct Sidecar {
-    shared: Arc<Shared>,
+pub struct SimulatedSidecar {
+    shared: Arc<SharedSidecarState>,
     name: String,
     token: String,
     /// The sidecar's Dataplane, as JSON.
     dataplane: String,
     /// The services that the sidecar's application calls by name.
     called: Vec<usize>,
-    progress: Mutex<Progress>,
+    progress: Mutex<SidecarConfigProgress>,
 }
 
-impl Sidecar {
+impl SimulatedSidecar {
     /// Creates a sidecar that is not connected yet. The token must be valid for `name`.
     #[must_use]
-    pub fn new(shared: Arc<Shared>, name: String, token: String, dataplane: String) -> Self {
+    pub fn new(shared: Arc<SharedSidecarState>, name: String, token: String, dataplane: String) -> Self {
         Self {
             shared,
             name,
@@ -167,7 +167,7 @@ impl Sidecar {
 
     /// Returns the sidecar's current progress.
     #[must_use]
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> SidecarConfigProgress {
         *self.progress.lock()
     }
 
@@ -193,7 +193,7 @@ impl Sidecar {
             }
             pause_until(Instant::now() + AGAIN.mul_f64(rand::random())).await;
         };
-        let mut envoy = Envoy::new(self.shared.known.clone());
+        let mut envoy = SimulatedEnvoy::new(self.shared.known.clone());
         let mut failures = 0;
         loop {
             let began = Instant::now();
@@ -208,8 +208,8 @@ impl Sidecar {
 
     /// Reports call statistics to the control plane as the `dataplane` program does, over a separate connection, until the future is
     /// dropped. `clusters` holds the counts that each report contains.
-    pub async fn report(self: Arc<Self>, clusters: Value, reports: Arc<Reports>) {
-        let api = self.shared.bootstraps.fork().with_mode(Mode::KeptAlive);
+    pub async fn report(self: Arc<Self>, clusters: Value, reports: Arc<TrafficReportControl>) {
+        let api = self.shared.bootstraps.fork().with_mode(ConnectionMode::KeptAlive);
         let calls = clusters
             .as_array()
             .into_iter()
@@ -225,7 +225,7 @@ impl Sidecar {
                 return;
             }
             report["number"] = number.into();
-            pause = match api.post("/traffic", &report).await.and_then(Answer::success) {
+            pause = match api.post("/traffic", &report).await.and_then(TimedResponse::success) {
                 Ok(answer) => {
                     number += 1;
                     reports.calls.fetch_add(calls, Ordering::Relaxed);
@@ -240,7 +240,7 @@ impl Sidecar {
         }
     }
 
-    async fn bootstrap(&self) -> anyhow::Result<Bootstrap> {
+    async fn bootstrap(&self) -> anyhow::Result<SimulatedBootstrap> {
         let mut request = json!({
             "mesh": MESH, "name": self.name, "proxyType": "dataplane", "dataplaneToken": self.token, "dataplaneResource": self.dataplane,
             "version": {"kumaDp": {"version": env!("CARGO_PKG_VERSION")}, "envoy": {"version": "1.40.0", "kumaDpCompatible": true}},
@@ -254,19 +254,24 @@ impl Sidecar {
         if let Some(ca) = &self.shared.ca {
             request["caCert"] = ca.as_str().into();
         }
-        let answer = self.shared.bootstraps.post("/bootstrap", &request).await.and_then(Answer::success);
-        Bootstrap::parse(&answer.context("bootstrap")?.text())
+        let answer = self
+            .shared
+            .bootstraps
+            .post("/bootstrap", &request)
+            .await
+            .and_then(TimedResponse::success);
+        SimulatedBootstrap::parse(&answer.context("bootstrap")?.text())
     }
 
     /// Finds the services in `called` for which the Envoy has no listener yet. Resolves their hostnames, and returns the addresses.
-    async fn lacking(&self, envoy: &Envoy) -> anyhow::Result<Vec<String>> {
-        let (api, mut addresses) = (self.shared.bootstraps.fork().with_mode(Mode::KeptAlive), Vec::new());
+    async fn lacking(&self, envoy: &SimulatedEnvoy) -> anyhow::Result<Vec<String>> {
+        let (api, mut addresses) = (self.shared.bootstraps.fork().with_mode(ConnectionMode::KeptAlive), Vec::new());
         let is_there = |service: usize| envoy.has(LISTENER, &format!("kri_msvc_{MESH}_{ZONE}__{}_http", service_name(service)));
         for service in self.called.iter().copied().filter(|service| !is_there(*service)) {
             let request = json!({"mesh": MESH, "name": self.name, "dataplaneToken": self.token, "hostname": hostname(service)});
             // Retry until the name resolves, because the service's own sidecar may not have joined yet.
             loop {
-                let answer: Value = api.post("/names/lookup", &request).await.and_then(Answer::success)?.json()?;
+                let answer: Value = api.post("/names/lookup", &request).await.and_then(TimedResponse::success)?.json()?;
                 match answer["records"][0]["ips"][0].as_str() {
                     Some(address) => break addresses.push(address.to_owned()),
                     None => pause_until(Instant::now() + AGAIN).await,
@@ -277,7 +282,7 @@ impl Sidecar {
     }
 
     /// Connects and runs one xDS stream. Returns when the control plane ends the stream.
-    async fn stream(&self, bootstrap: &Bootstrap, envoy: &mut Envoy) -> anyhow::Result<()> {
+    async fn stream(&self, bootstrap: &SimulatedBootstrap, envoy: &mut SimulatedEnvoy) -> anyhow::Result<()> {
         let shared = &self.shared;
         let endpoint = shared.endpoint.clone().connect_timeout(bootstrap.connect_timeout);
         let channel = grpc::connect(&endpoint, shared.address, &shared.trust)

@@ -8,14 +8,14 @@ use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::builder::Issuer as _;
-use ursa_harness::client::{Answer, Api};
+use ursa_harness::builder::TokenIssuer as _;
+use ursa_harness::client::{TestHttpClient, TimedResponse};
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::times::Times;
+use ursa_harness::times::DurationHistogram;
 
-use super::process::{ControlPlane, MESH, put};
-use super::sidecar::{Reports, Shared, Sidecar};
-use super::topology::{INSTANCES, MOST, Size, ZONE, dataplane, service_name};
+use super::process::{BenchControlPlane, MESH, put};
+use super::sidecar::{SharedSidecarState, SimulatedSidecar, TrafficReportControl};
+use super::topology::{INSTANCES, MOST, ZONE, ZoneSize, dataplane, service_name};
 
 /// Poll interval while waiting for all sidecars to join.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -27,21 +27,21 @@ const IDLE_CPU_PER_POLL: f64 = 0.02;
 /// Name of the Dataplane that joins and leaves service 0.
 const EXTRA: &str = "extra";
 
-/// The simulated sidecars of one zone. Prepare them, connect them, then measure changes with [`Sidecars::effect`].
+/// The simulated sidecars of one zone. Prepare them, connect them, then measure changes with [`SimulatedSidecarFleet::effect`].
 #[derive(Debug)]
-pub struct Sidecars {
+pub struct SimulatedSidecarFleet {
     zone: String,
-    shared: Arc<Shared>,
-    all: Vec<Arc<Sidecar>>,
+    shared: Arc<SharedSidecarState>,
+    all: Vec<Arc<SimulatedSidecar>>,
     connected: usize,
     running: JoinSet<()>,
 }
 
 /// The measured effect of a change.
 #[derive(Clone, Debug, Default)]
-pub struct Effect {
+pub struct ChangeMeasurement {
     /// For each updated proxy, the time from the change until it accepted the last response.
-    pub accepted: Times,
+    pub accepted: DurationHistogram,
     /// Number of xDS responses that the control plane sent.
     pub responses: u64,
     /// Number of proxy configurations that were built.
@@ -62,7 +62,7 @@ struct Counted {
 }
 
 impl Counted {
-    async fn read(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+    async fn read(zone_cp: &BenchControlPlane) -> anyhow::Result<Self> {
         Ok(Self {
             built: counter(zone_cp, "xds_configurations_built_total").await?,
             only_endpoints: counter(zone_cp, "xds_endpoint_only_builds_total").await?,
@@ -75,18 +75,18 @@ impl Counted {
 ///
 /// # Errors
 /// If the control plane does not have the metric.
-pub async fn counter(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<u64> {
+pub async fn counter(zone_cp: &BenchControlPlane, name: &str) -> anyhow::Result<u64> {
     let value = zone_cp.metrics().await?.sum(name);
     let value = value.with_context(|| format!("the control plane has no metric {name}: it is of another version than this program"))?;
     Ok(value as u64)
 }
 
-impl Sidecars {
+impl SimulatedSidecarFleet {
     /// Creates an empty set of sidecars for the zone [`ZONE`].
     ///
     /// # Errors
     /// This does not fail in practice, because every socket address is a valid URI.
-    pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+    pub fn new(zone_cp: &BenchControlPlane) -> anyhow::Result<Self> {
         Self::in_zone(zone_cp, ZONE)
     }
 
@@ -94,10 +94,10 @@ impl Sidecars {
     ///
     /// # Errors
     /// This does not fail in practice, because every socket address is a valid URI.
-    pub fn in_zone(zone_cp: &ControlPlane, zone: &str) -> anyhow::Result<Self> {
+    pub fn in_zone(zone_cp: &BenchControlPlane, zone: &str) -> anyhow::Result<Self> {
         Ok(Self {
             zone: zone.to_owned(),
-            shared: Arc::new(Shared::new(zone_cp)?),
+            shared: Arc::new(SharedSidecarState::new(zone_cp)?),
             all: Vec::new(),
             connected: 0,
             running: JoinSet::new(),
@@ -109,10 +109,10 @@ impl Sidecars {
     ///
     /// # Errors
     /// If a call is refused.
-    pub async fn prepare(&mut self, zone_cp: &ControlPlane, size: Size) -> anyhow::Result<()> {
+    pub async fn prepare(&mut self, zone_cp: &BenchControlPlane, size: ZoneSize) -> anyhow::Result<()> {
         let still = INSTANCES + size.without_proxies();
         let have = self.all.len();
-        let store = async |api: &Api, n: usize| {
+        let store = async |api: &TestHttpClient, n: usize| {
             let service = if n < INSTANCES { 0 } else { 1 + size.proxies + n - INSTANCES };
             let name = format!("still-{n}");
             put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
@@ -121,13 +121,13 @@ impl Sidecars {
         if have == 0 {
             zone_cp.each(still, store).await?;
         }
-        let make = async |api: &Api, n: usize| {
+        let make = async |api: &TestHttpClient, n: usize| {
             let n = have + n;
             let (name, service) = (format!("dp-{n}"), size.service_of(n));
             let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "24h"});
             let token = api.issue("dataplane", &claims).await?;
             let dataplane = dataplane(&self.zone, &name, n, service, size.named_by(n).as_ref().map(<[_; _]>::as_slice));
-            let sidecar = Sidecar::new(self.shared.clone(), name, token, dataplane.to_string());
+            let sidecar = SimulatedSidecar::new(self.shared.clone(), name, token, dataplane.to_string());
             anyhow::Ok(Arc::new(sidecar.calling(size.called_by_name(n))))
         };
         let new = zone_cp.each(size.proxies.saturating_sub(have), make).await?;
@@ -144,7 +144,7 @@ impl Sidecars {
     }
 
     /// Makes each sidecar repeatedly report 20 calls to each of its outbounds. Half of the calls to service 1 are reported as failed.
-    pub fn report(&mut self, size: Size, reports: &Arc<Reports>) {
+    pub fn report(&mut self, size: ZoneSize, reports: &Arc<TrafficReportControl>) {
         let cluster = |service: usize| {
             // Spread the calls over ten latency buckets, starting at 10 ms.
             let latency: Vec<_> = (0..10).map(|n| (91 + (service % 50 + 7 * n), 2)).collect();
@@ -159,11 +159,11 @@ impl Sidecars {
 
     /// Waits until all sidecars have their whole configuration from the running control plane. Returns how long each took since
     /// `began`. Sidecars that are not complete within `limit` are left out.
-    pub async fn wait_complete(&self, began: Instant, limit: Duration) -> Times {
+    pub async fn wait_complete(&self, began: Instant, limit: Duration) -> DurationHistogram {
         loop {
             // Stop at the first incomplete sidecar, because checking all of them would take CPU from the control plane.
             if self.all.iter().rev().all(|sidecar| sidecar.complete_at().is_some()) || began.elapsed() >= limit {
-                let mut times = Times::default();
+                let mut times = DurationHistogram::default();
                 let complete = self.all.iter().filter_map(|sidecar| sidecar.complete_at());
                 complete.for_each(|at| times.record(at.saturating_duration_since(began)));
                 return times;
@@ -186,7 +186,7 @@ impl Sidecars {
     ///
     /// # Errors
     /// If the control plane ends.
-    pub async fn settle(&self, zone_cp: &ControlPlane, limit: Duration) -> anyhow::Result<()> {
+    pub async fn settle(&self, zone_cp: &BenchControlPlane, limit: Duration) -> anyhow::Result<()> {
         // Estimate the control plane's idle CPU use from the number of connected sidecars, because it has not been measured yet. CPU use
         // above the estimate means that the control plane is still busy.
         let idle = 0.05 + self.connected as f64 / 20_000.0;
@@ -199,21 +199,21 @@ impl Sidecars {
     /// If the change fails, or the control plane ends.
     pub fn effect<'a>(
         &'a self,
-        zone_cp: &'a ControlPlane,
+        zone_cp: &'a BenchControlPlane,
         idle: f64,
         limit: Duration,
         change: impl Future<Output = anyhow::Result<()>> + 'a,
-    ) -> LocalBoxFuture<'a, anyhow::Result<Effect>> {
+    ) -> LocalBoxFuture<'a, anyhow::Result<ChangeMeasurement>> {
         Box::pin(self.await_effect(zone_cp, idle, limit, change))
     }
 
     async fn await_effect(
         &self,
-        zone_cp: &ControlPlane,
+        zone_cp: &BenchControlPlane,
         idle: f64,
         limit: Duration,
         change: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<Effect> {
+    ) -> anyhow::Result<ChangeMeasurement> {
         let counted = Counted::read(zone_cp).await?;
         let (began, before) = (Instant::now(), zone_cp.usage()?.cpu_s);
         change.await?;
@@ -227,10 +227,10 @@ impl Sidecars {
             quiet = if is_busy || is_heard { 0 } else { quiet + 1 };
             (at, used) = (now, now_used);
         }
-        let mut accepted = Times::default();
+        let mut accepted = DurationHistogram::default();
         self.accepted_since(began).for_each(|at| accepted.record(at - began));
         let now = Counted::read(zone_cp).await?;
-        Ok(Effect {
+        Ok(ChangeMeasurement {
             accepted,
             responses: now.responses.saturating_sub(counted.responses),
             built: now.built.saturating_sub(counted.built),
@@ -254,7 +254,7 @@ fn path(dataplane: &str) -> String {
 ///
 /// # Errors
 /// If the write is refused.
-pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
+pub async fn endpoint_joins(zone_cp: &BenchControlPlane) -> anyhow::Result<()> {
     put(zone_cp.api(), &path(EXTRA), &dataplane(ZONE, EXTRA, MOST, 0, Some(&[]))).await?;
     Ok(())
 }
@@ -263,8 +263,8 @@ pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the deletion is refused.
-pub async fn endpoint_leaves(zone_cp: &ControlPlane) -> anyhow::Result<()> {
-    let answer = zone_cp.api().delete(&path(EXTRA)).await.and_then(Answer::success);
+pub async fn endpoint_leaves(zone_cp: &BenchControlPlane) -> anyhow::Result<()> {
+    let answer = zone_cp.api().delete(&path(EXTRA)).await.and_then(TimedResponse::success);
     answer.with_context(|| format!("DELETE {}", path(EXTRA)))?;
     Ok(())
 }

@@ -13,14 +13,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::client::Answer;
-use ursa_harness::processes::wait::Pace;
-use ursa_harness::report::Report;
+use ursa_harness::client::TimedResponse;
+use ursa_harness::processes::wait::RateSchedule;
+use ursa_harness::report::ScenarioReport;
 
 use self::churn::Churn;
 use self::levels::Levels;
 use super::calls::path::CallPath;
-use super::federation::Federation;
+use super::federation::MultiZoneDeployment;
 
 /// Maximum number of sockets that this process holds.
 pub const CONNECTIONS: usize = 500;
@@ -33,7 +33,7 @@ const SAMPLES: u32 = 400;
 
 /// Options of the soak.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct SoakOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// How long the soak runs. A shorter run has the same rates, and so stands for less than a month.
@@ -44,12 +44,12 @@ pub struct Options {
 ///
 /// # Errors
 /// If a program does not start or ends, or a write or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &SoakOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("Start of the mesh");
     let limits = json!({
         "history": {"max_revisions": 500}, "events": {"max_bytes": 1 << 20}, "store": {"snapshot_every": 500, "segment_bytes": 1 << 18},
     });
-    let federation = Federation::start_with(bin, data, ADDRESS, limits.clone()).await?;
+    let federation = MultiZoneDeployment::start_with(bin, data, ADDRESS, limits.clone()).await?;
     let path = Box::pin(CallPath::join(federation, &limits, bin, &options.envoy, None)).await?;
     let churn = Churn::start(&path, bin, &options.envoy).await?;
     let planes = [("global", &path.federation.global), ("east", &path.east), ("west", &path.west)];
@@ -57,16 +57,16 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     report.step(&format!("Changes, Pods and calls for {} minutes", options.duration.as_secs() / 60));
     let end = Instant::now() + options.duration;
     let calls = async {
-        let (mut pace, mut count) = (Pace::every(CALLS), 0);
+        let (mut pace, mut count) = (RateSchedule::every(CALLS), 0);
         while pace.slot().await < end {
-            let answer = path.through_proxies.get("/").await.and_then(Answer::success);
+            let answer = path.through_proxies.get("/").await.and_then(TimedResponse::success);
             answer.with_context(|| format!("call {count} to the other zone"))?;
             count += 1;
         }
         anyhow::Ok(count)
     };
     let sampled = async {
-        let (mut pace, mut levels) = (Pace::every(options.duration / SAMPLES), Levels::default());
+        let (mut pace, mut levels) = (RateSchedule::every(options.duration / SAMPLES), Levels::default());
         while pace.slot().await < end {
             planes.iter().try_for_each(|(name, plane)| levels.sample(name, plane))?;
         }

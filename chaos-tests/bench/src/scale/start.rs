@@ -13,14 +13,14 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::wait::{Poll, wait_until};
-use ursa_harness::report::{Bound, Report, milliseconds};
-use ursa_harness::times::Times;
+use ursa_harness::processes::wait::{PollOutcome, wait_until};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
+use ursa_harness::times::DurationHistogram;
 use ursa_test_kit::redirected::{redirect_virtual_ips, resolve};
 
-use super::process::{ControlPlane, MESH, put};
+use super::process::{BenchControlPlane, MESH, put};
 use super::topology::{CALLED_BY_NAME, REDIRECTED, ZONE, dataplane, hostname};
 use super::traffic::caller::{all_ran, pids};
 use super::{on_own_thread, proxies};
@@ -37,7 +37,7 @@ const STARTS: usize = 5;
 
 /// Options of the sidecar start benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct StartupBenchOptions {
     /// The mesh sizes to measure, as numbers of services. Each must be more than ten. The results are compared with the results for the
     /// first size.
     pub services: Vec<usize>,
@@ -56,7 +56,7 @@ struct Cost {
 
 /// One mesh, in which sidecars start one after another.
 struct Mesh<'a> {
-    zone_cp: ControlPlane,
+    zone_cp: BenchControlPlane,
     bin: &'a Path,
     envoy: &'a Path,
     started: usize,
@@ -66,12 +66,12 @@ struct Mesh<'a> {
 ///
 /// # Errors
 /// If the control plane or a sidecar does not start, or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &StartupBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let (options, bin, data) = (options.clone(), bin.to_owned(), data.to_owned());
     on_own_thread(report, async move |report| Box::pin(measure(&options, &bin, &data, report)).await).await
 }
 
-async fn measure(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+async fn measure(options: &StartupBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     redirect_virtual_ips(REDIRECTED);
     let listener = TcpListener::bind(("0.0.0.0", port::APPLICATION)).await?;
     let mut server = JoinSet::new();
@@ -103,13 +103,18 @@ async fn measure(options: &Options, bin: &Path, data: &Path, report: &mut Report
             ("memory", cost.mib / base.mib, 1.3),
             ("processor time", cost.cpu_s / base.cpu_s, 1.5),
         ] {
-            report.judge(&format!("{what} against that among {fewest}"), ratio, Bound::strict(limit), "");
+            report.judge(
+                &format!("{what} against that among {fewest}"),
+                ratio,
+                MeasurementBound::strict(limit),
+                "",
+            );
         }
     }
     Ok(())
 }
 
-async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> anyhow::Result<ControlPlane> {
+async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> anyhow::Result<BenchControlPlane> {
     let zone_cp = proxies::start(bin, data).await?;
     let allow = json!([{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{MESH}")}}]);
     let permission =
@@ -121,7 +126,7 @@ async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> a
         zone_cp.fleet().start(zone_cp.sidecar(&own, readiness, bin, envoy).await?)?;
         zone_cp.fleet().wait_ready(&name, LIMIT).await?;
     }
-    let store = async |api: &Api, n: usize| {
+    let store = async |api: &TestHttpClient, n: usize| {
         let n = CALLED_BY_NAME + n;
         let name = format!("still-{n}");
         put(
@@ -135,7 +140,7 @@ async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> a
     wait_until("all services", LIMIT, STEP, async || {
         let list = zone_cp.api().get_json(&format!("/meshes/{MESH}/meshservices?size=1")).await?;
         let total = list["total"].as_u64().unwrap_or_default();
-        anyhow::Ok(Poll::when(total >= services as u64, (), || format!("{total} are there")))
+        anyhow::Ok(PollOutcome::when(total >= services as u64, (), || format!("{total} are there")))
     })
     .await?;
     Ok(zone_cp)
@@ -145,8 +150,8 @@ async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> a
 async fn call(service: usize) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let address = resolve(RESOLVER, hostname(service)).await.map_err(anyhow::Error::msg)?;
-    let answer = Api::new(Target::Tcp((address, port::INBOUND).into())).get("/").await;
-    answer.and_then(Answer::success).with_context(|| hostname(service))?;
+    let answer = TestHttpClient::new(HttpTarget::Tcp((address, port::INBOUND).into())).get("/").await;
+    answer.and_then(TimedResponse::success).with_context(|| hostname(service))?;
     Ok(began.elapsed())
 }
 
@@ -169,9 +174,9 @@ impl Mesh<'_> {
     }
 
     /// Measures the calls of the workload's first instance.
-    async fn first_calls(&mut self, report: &mut Report) -> anyhow::Result<()> {
+    async fn first_calls(&mut self, report: &mut ScenarioReport) -> anyhow::Result<()> {
         let name = self.start_sidecar().await?;
-        let (mut first, mut later) = (Times::default(), Times::default());
+        let (mut first, mut later) = (DurationHistogram::default(), DurationHistogram::default());
         for service in 1..CALLED_BY_NAME {
             first.record(call(service).await?);
             later.record(call(service).await?);
@@ -185,7 +190,12 @@ impl Mesh<'_> {
             milliseconds(later)
         );
         let added = longest.saturating_sub(later).as_secs_f64() * 1e3;
-        report.judge("milliseconds that a first call adds", added, Bound::strict(50.0), &detail);
+        report.judge(
+            "milliseconds that a first call adds",
+            added,
+            MeasurementBound::strict(50.0),
+            &detail,
+        );
         report.fact(
             "the last of fifty first calls at once",
             milliseconds(at_once.into_iter().max().unwrap_or_default()),

@@ -27,7 +27,7 @@ pub const MOST: usize = 65_000;
 
 /// How large the zone is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Size {
+pub struct ZoneSize {
     /// Number of sidecars.
     pub proxies: usize,
     /// Number of services, including service 0. At least 2.
@@ -38,7 +38,7 @@ pub struct Size {
     pub by_name: bool,
 }
 
-impl Size {
+impl ZoneSize {
     /// Validates the size.
     ///
     /// # Errors
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn first_service_has_equally_many_callers_at_every_size() {
         for (proxies, services) in [(40, 41), (400, 401), (50, 2), (1000, 100)] {
-            let size = Size {
+            let size = ZoneSize {
                 proxies,
                 services,
                 callers: 10,
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn impossible_topology_size_is_rejected() {
         for (proxies, services) in [(10, 1), (MOST, 100), (10, MOST)] {
-            let size = Size {
+            let size = ZoneSize {
                 proxies,
                 services,
                 callers: 10,

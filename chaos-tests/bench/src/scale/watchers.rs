@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Conn};
+use ursa_harness::client::{TestHttpConnection, TimedResponse};
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::report::{Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::report::{ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 use ursa_model::duration::GoDuration;
 
-use super::process::{ControlPlane, MESH, put_timeout};
-use crate::store::usage::Usage;
+use super::process::{BenchControlPlane, MESH, put_timeout};
+use crate::store::usage::ProcessUsage;
 
 /// Where the global control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 3);
@@ -41,7 +41,7 @@ const CHANGED: &str = "policy-0";
 
 /// Options of the watch benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct WatchBenchOptions {
     /// Clients that watch.
     pub watchers: usize,
     /// Policies in the list.
@@ -59,7 +59,7 @@ pub struct Options {
 struct Shared {
     /// When each change was sent.
     sent: Mutex<Vec<Instant>>,
-    arrivals: Mutex<Times>,
+    arrivals: Mutex<DurationHistogram>,
 }
 
 /// The changes that one client has received.
@@ -98,7 +98,7 @@ impl Received {
 }
 
 /// Runs one client until its stream ends.
-async fn watch(mut conn: Conn, request: Request<Full<Bytes>>, shared: Arc<Shared>, got: Arc<Mutex<Received>>) {
+async fn watch(mut conn: TestHttpConnection, request: Request<Full<Bytes>>, shared: Arc<Shared>, got: Arc<Mutex<Received>>) {
     let mut rest = Vec::new();
     let ended = conn.stream(request, |piece| {
         rest.extend_from_slice(piece);
@@ -127,17 +127,17 @@ async fn all(clients: &[Arc<Mutex<Received>>], is_done: impl Fn(&Received) -> bo
 
 /// The results of one period of requests and changes.
 struct Load {
-    read: Times,
-    stored: Times,
+    read: DurationHistogram,
+    stored: DurationHistogram,
     failed: u64,
     changes: usize,
-    used: Usage,
+    used: ProcessUsage,
     seconds: f64,
 }
 
 /// Sends requests and changes at their rates.
-async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> anyhow::Result<Load> {
-    let Options {
+async fn load(global_cp: &BenchControlPlane, options: &WatchBenchOptions, shared: &Shared) -> anyhow::Result<Load> {
+    let WatchBenchOptions {
         requests, writes, seconds, ..
     } = *options;
     shared.sent.lock().clear();
@@ -149,7 +149,7 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
     for reader in 0..connections {
         let api = global_cp.api().fork();
         readers.spawn(async move {
-            let mut times = Times::default();
+            let mut times = DurationHistogram::default();
             let mut failed = 0_u64;
             for number in (reader..requests * seconds).step_by(connections as usize) {
                 // Measure the latency from the scheduled send time. A request that is delayed by the previous request then counts as slow.
@@ -159,13 +159,13 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
                     0 => format!("/meshes/{MESH}/meshtimeouts/policy-1"),
                     _ => format!("/meshes/{MESH}/meshtimeouts?size=100"),
                 };
-                failed += u64::from(api.get(&path).await.and_then(Answer::success).is_err());
+                failed += u64::from(api.get(&path).await.and_then(TimedResponse::success).is_err());
                 times.record(due.elapsed());
             }
             (times, failed)
         });
     }
-    let mut stored = Times::default();
+    let mut stored = DurationHistogram::default();
     let mut changes = 0;
     while Instant::now() < until {
         let due = start + Duration::from_secs(1) * u32::try_from(changes)? / writes;
@@ -175,7 +175,7 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
         put_timeout(global_cp.api(), CHANGED, None, changes).await?;
         stored.record(due.elapsed());
     }
-    let (mut read, mut failed) = (Times::default(), 0);
+    let (mut read, mut failed) = (DurationHistogram::default(), 0);
     while let Some(done) = readers.join_next().await {
         let (times, failures) = done?;
         read.add(&times);
@@ -195,8 +195,8 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
 ///
 /// # Errors
 /// If the control plane does not start, or ends.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let Options {
+pub async fn run(options: &WatchBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
+    let WatchBenchOptions {
         watchers,
         policies,
         requests,
@@ -204,7 +204,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         seconds,
     } = *options;
     report.step("Preparations");
-    let global_cp = ControlPlane::start(bin, None, data, ADDRESS, |node| node).await?;
+    let global_cp = BenchControlPlane::start(bin, None, data, ADDRESS, |node| node).await?;
     global_cp.make_mesh().await?;
     let policy = |number: usize| format!("policy-{number}");
     global_cp
@@ -231,7 +231,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             clients.push(got.clone());
             let (target, shared) = (target.clone(), shared.clone());
             running.spawn(async move {
-                match Conn::open(&target).await {
+                match TestHttpConnection::open(&target).await {
                     Ok(conn) => watch(conn, request, shared, got).await,
                     Err(error) => got.lock().fault = Some(error.to_string()),
                 }
@@ -256,7 +256,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         format!("{:.0} % of one, {:.0} % before", percent(&beside), percent(&alone)),
     );
     report.fact("greatest memory", format!("{} MiB", beside.used.peak >> 20));
-    let ms = |times: &Times| json!({"p50_ms": times.quantile(0.5).as_secs_f64() * 1e3, "p99_ms": times.quantile(0.99).as_secs_f64() * 1e3});
+    let ms = |times: &DurationHistogram| json!({"p50_ms": times.quantile(0.5).as_secs_f64() * 1e3, "p99_ms": times.quantile(0.99).as_secs_f64() * 1e3});
     report.about(
         "watchers",
         json!({
@@ -267,7 +267,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         }),
     );
     let failed = alone.failed + beside.failed;
-    let row = |group: &str, name: &str, times| Row {
+    let row = |group: &str, name: &str, times| TimingRow {
         group: group.to_owned(),
         name: name.to_owned(),
         times,

@@ -23,7 +23,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
-use ursa_harness::client::Trust;
+use ursa_harness::client::TlsTrustRoots;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
 use ursa_model::kind::ALL;
@@ -36,7 +36,7 @@ use ursa_sync::peer::{INSTANCE_HEADER, LocalNodeInfo, PeerFeatures, RESUME_HEADE
 use ursa_sync::{MAX_DECODED_BYTES, PROGRESS_TYPE_URL};
 
 use super::grpc;
-use super::process::ControlPlane;
+use super::process::BenchControlPlane;
 
 /// Capacity of the request queue. It has room for one request for each resource kind, so that a zone can send all subscriptions before the
 /// first response.
@@ -63,21 +63,21 @@ struct Received {
 
 /// What all zones share.
 #[derive(Debug)]
-pub struct Shared {
+pub struct SharedZoneState {
     address: SocketAddr,
     endpoint: Endpoint,
-    trust: Trust,
+    trust: TlsTrustRoots,
     /// Whether zones resume from their last revision when they connect.
     resumes: AtomicBool,
     received: AtomicU64,
 }
 
-impl Shared {
+impl SharedZoneState {
     /// Creates the shared state for the zones of this global control plane.
     ///
     /// # Errors
     /// This does not fail in practice, because every socket address is a valid URI.
-    pub fn new(global_cp: &ControlPlane) -> anyhow::Result<Self> {
+    pub fn new(global_cp: &BenchControlPlane) -> anyhow::Result<Self> {
         let address = SocketAddr::from((global_cp.ip, port::KDS));
         let endpoint = grpc::endpoint(address)?
             .connect_timeout(CONNECT)
@@ -103,13 +103,13 @@ impl Shared {
     }
 }
 
-/// A simulated zone control plane. [`Zone::run`] keeps it connected, and [`Zone::complete_at`] returns when it received a revision.
+/// A simulated zone control plane. [`SimulatedZone::run`] keeps it connected, and [`SimulatedZone::complete_at`] returns when it received a revision.
 #[derive(Debug)]
-pub struct Zone {
-    shared: Arc<Shared>,
+pub struct SimulatedZone {
+    shared: Arc<SharedZoneState>,
     name: String,
     token: String,
-    /// The revisions that the zone has completely received since the last [`Zone::forget`], each with its arrival time.
+    /// The revisions that the zone has completely received since the last [`SimulatedZone::forget`], each with its arrival time.
     complete: Mutex<Vec<(u64, Instant)>>,
     held: Mutex<Option<SyncPosition>>,
 }
@@ -141,10 +141,10 @@ impl SyncPosition {
     }
 }
 
-impl Zone {
+impl SimulatedZone {
     /// Creates a zone that is not connected yet.
     #[must_use]
-    pub fn new(shared: Arc<Shared>, name: String, token: String) -> Self {
+    pub fn new(shared: Arc<SharedZoneState>, name: String, token: String) -> Self {
         Self {
             shared,
             name,

@@ -8,15 +8,15 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::builder::Issuer as _;
+use ursa_harness::builder::TokenIssuer as _;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::report::{Bound, Report, Row, milliseconds};
-use ursa_harness::times::Times;
+use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow, milliseconds};
+use ursa_harness::times::DurationHistogram;
 
-use super::process::{ControlPlane, put_timeout};
+use super::process::{BenchControlPlane, put_timeout};
 use super::topology::service_name;
-use super::zone::{Shared, Zone};
-use crate::store::usage::{Usage, cpu_above_idle};
+use super::zone::{SharedZoneState, SimulatedZone};
+use crate::store::usage::{ProcessUsage, cpu_above_idle};
 
 /// Where the global control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 2);
@@ -35,7 +35,7 @@ const FIRST_SETS: &str = "first sets";
 
 /// Options of the benchmark with many zones.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ZoneBenchOptions {
     /// The numbers of zones to measure. Each gets a new control plane.
     pub zones: Vec<usize>,
     /// Number of policies that every zone gets.
@@ -48,7 +48,7 @@ pub struct Options {
 ///
 /// # Errors
 /// If a control plane does not start, or ends.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &ZoneBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     for zones in &options.zones {
         let title = format!("{zones} zones, {} policies", options.policies);
         let mut run = Run::start(bin, &data.join(zones.to_string()), *zones, options.policies, title.clone(), report).await?;
@@ -66,20 +66,27 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 
 /// A benchmark run for one number of zones.
 struct Run<'a> {
-    global_cp: ControlPlane,
-    shared: Arc<Shared>,
-    zones: Vec<Arc<Zone>>,
+    global_cp: BenchControlPlane,
+    shared: Arc<SharedZoneState>,
+    zones: Vec<Arc<SimulatedZone>>,
     running: JoinSet<()>,
     title: String,
     idle: f64,
     figures: serde_json::Map<String, Value>,
-    report: &'a mut Report,
+    report: &'a mut ScenarioReport,
 }
 
 impl<'a> Run<'a> {
-    async fn start(bin: &Path, data: &Path, zones: usize, policies: usize, title: String, report: &'a mut Report) -> anyhow::Result<Self> {
+    async fn start(
+        bin: &Path,
+        data: &Path,
+        zones: usize,
+        policies: usize,
+        title: String,
+        report: &'a mut ScenarioReport,
+    ) -> anyhow::Result<Self> {
         report.step(&format!("{title}: preparations"));
-        let global_cp = ControlPlane::start(bin, None, data, ADDRESS, |node| node).await?;
+        let global_cp = BenchControlPlane::start(bin, None, data, ADDRESS, |node| node).await?;
         global_cp.make_mesh().await?;
         let began = Instant::now();
         global_cp
@@ -88,13 +95,13 @@ impl<'a> Run<'a> {
             })
             .await?;
         report.did("policies stored", began.elapsed());
-        let shared = Arc::new(Shared::new(&global_cp)?);
+        let shared = Arc::new(SharedZoneState::new(&global_cp)?);
         let zones = global_cp
             .each(zones, async |api, n| {
                 let name = format!("zone-{n}");
                 let claims = json!({"zone": name, "scope": ["cp"], "validFor": "24h"});
                 let token = api.issue("zone", &claims).await?;
-                anyhow::Ok(Arc::new(Zone::new(shared.clone(), name, token)))
+                anyhow::Ok(Arc::new(SimulatedZone::new(shared.clone(), name, token)))
             })
             .await?;
         Ok(Self {
@@ -134,7 +141,7 @@ impl<'a> Run<'a> {
     }
 
     /// Waits until all zones are in sync, and reports the times and costs. Returns whether they all are.
-    async fn report_joins(&mut self, what: &str, began: Instant, before: &Usage) -> anyhow::Result<bool> {
+    async fn report_joins(&mut self, what: &str, began: Instant, before: &ProcessUsage) -> anyhow::Result<bool> {
         let times = self.wait(began, 0, CONNECT).await;
         let used = self.global_cp.usage()?.since(before);
         let (count, wanted) = (times.count(), u64::try_from(self.zones.len())?);
@@ -174,10 +181,10 @@ impl<'a> Run<'a> {
     }
 
     /// Waits until every zone has everything up to `revision`, or until `limit`. Returns how long each zone took since `began`.
-    async fn wait(&self, began: Instant, revision: u64, limit: Duration) -> Times {
+    async fn wait(&self, began: Instant, revision: u64, limit: Duration) -> DurationHistogram {
         loop {
             if self.zones.iter().all(|zone| zone.complete_at(revision).is_some()) || began.elapsed() >= limit {
-                let mut times = Times::default();
+                let mut times = DurationHistogram::default();
                 let have = self.zones.iter().filter_map(|zone| zone.complete_at(revision));
                 have.for_each(|at| times.record(at.saturating_duration_since(began)));
                 return times;
@@ -188,7 +195,11 @@ impl<'a> Run<'a> {
 
     async fn changes(&mut self, rounds: usize) -> anyhow::Result<()> {
         self.report.step(&format!("{}: one policy, changed {rounds} times", self.title));
-        let (mut stored, mut each, mut last) = (Times::default(), Times::default(), Times::default());
+        let (mut stored, mut each, mut last) = (
+            DurationHistogram::default(),
+            DurationHistogram::default(),
+            DurationHistogram::default(),
+        );
         let (first, before) = (Instant::now(), self.global_cp.usage()?);
         let mut arrived = 0;
         for round in 0..rounds {
@@ -203,7 +214,7 @@ impl<'a> Run<'a> {
         }
         let used = self.global_cp.usage()?.since(&before).cpu_s;
         let cpu_ms = cpu_above_idle(used, self.idle, first.elapsed().as_secs_f64()) * 1e3 / rounds.max(1) as f64;
-        let ms = |times: &Times, q: f64| times.quantile(q).as_secs_f64() * 1e3;
+        let ms = |times: &DurationHistogram, q: f64| times.quantile(q).as_secs_f64() * 1e3;
         self.figures.insert(
             "one policy".into(),
             json!({
@@ -236,7 +247,7 @@ impl<'a> Run<'a> {
         self.shared.take_received();
         let began = Instant::now();
         let ready = self.global_cp.start_again().await?;
-        self.report_joins(what, began, &Usage::default()).await?;
+        self.report_joins(what, began, &ProcessUsage::default()).await?;
         self.report.fact("ready after", milliseconds(ready));
         if resumes {
             let sent = |what: &str| {
@@ -250,15 +261,15 @@ impl<'a> Run<'a> {
             self.report.judge(
                 name,
                 again as f64 / first as f64,
-                Bound::strict(0.5),
+                MeasurementBound::strict(0.5),
                 &format!("{again} and {first}"),
             );
         }
         Ok(())
     }
 
-    fn row(&self, name: &str, times: Times) -> Row {
-        Row {
+    fn row(&self, name: &str, times: DurationHistogram) -> TimingRow {
+        TimingRow {
             group: self.title.clone(),
             name: name.into(),
             times,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
 use tokio::time::Instant;
-use ursa_harness::client::{Conn, Target, Trust};
+use ursa_harness::client::{HttpTarget, TestHttpConnection, TlsTrustRoots};
 use ursa_store::Store;
 
 use super::etcd_api::EtcdApi;
@@ -21,13 +21,13 @@ pub const MESH: &str = "default";
 
 /// How to reach one member.
 #[derive(Clone, Debug)]
-pub enum Endpoint {
+pub enum MemberEndpoint {
     /// Our REST API over TLS, as the administrator.
     Rest {
         /// The address of the member's API.
         address: SocketAddr,
         /// The CA of the member's certificate.
-        trust: Trust,
+        trust: TlsTrustRoots,
         /// A token that may write.
         token: Arc<str>,
     },
@@ -44,15 +44,15 @@ pub enum Endpoint {
 
 /// A connection to one member, which stores or reads one value at a time.
 #[derive(Debug)]
-pub enum Client {
+pub enum KeyValueClient {
     /// A client of the REST API, over HTTP/1.1.
     Rest {
         /// The server.
-        target: Target,
+        target: HttpTarget,
         /// The value of the `Authorization` header.
         bearer: String,
         /// The connection. `None` after a failed call: the next call opens a new one.
-        conn: Option<Conn>,
+        conn: Option<TestHttpConnection>,
     },
     /// A client of etcd's gRPC API.
     Etcd(EtcdApi),
@@ -60,23 +60,23 @@ pub enum Client {
     Store(Store),
 }
 
-impl Client {
+impl KeyValueClient {
     /// Connects to a member.
     ///
     /// # Errors
     /// If the member cannot be reached.
-    pub async fn open(endpoint: &Endpoint) -> anyhow::Result<Self> {
+    pub async fn open(endpoint: &MemberEndpoint) -> anyhow::Result<Self> {
         Ok(match endpoint {
-            Endpoint::Rest { address, trust, token } => {
-                let target = Target::Tls(*address, trust.clone());
+            MemberEndpoint::Rest { address, trust, token } => {
+                let target = HttpTarget::Tls(*address, trust.clone());
                 Self::Rest {
-                    conn: Some(Conn::open(&target).await?),
+                    conn: Some(TestHttpConnection::open(&target).await?),
                     target,
                     bearer: format!("Bearer {token}"),
                 }
             }
-            Endpoint::Etcd { address, ca_file } => Self::Etcd(EtcdApi::connect(*address, ca_file).await?),
-            Endpoint::Store(store) => Self::Store(store.clone()),
+            MemberEndpoint::Etcd { address, ca_file } => Self::Etcd(EtcdApi::connect(*address, ca_file).await?),
+            MemberEndpoint::Store(store) => Self::Store(store.clone()),
         })
     }
 
@@ -127,7 +127,7 @@ impl Client {
         // for the next one.
         let mut open = match conn.take() {
             Some(open) => open,
-            None => Conn::open(target).await?,
+            None => TestHttpConnection::open(target).await?,
         };
         let answer = open.send(Instant::now(), request).await?;
         *conn = Some(open);

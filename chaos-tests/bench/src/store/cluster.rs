@@ -9,15 +9,15 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::client::{Api, Target, Trust};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{Fleet, POLL, Poll, Spec, ports, wait_until};
+use ursa_harness::processes::{POLL, PollOutcome, ProcessFleet, ProcessSpec, ports, wait_until};
 
-use super::client::{Endpoint, MESH};
-use super::load::{Outcome, WARM_UP, Work};
+use super::client::{MESH, MemberEndpoint};
+use super::load::{LoadMeasurement, LoadOperation, WARM_UP};
 use super::member;
-use super::usage::Usage;
+use super::usage::ProcessUsage;
 
 /// Time limit for a member to start.
 const START: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ pub const MEMORY: &str = "/dev/shm";
 
 /// The system that a cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum System {
+pub enum SystemUnderTest {
     /// Ursa's `global-cp`, with its REST API.
     Ursa,
     /// `global-cp` with its data on an in-memory file system, where fsync costs nothing. It shows the rate at which the CPU becomes the
@@ -43,7 +43,7 @@ pub enum System {
     Etcd,
 }
 
-impl System {
+impl SystemUnderTest {
     /// The system's name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -58,7 +58,7 @@ impl System {
 
 /// The paths of the programs and of the run's data.
 #[derive(Clone, Debug)]
-pub struct Paths {
+pub struct StoreBenchPaths {
     /// The built global-cp.
     pub global_cp: PathBuf,
     /// etcd, if it is installed.
@@ -73,7 +73,7 @@ pub struct Paths {
 
 /// One member of a benchmark cluster.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct BenchMember {
     /// The member's ID, from 1.
     pub id: u64,
     /// Name of the process and its folder.
@@ -84,13 +84,13 @@ pub struct Member {
 
 /// Three running members of one system. Dropping it stops them.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct BenchCluster {
     /// The system that the members run.
-    pub system: System,
+    pub system: SystemUnderTest,
     /// The cluster's members.
-    pub members: Vec<Member>,
+    pub members: Vec<BenchMember>,
     /// The members' processes.
-    pub fleet: Fleet,
+    pub fleet: ProcessFleet,
     dir: PathBuf,
     token: Option<std::sync::Arc<str>>,
     /// The in-memory data folder, if there is one. It is the last field, so that it is removed after the processes have stopped.
@@ -109,25 +109,26 @@ impl Drop for InMemory {
     }
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts three members in `data/NAME` and waits until they accept writes. If `traced` is set, each member runs under strace, which
     /// records every disk sync in a `.syncs` file in that folder.
     ///
     /// # Errors
     /// If a program is missing, an address is in use, or a member does not start.
-    pub async fn start(system: System, places: &Paths, name: &str, traced: bool) -> anyhow::Result<Self> {
-        let in_memory = (system == System::Memory).then(|| InMemory(Path::new(MEMORY).join(format!("ursa-bench-{}", std::process::id()))));
+    pub async fn start(system: SystemUnderTest, places: &StoreBenchPaths, name: &str, traced: bool) -> anyhow::Result<Self> {
+        let in_memory =
+            (system == SystemUnderTest::Memory).then(|| InMemory(Path::new(MEMORY).join(format!("ursa-bench-{}", std::process::id()))));
         let dir = in_memory.as_ref().map_or_else(|| places.data.join(name), |folder| folder.0.clone());
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let dir = dir.canonicalize()?;
         let net = match system {
-            System::Ursa => 1,
-            System::Etcd => 2,
-            System::Inside => 3,
-            System::Memory => 4,
+            SystemUnderTest::Ursa => 1,
+            SystemUnderTest::Etcd => 2,
+            SystemUnderTest::Inside => 3,
+            SystemUnderTest::Memory => 4,
         };
-        let members: Vec<Member> = (1..=3)
-            .map(|id| Member {
+        let members: Vec<BenchMember> = (1..=3)
+            .map(|id| BenchMember {
                 id,
                 name: format!("{}-{id}", system.name()),
                 ip: Ipv4Addr::new(127, places.network, net, u8::try_from(id).unwrap_or_default()),
@@ -136,7 +137,7 @@ impl Cluster {
         let mut cluster = Self {
             system,
             members,
-            fleet: Fleet::new(&dir)?,
+            fleet: ProcessFleet::new(&dir)?,
             dir,
             token: None,
             _in_memory: in_memory,
@@ -145,9 +146,9 @@ impl Cluster {
         cluster.make_certificates(&places.global_cp).await?;
         for member in &cluster.members {
             let mut spec = match system {
-                System::Ursa | System::Memory => cluster.global_cp(places, member)?,
-                System::Inside => cluster.store(member)?,
-                System::Etcd => cluster.etcd(places, member)?,
+                SystemUnderTest::Ursa | SystemUnderTest::Memory => cluster.global_cp(places, member)?,
+                SystemUnderTest::Inside => cluster.store(member)?,
+                SystemUnderTest::Etcd => cluster.etcd(places, member)?,
             };
             if traced {
                 spec = under_strace(spec, places, &cluster.syncs_file(member))?;
@@ -167,14 +168,14 @@ impl Cluster {
     /// If a member stays busy, or the disk fails.
     pub async fn wait_idle(&self) -> anyhow::Result<()> {
         const WINDOW: Duration = Duration::from_millis(250);
-        let is_idle = |used: &Usage| used.cpu_s < 0.1 * WINDOW.as_secs_f64() && used.disk_bytes < 1 << 20;
+        let is_idle = |used: &ProcessUsage| used.cpu_s < 0.1 * WINDOW.as_secs_f64() && used.disk_bytes < 1 << 20;
         let look = async || {
             let before = self.usage()?;
             let synced = tokio::process::Command::new("sync").arg("-f").arg(&self.dir).status().await?;
             anyhow::ensure!(synced.success(), "cannot sync {}", self.dir.display());
             pause_until(Instant::now() + WINDOW).await;
             let used = Vec::from_iter(self.usage()?.iter().zip(&before).map(|(now, before)| now.since(before)));
-            Ok(Poll::when(used.iter().all(is_idle), (), || format!("{used:?}")))
+            Ok(PollOutcome::when(used.iter().all(is_idle), (), || format!("{used:?}")))
         };
         wait_until(&format!("{} is idle", self.system.name()), START, POLL, look)
             .await
@@ -183,21 +184,21 @@ impl Cluster {
 
     /// Returns the file in which strace records the syncs of a member.
     #[must_use]
-    pub fn syncs_file(&self, member: &Member) -> PathBuf {
+    pub fn syncs_file(&self, member: &BenchMember) -> PathBuf {
         self.dir.join(format!("{}.syncs", member.name))
     }
 
     /// A member's own folder.
     #[must_use]
-    pub fn data_of(&self, member: &Member) -> PathBuf {
+    pub fn data_of(&self, member: &BenchMember) -> PathBuf {
         self.dir.join(&member.name)
     }
 
     fn require_free(&self) -> anyhow::Result<()> {
         let ports: &[u16] = match self.system {
-            System::Ursa | System::Memory => &[port::API, port::CLUSTER, port::KDS, port::DIAGNOSTICS],
-            System::Inside => &[port::CLUSTER, port::DIAGNOSTICS],
-            System::Etcd => &[ETCD_CLIENT, ETCD_PEER, ETCD_METRICS],
+            SystemUnderTest::Ursa | SystemUnderTest::Memory => &[port::API, port::CLUSTER, port::KDS, port::DIAGNOSTICS],
+            SystemUnderTest::Inside => &[port::CLUSTER, port::DIAGNOSTICS],
+            SystemUnderTest::Etcd => &[ETCD_CLIENT, ETCD_PEER, ETCD_METRICS],
         };
         let wanted = self
             .members
@@ -237,7 +238,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn pki(&self, member: &Member) -> PathBuf {
+    fn pki(&self, member: &BenchMember) -> PathBuf {
         self.dir.join(format!("{}-pki", member.name))
     }
 
@@ -247,7 +248,7 @@ impl Cluster {
         self.dir.join("ca/ca.crt")
     }
 
-    fn global_cp(&self, places: &Paths, member: &Member) -> anyhow::Result<Spec> {
+    fn global_cp(&self, places: &StoreBenchPaths, member: &BenchMember) -> anyhow::Result<ProcessSpec> {
         let at = |port: u16| SocketAddr::from((member.ip, port)).to_string();
         let pki = self.pki(member);
         let members: Vec<Value> = self
@@ -268,7 +269,7 @@ impl Cluster {
         });
         let path = self.dir.join(format!("{}.yaml", member.name));
         std::fs::write(&path, serde_saphyr::to_string(&config)?).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Spec::new(&member.name, &places.global_cp)
+        Ok(ProcessSpec::new(&member.name, &places.global_cp)
             .arg("run")
             .opt("--config", path.display())
             .ready_at((member.ip, port::DIAGNOSTICS).into(), "/ready"))
@@ -276,9 +277,9 @@ impl Cluster {
 
     /// Builds the process specification of a member that runs only the store, without a REST API. The process is this executable, started
     /// as `bench member`.
-    fn store(&self, member: &Member) -> anyhow::Result<Spec> {
+    fn store(&self, member: &BenchMember) -> anyhow::Result<ProcessSpec> {
         let control = SocketAddr::from((member.ip, port::DIAGNOSTICS));
-        let config = member::Config {
+        let config = member::BenchMemberConfig {
             id: member.id,
             members: self.members.iter().map(|m| (m.id, (m.ip, port::CLUSTER).into())).collect(),
             control,
@@ -288,13 +289,13 @@ impl Cluster {
         let path = self.dir.join(format!("{}.json", member.name));
         std::fs::write(&path, serde_json::to_vec_pretty(&config)?).with_context(|| format!("cannot write {}", path.display()))?;
         let program = std::env::current_exe().context("where is this program?")?;
-        Ok(Spec::new(&member.name, &program)
+        Ok(ProcessSpec::new(&member.name, &program)
             .arg("member")
             .opt("--config", path.display())
             .ready_at(control, "/ready"))
     }
 
-    fn etcd(&self, places: &Paths, member: &Member) -> anyhow::Result<Spec> {
+    fn etcd(&self, places: &StoreBenchPaths, member: &BenchMember) -> anyhow::Result<ProcessSpec> {
         let program = places.etcd.as_ref().context("etcd is not installed")?;
         let url = |ip: Ipv4Addr, port: u16| format!("https://{ip}:{port}");
         let all: Vec<String> = self
@@ -305,7 +306,7 @@ impl Cluster {
         let pki = self.pki(member);
         let file = |name: &str| pki.join(name).display().to_string();
         let (client, peer) = (url(member.ip, ETCD_CLIENT), url(member.ip, ETCD_PEER));
-        Ok(Spec::new(&member.name, program)
+        Ok(ProcessSpec::new(&member.name, program)
             .opt("--name", &member.name)
             .opt("--data-dir", self.data_of(member).display())
             .opt("--listen-client-urls", &client)
@@ -328,7 +329,7 @@ impl Cluster {
     /// Creates the mesh into which the benchmark writes its secrets.
     async fn prepare(&mut self) -> anyhow::Result<()> {
         let first = self.members.first().context("no members")?.clone();
-        if matches!(self.system, System::Etcd | System::Inside) {
+        if matches!(self.system, SystemUnderTest::Etcd | SystemUnderTest::Inside) {
             return Ok(());
         }
         let token = self.data_of(&first).join("admin-user-token");
@@ -343,17 +344,17 @@ impl Cluster {
     ///
     /// # Errors
     /// If the CA cannot be read.
-    pub fn api(&self, member: &Member) -> anyhow::Result<Api> {
-        let target = Target::Tls((member.ip, port::API).into(), Trust::from_ca_file(&self.ca_file())?);
-        Ok(Api::new(target).with_token(self.token.as_deref().unwrap_or_default()))
+    pub fn api(&self, member: &BenchMember) -> anyhow::Result<TestHttpClient> {
+        let target = HttpTarget::Tls((member.ip, port::API).into(), TlsTrustRoots::from_ca_file(&self.ca_file())?);
+        Ok(TestHttpClient::new(target).with_token(self.token.as_deref().unwrap_or_default()))
     }
 
     /// What this member reports about itself and the others (`GET /cluster`).
     ///
     /// # Errors
     /// If the member does not answer.
-    pub async fn status(&self, member: &Member) -> anyhow::Result<Value> {
-        let diagnostics = Api::new(Target::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(Duration::from_secs(1));
+    pub async fn status(&self, member: &BenchMember) -> anyhow::Result<Value> {
+        let diagnostics = TestHttpClient::new(HttpTarget::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(Duration::from_secs(1));
         Ok(diagnostics.get_json("/cluster").await?)
     }
 
@@ -361,29 +362,35 @@ impl Cluster {
     ///
     /// # Errors
     /// If the CA cannot be read.
-    pub fn endpoint(&self, member: &Member) -> anyhow::Result<Endpoint> {
+    pub fn endpoint(&self, member: &BenchMember) -> anyhow::Result<MemberEndpoint> {
         Ok(match self.system {
-            System::Ursa | System::Memory => Endpoint::Rest {
+            SystemUnderTest::Ursa | SystemUnderTest::Memory => MemberEndpoint::Rest {
                 address: (member.ip, port::API).into(),
-                trust: Trust::from_ca_file(&self.ca_file())?,
+                trust: TlsTrustRoots::from_ca_file(&self.ca_file())?,
                 token: self.token.clone().unwrap_or_default(),
             },
-            System::Etcd => Endpoint::Etcd {
+            SystemUnderTest::Etcd => MemberEndpoint::Etcd {
                 address: (member.ip, ETCD_CLIENT).into(),
                 ca_file: self.ca_file(),
             },
-            System::Inside => bail!("a store without API has no clients but those inside it"),
+            SystemUnderTest::Inside => bail!("a store without API has no clients but those inside it"),
         })
     }
 
-    /// Makes a [`System::Inside`] member generate load in its own process. Returns the outcome, and each member's resource usage at the
+    /// Makes a [`SystemUnderTest::Inside`] member generate load in its own process. Returns the outcome, and each member's resource usage at the
     /// start of the measured period.
     ///
     /// # Errors
     /// If the member cannot run the load.
-    pub async fn load_inside(&self, member: &Member, work: Work, clients: usize, time: Duration) -> anyhow::Result<(Outcome, Vec<Usage>)> {
-        let api = Api::new(Target::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(START + time);
-        let load = member::Load {
+    pub async fn load_inside(
+        &self,
+        member: &BenchMember,
+        work: LoadOperation,
+        clients: usize,
+        time: Duration,
+    ) -> anyhow::Result<(LoadMeasurement, Vec<ProcessUsage>)> {
+        let api = TestHttpClient::new(HttpTarget::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(START + time);
+        let load = member::LoadRequest {
             clients,
             work,
             millis: u64::try_from(time.as_millis())?,
@@ -401,7 +408,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the CA cannot be read.
-    pub fn endpoints_but(&self, left_out: Option<u64>) -> anyhow::Result<Vec<Endpoint>> {
+    pub fn endpoints_but(&self, left_out: Option<u64>) -> anyhow::Result<Vec<MemberEndpoint>> {
         let members = self.members.iter().filter(|m| Some(m.id) != left_out);
         members.map(|m| self.endpoint(m)).collect()
     }
@@ -410,32 +417,32 @@ impl Cluster {
     ///
     /// # Errors
     /// If no member becomes leader in time.
-    pub async fn leader(&self) -> anyhow::Result<Member> {
+    pub async fn leader(&self) -> anyhow::Result<BenchMember> {
         let what = format!("a leader of {}", self.system.name());
         let (leader, _) = wait_until(&what, START, POLL, async || {
             for member in &self.members {
                 if self.leads(member).await.unwrap_or(false) {
-                    return Ok(Poll::Ready(member.clone()));
+                    return Ok(PollOutcome::Ready(member.clone()));
                 }
             }
-            Ok(Poll::NotYet("no member says that it leads".into()))
+            Ok(PollOutcome::NotYet("no member says that it leads".into()))
         })
         .await?;
         Ok(leader)
     }
 
-    async fn leads(&self, member: &Member) -> anyhow::Result<bool> {
-        let at = |port: u16| Api::new(Target::Tcp((member.ip, port).into())).with_deadline(Duration::from_secs(1));
+    async fn leads(&self, member: &BenchMember) -> anyhow::Result<bool> {
+        let at = |port: u16| TestHttpClient::new(HttpTarget::Tcp((member.ip, port).into())).with_deadline(Duration::from_secs(1));
         Ok(match self.system {
-            System::Ursa | System::Memory => {
+            SystemUnderTest::Ursa | SystemUnderTest::Memory => {
                 let seen = self.status(member).await?;
                 seen["leader"].as_u64() == Some(member.id) && seen["quorum"].as_bool() == Some(true)
             }
-            System::Inside => {
+            SystemUnderTest::Inside => {
                 let seen = at(port::DIAGNOSTICS).get_json("/status").await?;
-                serde_json::from_value::<member::Status>(seen)?.leads
+                serde_json::from_value::<member::BenchMemberStatus>(seen)?.leads
             }
-            System::Etcd => {
+            SystemUnderTest::Etcd => {
                 let text = at(ETCD_METRICS).get("/metrics").await?.success()?.text();
                 text.lines().any(|line| line == "etcd_server_is_leader 1")
             }
@@ -446,12 +453,12 @@ impl Cluster {
     ///
     /// # Errors
     /// If a member is not running.
-    pub fn usage(&self) -> anyhow::Result<Vec<Usage>> {
+    pub fn usage(&self) -> anyhow::Result<Vec<ProcessUsage>> {
         let pids = self.fleet.pids();
         self.members
             .iter()
             .map(|member| match pids.iter().find(|(name, _)| *name == member.name) {
-                Some((_, pid)) => Usage::of(*pid),
+                Some((_, pid)) => ProcessUsage::of(*pid),
                 None => bail!("{} does not run", member.name),
             })
             .collect()
@@ -461,16 +468,16 @@ impl Cluster {
     ///
     /// # Errors
     /// If the member exits, or is not ready by the deadline.
-    pub async fn wait_ready(&self, member: &Member) -> anyhow::Result<Duration> {
+    pub async fn wait_ready(&self, member: &BenchMember) -> anyhow::Result<Duration> {
         self.fleet.wait_ready(&member.name, START * 2).await
     }
 }
 
 /// Wraps `spec` in strace, which records every sync. With `-D`, the program stays our child and gets our signals. With
 /// `--seccomp-bpf`, other system calls are not slowed down.
-fn under_strace(spec: Spec, places: &Paths, to: &Path) -> anyhow::Result<Spec> {
+fn under_strace(spec: ProcessSpec, places: &StoreBenchPaths, to: &Path) -> anyhow::Result<ProcessSpec> {
     let strace = places.strace.as_ref().context("strace is not installed")?;
-    let mut traced = Spec::new(&spec.name, strace)
+    let mut traced = ProcessSpec::new(&spec.name, strace)
         .arg("-D")
         .arg("-f")
         .arg("--seccomp-bpf")

@@ -12,13 +12,13 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{POLL, Poll, wait_until};
-use ursa_harness::report::{Bound, Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::processes::{POLL, PollOutcome, wait_until};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 
-use super::Options;
-use super::client::{Client, Endpoint};
-use super::cluster::{Cluster, System};
+use super::StoreBenchOptions;
+use super::client::{KeyValueClient, MemberEndpoint};
+use super::cluster::{BenchCluster, SystemUnderTest};
 use super::load::value;
 
 /// Total number of clients.
@@ -36,9 +36,9 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If writes are not accepted again, or a killed member does not come back.
-pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {
+pub async fn run_all(options: &StoreBenchOptions, clusters: &[BenchCluster], report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!("Fail-over: {} kills of the leader", options.kills));
-    let mut rows: Vec<(System, Times)> = clusters.iter().map(|c| (c.system, Times::default())).collect();
+    let mut rows: Vec<(SystemUnderTest, DurationHistogram)> = clusters.iter().map(|c| (c.system, DurationHistogram::default())).collect();
     for _ in 0..options.kills {
         for (cluster, (system, times)) in clusters.iter().zip(&mut rows) {
             times.record(kill(cluster).await.with_context(|| format!("fail-over of {}", system.name()))?);
@@ -46,7 +46,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
     }
     report.times(
         rows.iter()
-            .map(|(system, times)| Row {
+            .map(|(system, times)| TimingRow {
                 group: "time without accepted writes".to_owned(),
                 name: system.name().to_owned(),
                 times: times.clone(),
@@ -57,7 +57,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
         report.judge(
             "seconds without accepted writes, p99",
             ours.quantile(0.99).as_secs_f64(),
-            Bound::strict(1.0),
+            MeasurementBound::strict(1.0),
             "",
         );
     }
@@ -73,7 +73,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
 }
 
 /// Kills the leader and restarts it. Returns the longest gap between accepted writes.
-async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
+async fn kill(cluster: &BenchCluster) -> anyhow::Result<Duration> {
     let leader = cluster.leader().await?;
     let endpoints = cluster.endpoints_but(Some(leader.id))?;
     let accepted: Arc<Mutex<Vec<Instant>>> = Arc::default();
@@ -84,7 +84,7 @@ async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
     let since = async |from: Instant| {
         wait_until("writes are accepted", RECOVERY_LIMIT, POLL, async || {
             let count = accepted.lock().iter().filter(|at| **at > from).count();
-            Ok(Poll::when(count >= ENOUGH, (), || format!("{count} so far")))
+            Ok(PollOutcome::when(count >= ENOUGH, (), || format!("{count} so far")))
         })
         .await
     };
@@ -110,15 +110,15 @@ fn longest_gap(mut accepted: Vec<Instant>, killed: Instant) -> Duration {
     pairs.max().unwrap_or_default()
 }
 
-async fn write(endpoint: Endpoint, number: u64, accepted: Arc<Mutex<Vec<Instant>>>) {
+async fn write(endpoint: MemberEndpoint, number: u64, accepted: Arc<Mutex<Vec<Instant>>>) {
     let mut client = None;
     let mut n = number << 32;
     loop {
         n += 1;
         let call = async {
-            let open: &mut Client = match &mut client {
+            let open: &mut KeyValueClient = match &mut client {
                 Some(open) => open,
-                none => none.insert(Client::open(&endpoint).await?),
+                none => none.insert(KeyValueClient::open(&endpoint).await?),
             };
             open.put(number, value(n)).await
         };

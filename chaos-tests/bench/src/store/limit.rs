@@ -9,19 +9,19 @@ use http::StatusCode;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::client::Api;
-use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::report::{Bound, Report, milliseconds};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
 
 use super::client::MESH;
-use super::cluster::{Cluster, Member, Paths, System};
+use super::cluster::{BenchCluster, BenchMember, StoreBenchPaths, SystemUnderTest};
 use super::load::text;
 use super::restart::GRACE;
 
 /// Size of each stored value, in bytes. It is below the maximum size of a secret, which is a third larger.
 const LARGE: usize = 1 << 20;
 /// The memory limit that the benchmark checks: bytes of memory for each byte of stored data.
-const MEMORY: Bound = Bound::strict(3.0);
+const MEMORY: MeasurementBound = MeasurementBound::strict(3.0);
 /// Number of writers, which is enough to keep the leader busy.
 const CLIENTS: usize = 8;
 
@@ -37,9 +37,9 @@ fn secret(key: u64) -> Value {
 ///
 /// # Errors
 /// If a call is not answered, or a member does not come back.
-pub async fn run(places: &Paths, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(places: &StoreBenchPaths, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("A store that is filled to its limit");
-    let cluster = Cluster::start(System::Ursa, places, "full", false).await?;
+    let cluster = BenchCluster::start(SystemUnderTest::Ursa, places, "full", false).await?;
     let leader = cluster.leader().await?;
     let api = cluster.api(&leader)?;
     let (next, last, begin) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
@@ -69,8 +69,8 @@ pub async fn run(places: &Paths, report: &mut Report) -> anyhow::Result<()> {
     let (again, _) = wait_through("room for another one", GRACE, POLL, async || {
         let answer = api.put(&path(0), &secret(0)).await?;
         Ok(match answer.status {
-            StatusCode::INSUFFICIENT_STORAGE => Poll::NotYet("it is not counted yet".into()),
-            status => Poll::Ready(status),
+            StatusCode::INSUFFICIENT_STORAGE => PollOutcome::NotYet("it is not counted yet".into()),
+            status => PollOutcome::Ready(status),
         })
     })
     .await?;
@@ -95,7 +95,7 @@ pub async fn run(places: &Paths, report: &mut Report) -> anyhow::Result<()> {
 }
 
 /// Stores secrets until one is refused, and records the last accepted key. Returns the refusal.
-async fn fill(api: Api, next: &AtomicU64, last: &AtomicU64) -> anyhow::Result<String> {
+async fn fill(api: TestHttpClient, next: &AtomicU64, last: &AtomicU64) -> anyhow::Result<String> {
     loop {
         let key = next.fetch_add(1, Ordering::Relaxed);
         let answer = api.put(&path(key), &secret(key)).await?;
@@ -107,11 +107,11 @@ async fn fill(api: Api, next: &AtomicU64, last: &AtomicU64) -> anyhow::Result<St
     }
 }
 
-async fn stored(cluster: &Cluster, member: &Member) -> anyhow::Result<u64> {
+async fn stored(cluster: &BenchCluster, member: &BenchMember) -> anyhow::Result<u64> {
     Ok(cluster.status(member).await?["storeBytes"].as_u64().unwrap_or_default())
 }
 
-fn memory(cluster: &Cluster, what: &str, stored: u64, report: &mut Report) -> anyhow::Result<()> {
+fn memory(cluster: &BenchCluster, what: &str, stored: u64, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let used = cluster.usage()?;
     let now = used.iter().map(|u| u.resident).max().unwrap_or_default();
     let peak = used.iter().map(|u| u.peak).max().unwrap_or_default();

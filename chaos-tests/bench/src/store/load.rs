@@ -9,9 +9,9 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::times::Times;
+use ursa_harness::times::DurationHistogram;
 
-use super::client::{Client, Endpoint};
+use super::client::{KeyValueClient, MemberEndpoint};
 
 /// Length of a value, in bytes.
 pub const VALUE: usize = 512;
@@ -22,7 +22,7 @@ pub(super) const WARM_UP: Duration = Duration::from_millis(300);
 
 /// The kind of call that the clients make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Work {
+pub enum LoadOperation {
     /// Store a new value.
     Put,
     /// Read a key linearizably.
@@ -31,9 +31,9 @@ pub enum Work {
 
 /// The latencies and failures that one load run measured.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct LoadMeasurement {
     /// Latencies of the accepted calls.
-    pub times: Times,
+    pub times: DurationHistogram,
     /// Number of failed calls.
     pub failed: u64,
     /// The first failure.
@@ -42,7 +42,7 @@ pub struct Outcome {
     pub took: Duration,
 }
 
-impl Outcome {
+impl LoadMeasurement {
     /// Accepted calls per second.
     #[must_use]
     pub fn rate(&self) -> f64 {
@@ -89,13 +89,13 @@ pub fn text(n: u64, length: usize) -> String {
 ///
 /// # Errors
 /// If a client cannot connect.
-pub async fn connect(endpoints: &[Endpoint], count: usize) -> anyhow::Result<Vec<Client>> {
+pub async fn connect(endpoints: &[MemberEndpoint], count: usize) -> anyhow::Result<Vec<KeyValueClient>> {
     anyhow::ensure!(!endpoints.is_empty(), "nobody to connect to");
     let mut clients = Vec::with_capacity(count);
-    let all: Vec<&Endpoint> = endpoints.iter().cycle().take(count).collect();
+    let all: Vec<&MemberEndpoint> = endpoints.iter().cycle().take(count).collect();
     // Connect in batches, because servers limit the rate of handshakes.
     for some in all.chunks(16) {
-        clients.extend(try_join_all(some.iter().map(|endpoint| Client::open(endpoint))).await?);
+        clients.extend(try_join_all(some.iter().map(|endpoint| KeyValueClient::open(endpoint))).await?);
     }
     Ok(clients)
 }
@@ -106,11 +106,11 @@ pub async fn connect(endpoints: &[Endpoint], count: usize) -> anyhow::Result<Vec
 /// # Errors
 /// If a client panicked, or `counted` failed.
 pub async fn run<T>(
-    clients: Vec<Client>,
-    work: Work,
+    clients: Vec<KeyValueClient>,
+    work: LoadOperation,
     time: Duration,
     counted: impl FnOnce() -> anyhow::Result<T>,
-) -> anyhow::Result<(Outcome, T)> {
+) -> anyhow::Result<(LoadMeasurement, T)> {
     let begin = Instant::now() + WARM_UP;
     let end = begin + time;
     let mut running = JoinSet::new();
@@ -119,9 +119,9 @@ pub async fn run<T>(
     }
     ursa_harness::processes::wait::pause_until(begin).await;
     let told = counted()?;
-    let mut outcome = Outcome {
+    let mut outcome = LoadMeasurement {
         took: time,
-        ..Outcome::default()
+        ..LoadMeasurement::default()
     };
     while let Some(done) = running.join_next().await {
         let part = done.context("a client of the load ended badly")?;
@@ -130,8 +130,8 @@ pub async fn run<T>(
     Ok((outcome, told))
 }
 
-async fn one(mut client: Client, number: u64, work: Work, begin: Instant, end: Instant) -> Outcome {
-    let mut outcome = Outcome::default();
+async fn one(mut client: KeyValueClient, number: u64, work: LoadOperation, begin: Instant, end: Instant) -> LoadMeasurement {
+    let mut outcome = LoadMeasurement::default();
     // Start from a random number, so that values also differ between runs.
     let mut n = (rand_seed() << 20) | (number << 40);
     loop {
@@ -142,8 +142,8 @@ async fn one(mut client: Client, number: u64, work: Work, begin: Instant, end: I
         n += 1;
         let key = number * KEYS + n % KEYS;
         let done = match work {
-            Work::Put => client.put(key, value(n)).await,
-            Work::Get => client.get(key).await,
+            LoadOperation::Put => client.put(key, value(n)).await,
+            LoadOperation::Get => client.get(key).await,
         };
         let now = Instant::now();
         match done {
@@ -169,7 +169,7 @@ fn rand_seed() -> u64 {
 ///
 /// # Errors
 /// If a write fails.
-pub async fn fill(endpoints: &[Endpoint], count: u64) -> anyhow::Result<Duration> {
+pub async fn fill(endpoints: &[MemberEndpoint], count: u64) -> anyhow::Result<Duration> {
     const CLIENTS: u64 = 64;
     let clients = connect(endpoints, usize::try_from(CLIENTS)?).await?;
     let start = Instant::now();
@@ -204,13 +204,13 @@ mod tests {
 
     #[test]
     fn outcomes_sum_their_counts_times_and_failures() {
-        let mut part = Outcome {
+        let mut part = LoadMeasurement {
             took: Duration::from_secs(2),
-            ..Outcome::default()
+            ..LoadMeasurement::default()
         };
         part.times.record(Duration::from_millis(1));
         let mut all = part.clone();
-        all.add(&Outcome {
+        all.add(&LoadMeasurement {
             failed: 1,
             failure: Some("no".into()),
             ..part

@@ -1,6 +1,6 @@
 //! A store member that has no REST API and generates its own load. It shows what a write costs a program that embeds the store.
 //!
-//! Configured by a JSON file ([`Config`]). Serves `/ready`, `/status` and `POST /load`, in plaintext on loopback. It writes the same resources as the
+//! Configured by a JSON file ([`BenchMemberConfig`]). Serves `/ready`, `/status` and `POST /load`, in plaintext on loopback. It writes the same resources as the
 //! API would, and as durably.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,15 +23,15 @@ use ursa_state::{Changeset, PutOp, RequestId, WriteOp, WritePrecondition};
 use ursa_store::disk::RealDisk;
 use ursa_store::{ClusterConfig, NodeTls, Store, StoreConfig};
 
-use super::client::{Endpoint, MESH};
-use super::load::{Outcome, Work, connect, run as run_load};
+use super::client::{MESH, MemberEndpoint};
+use super::load::{LoadMeasurement, LoadOperation, connect, run as run_load};
 
 /// Time limit for the store to shut down.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// How a member is started.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Config {
+pub struct BenchMemberConfig {
     /// The member's ID, from 1.
     pub id: u64,
     /// The cluster address of every member, by ID.
@@ -46,18 +46,18 @@ pub struct Config {
 
 /// A member's answer to `/status`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Status {
+pub struct BenchMemberStatus {
     /// Whether the member is the leader and has a quorum.
     pub leads: bool,
 }
 
 /// The request body of `POST /load`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Load {
+pub struct LoadRequest {
     /// Number of clients.
     pub clients: usize,
     /// The kind of call.
-    pub work: Work,
+    pub work: LoadOperation,
     /// Duration of the measured period, in milliseconds. It does not include the warm-up.
     pub millis: u64,
 }
@@ -68,7 +68,7 @@ pub struct Load {
 /// If a file cannot be read, an address is in use, or the store does not open.
 pub async fn run(config: &Path) -> anyhow::Result<()> {
     let text = std::fs::read(config).with_context(|| format!("cannot read {}", config.display()))?;
-    let config: Config = serde_json::from_slice(&text).with_context(|| format!("{} is no member", config.display()))?;
+    let config: BenchMemberConfig = serde_json::from_slice(&text).with_context(|| format!("{} is no member", config.display()))?;
     tls::install_provider();
     let pem = |name: &str| {
         let path = config.pki.join(name);
@@ -108,16 +108,16 @@ async fn ready(State(store): State<Store>) -> Result<(), (StatusCode, String)> {
     }
 }
 
-async fn status(State(store): State<Store>) -> Json<Status> {
-    Json(Status {
+async fn status(State(store): State<Store>) -> Json<BenchMemberStatus> {
+    Json(BenchMemberStatus {
         leads: store.is_leader() && store.status().quorum,
     })
 }
 
-async fn load(State(store): State<Store>, Json(load): Json<Load>) -> Result<Json<Outcome>, (StatusCode, String)> {
+async fn load(State(store): State<Store>, Json(load): Json<LoadRequest>) -> Result<Json<LoadMeasurement>, (StatusCode, String)> {
     let made = async {
         put_mesh(&store).await?;
-        let clients = connect(&[Endpoint::Store(store)], load.clients).await?;
+        let clients = connect(&[MemberEndpoint::Store(store)], load.clients).await?;
         run_load(clients, load.work, Duration::from_millis(load.millis), || Ok(())).await
     };
     match made.await {

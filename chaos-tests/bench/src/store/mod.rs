@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster::{Cluster, Paths, System};
-use probe::Probe;
+use cluster::{BenchCluster, StoreBenchPaths, SystemUnderTest};
+use probe::DiskLatencyProbe;
 use ursa_harness::mesh::programs::fresh_folder;
-use ursa_harness::report::Report;
+use ursa_harness::report::ScenarioReport;
 
 /// Maximum factor by which the bare disk's median latency may vary while one row of the report is measured. If the latency varies more, the
 /// row is not valid.
@@ -31,7 +31,7 @@ pub const RATIO_OF_VALID: f64 = 2.0;
 
 /// The options of the store benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct StoreBenchOptions {
     /// Folder for reports and data.
     pub out: PathBuf,
     /// Folder of the built programs.
@@ -47,14 +47,14 @@ pub struct Options {
     /// Number of resources for the memory and restart measurements.
     pub resources: u64,
     /// The parts to run.
-    pub parts: Vec<Part>,
+    pub parts: Vec<StoreBenchmark>,
     /// Whether to measure etcd too.
     pub peer: bool,
 }
 
 /// A part of the store benchmark that can be selected to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum StoreBenchmark {
     /// Counts the disk syncs with strace.
     Syncs,
     /// Writes.
@@ -69,10 +69,10 @@ pub enum Part {
     Limit,
 }
 
-impl Options {
-    fn systems(&self, places: &Paths) -> Vec<System> {
-        let etcd = (self.peer && places.etcd.is_some()).then_some(System::Etcd);
-        [System::Ursa].into_iter().chain(etcd).collect()
+impl StoreBenchOptions {
+    fn systems(&self, places: &StoreBenchPaths) -> Vec<SystemUnderTest> {
+        let etcd = (self.peer && places.etcd.is_some()).then_some(SystemUnderTest::Etcd);
+        [SystemUnderTest::Ursa].into_iter().chain(etcd).collect()
     }
 }
 
@@ -86,20 +86,20 @@ fn installed(name: &str) -> Option<PathBuf> {
 ///
 /// # Errors
 /// If a program is missing, an address is in use, or a member fails.
-pub async fn run(options: &Options) -> anyhow::Result<bool> {
+pub async fn run(options: &StoreBenchOptions) -> anyhow::Result<bool> {
     let data = options.out.join("data");
     let _lock = fresh_folder(&data)?;
     let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
     let global_cp = options.bin.join("global-cp");
     anyhow::ensure!(global_cp.is_file(), "{} is missing: `make build` makes it", global_cp.display());
-    let places = Paths {
+    let places = StoreBenchPaths {
         global_cp: absolute(&global_cp)?,
         etcd: installed("etcd"),
         strace: installed("strace"),
         data: absolute(&data)?,
         network: 40,
     };
-    let mut report = Report::new("bench-store");
+    let mut report = ScenarioReport::new("bench-store");
     let done = parts(options, &places, &mut report).await;
     if let Err(error) = &done {
         report.check("the run came to its end", false, format!("{error:#}"));
@@ -114,7 +114,7 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
     done.map(|()| failed == 0)
 }
 
-async fn parts(options: &Options, places: &Paths, report: &mut Report) -> anyhow::Result<()> {
+async fn parts(options: &StoreBenchOptions, places: &StoreBenchPaths, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("What is measured");
     report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
     report.about("debug_assertions", cfg!(debug_assertions));
@@ -124,7 +124,7 @@ async fn parts(options: &Options, places: &Paths, report: &mut Report) -> anyhow
         true => "ursa is the build for demo and tests: optimised for short builds, with assertions and overflow checks; `make bench-store` measures another",
         false => "ursa is as it is installed: a release build, with overflow checks",
     });
-    let asked = |part: Part| options.parts.contains(&part);
+    let asked = |part: StoreBenchmark| options.parts.contains(&part);
     if !options.peer || places.etcd.is_none() {
         report.skip(
             "the comparison with etcd",
@@ -135,41 +135,45 @@ async fn parts(options: &Options, places: &Paths, report: &mut Report) -> anyhow
             },
         );
     }
-    if asked(Part::Syncs) && places.strace.is_none() {
+    if asked(StoreBenchmark::Syncs) && places.strace.is_none() {
         report.skip("the count of syncs", "it needs `apt-get install strace`");
     }
-    let probe = Probe::new(&places.data)?;
-    let batches = if asked(Part::Syncs) && places.strace.is_some() {
+    let probe = DiskLatencyProbe::new(&places.data)?;
+    let batches = if asked(StoreBenchmark::Syncs) && places.strace.is_some() {
         writes::sync_counts(options, places, report).await?
     } else {
-        writes::Batches::new()
+        writes::WriteBatchingTable::new()
     };
-    if asked(Part::Limit) {
+    if asked(StoreBenchmark::Limit) {
         limit::run(places, report).await?;
     }
-    if !options.parts.iter().any(|part| !matches!(part, Part::Syncs | Part::Limit)) {
+    if !options
+        .parts
+        .iter()
+        .any(|part| !matches!(part, StoreBenchmark::Syncs | StoreBenchmark::Limit))
+    {
         return Ok(());
     }
     let mut clusters = Vec::new();
     for system in options.systems(places) {
-        clusters.push(Cluster::start(system, places, system.name(), false).await?);
+        clusters.push(BenchCluster::start(system, places, system.name(), false).await?);
     }
-    if asked(Part::Writes) {
-        let mut more = vec![Cluster::start(System::Inside, places, System::Inside.name(), false).await?];
+    if asked(StoreBenchmark::Writes) {
+        let mut more = vec![BenchCluster::start(SystemUnderTest::Inside, places, SystemUnderTest::Inside.name(), false).await?];
         if options.clients.iter().any(|clients| *clients >= writes::MANY) && Path::new(cluster::MEMORY).is_dir() {
-            more.push(Cluster::start(System::Memory, places, System::Memory.name(), false).await?);
+            more.push(BenchCluster::start(SystemUnderTest::Memory, places, SystemUnderTest::Memory.name(), false).await?);
         }
         let (ours, theirs) = clusters.split_at(1);
-        let all: Vec<&Cluster> = ours.iter().chain(&more).chain(theirs).collect();
+        let all: Vec<&BenchCluster> = ours.iter().chain(&more).chain(theirs).collect();
         writes::run_all(options, &all, &probe, &batches, report).await?;
     }
-    if asked(Part::Reads) {
+    if asked(StoreBenchmark::Reads) {
         reads::run_all(options, &clusters, report).await?;
     }
-    if asked(Part::Failover) {
+    if asked(StoreBenchmark::Failover) {
         failover::run_all(options, &clusters, report).await?;
     }
-    if asked(Part::Restart) {
+    if asked(StoreBenchmark::Restart) {
         restart::run_all(options, &clusters, report).await?;
     }
     Ok(())

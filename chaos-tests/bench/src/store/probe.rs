@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use ursa_harness::times::Times;
+use ursa_harness::times::DurationHistogram;
 
 /// Maximum size of the file that the disk probe appends to. At this size, the probe starts the file over, so that a long run does not fill
 /// the disk.
@@ -16,7 +16,7 @@ const LONGEST: u64 = 256 << 20;
 
 /// A disk probe: measures the latency of the bare disk by appending to a file and syncing it.
 #[derive(Clone, Debug)]
-pub struct Probe {
+pub struct DiskLatencyProbe {
     state: Arc<Mutex<State>>,
 }
 
@@ -27,7 +27,7 @@ struct State {
     offset: u64,
 }
 
-impl Probe {
+impl DiskLatencyProbe {
     /// Creates the probe's file in `dir`, which must exist.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl Probe {
     ///
     /// # Errors
     /// If a write or sync fails.
-    pub async fn run(&self, bytes: usize, time: Duration) -> anyhow::Result<Times> {
+    pub async fn run(&self, bytes: usize, time: Duration) -> anyhow::Result<DurationHistogram> {
         let state = self.state.clone();
         let ran = tokio::task::spawn_blocking(move || state.lock().run(bytes, time)).await;
         ran.context("the thread of the probe")?
@@ -53,9 +53,9 @@ impl Probe {
 }
 
 impl State {
-    fn run(&mut self, bytes: usize, time: Duration) -> anyhow::Result<Times> {
+    fn run(&mut self, bytes: usize, time: Duration) -> anyhow::Result<DurationHistogram> {
         let content = vec![b'x'; bytes.max(1)];
-        let mut times = Times::default();
+        let mut times = DurationHistogram::default();
         let end = Instant::now() + time;
         loop {
             let start = Instant::now();
@@ -87,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn disk_probe_appends_and_wraps_at_its_size_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let probe = Probe::new(dir.path()).unwrap();
+        let probe = DiskLatencyProbe::new(dir.path()).unwrap();
         let times = probe.run(1000, Duration::from_millis(20)).await.unwrap();
         let length = std::fs::metadata(dir.path().join("probe")).unwrap().len();
         assert!(times.count() > 0);

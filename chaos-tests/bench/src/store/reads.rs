@@ -1,17 +1,17 @@
 //! Measures the rates and latencies of linearizable reads in Ursa and etcd, at the leader and at a follower.
 use serde_json::json;
-use ursa_harness::report::{Report, Row};
+use ursa_harness::report::{ScenarioReport, TimingRow};
 
-use super::Options;
-use super::cluster::{Cluster, System};
-use super::load::{KEYS, Outcome, Work, connect, fill, ratio, run};
+use super::StoreBenchOptions;
+use super::cluster::{BenchCluster, SystemUnderTest};
+use super::load::{KEYS, LoadMeasurement, LoadOperation, connect, fill, ratio, run};
 use super::writes::note_failures;
 
 /// Measures the reads of each cluster in turn.
 ///
 /// # Errors
 /// If a load cannot run.
-pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {
+pub async fn run_all(options: &StoreBenchOptions, clusters: &[BenchCluster], report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("Linearizable reads through the API");
     let most = options.clients.iter().copied().max().unwrap_or(1) as u64;
     for cluster in clusters {
@@ -19,7 +19,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
     }
     let mut told = Vec::new();
     for (&clients, at_leader) in options.clients.iter().map(|c| (c, true)).chain([(&64, false)]) {
-        let mut parts: Vec<(System, Outcome)> = clusters.iter().map(|c| (c.system, Outcome::default())).collect();
+        let mut parts: Vec<(SystemUnderTest, LoadMeasurement)> = clusters.iter().map(|c| (c.system, LoadMeasurement::default())).collect();
         for _ in 0..options.rounds {
             for (cluster, (_, sum)) in clusters.iter().zip(&mut parts) {
                 let leader = cluster.leader().await?;
@@ -28,7 +28,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
                 if at_leader {
                     endpoints = vec![cluster.endpoint(&leader)?];
                 }
-                let (outcome, ()) = run(connect(&endpoints, clients).await?, Work::Get, options.slice, || Ok(())).await?;
+                let (outcome, ()) = run(connect(&endpoints, clients).await?, LoadOperation::Get, options.slice, || Ok(())).await?;
                 sum.add(&outcome);
             }
         }
@@ -37,7 +37,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
         report.times(
             parts
                 .iter()
-                .map(|(system, outcome)| Row {
+                .map(|(system, outcome)| TimingRow {
                     group: group.clone(),
                     name: system.name().to_owned(),
                     times: outcome.times.clone(),

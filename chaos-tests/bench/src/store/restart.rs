@@ -4,22 +4,22 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::report::{Bound, Report, milliseconds};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
 
-use super::Options;
-use super::cluster::Cluster;
+use super::StoreBenchOptions;
+use super::cluster::BenchCluster;
 use super::load::{VALUE, connect, fill, ratio};
 
 /// Time limit for a member to shut down.
 pub(super) const GRACE: Duration = Duration::from_secs(30);
 /// The ratio of Ursa's memory to etcd's. Ursa keeps every resource and its recent history in memory.
-const MEMORY: Bound = Bound { aim: 1.2, limit: 1.4 };
+const MEMORY: MeasurementBound = MeasurementBound { aim: 1.2, limit: 1.4 };
 
 /// Measures the memory and restart times of each cluster.
 ///
 /// # Errors
 /// If a member does not come back.
-pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {
+pub async fn run_all(options: &StoreBenchOptions, clusters: &[BenchCluster], report: &mut ScenarioReport) -> anyhow::Result<()> {
     let count = options.resources;
     report.step(&format!("Memory and restart with {count} resources of {VALUE} bytes"));
     let (mut told, mut memory) = (Vec::new(), Vec::new());

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 
 /// The number of sync calls, by the name of the system call.
-pub type Syncs = BTreeMap<String, u64>;
+pub type FsyncCounts = BTreeMap<String, u64>;
 
 /// Time since 1970.
 #[must_use]
@@ -19,13 +19,13 @@ pub fn now() -> Duration {
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn counted(path: &Path, from: Duration, to: Duration) -> anyhow::Result<Syncs> {
+pub fn counted(path: &Path, from: Duration, to: Duration) -> anyhow::Result<FsyncCounts> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok(count(&text, from, to))
 }
 
-fn count(text: &str, from: Duration, to: Duration) -> Syncs {
-    let mut syncs = Syncs::new();
+fn count(text: &str, from: Duration, to: Duration) -> FsyncCounts {
+    let mut syncs = FsyncCounts::new();
     for line in text.lines() {
         let mut words = line.split_whitespace();
         let (Some(_pid), Some(at), Some(call)) = (words.next(), words.next(), words.next()) else {
@@ -47,13 +47,13 @@ fn count(text: &str, from: Duration, to: Duration) -> Syncs {
 
 /// Returns the total number of sync calls.
 #[must_use]
-pub fn sum(syncs: &Syncs) -> u64 {
+pub fn sum(syncs: &FsyncCounts) -> u64 {
     syncs.values().sum()
 }
 
 /// Formats the counts, for example "2 fdatasync, 1 fsync".
 #[must_use]
-pub fn shown(syncs: &Syncs) -> String {
+pub fn shown(syncs: &FsyncCounts) -> String {
     if syncs.is_empty() {
         return "none".to_owned();
     }
@@ -75,6 +75,6 @@ mod tests {
                     7  102.000000 fdatasync(5) = 0\n";
         let seen = count(text, Duration::from_secs(101), Duration::from_secs(102));
         assert_eq!((shown(&seen).as_str(), sum(&seen)), ("1 fdatasync, 1 fsync", 2));
-        assert_eq!(shown(&Syncs::new()), "none");
+        assert_eq!(shown(&FsyncCounts::new()), "none");
     }
 }

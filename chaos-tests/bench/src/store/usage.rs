@@ -8,7 +8,7 @@ const TICKS: f64 = 100.0;
 
 /// The CPU time, disk writes and memory of one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Usage {
+pub struct ProcessUsage {
     /// CPU seconds, user and system together.
     pub cpu_s: f64,
     /// Bytes that the process caused to be written to disk. The kernel counts whole pages.
@@ -19,7 +19,7 @@ pub struct Usage {
     pub peak: u64,
 }
 
-impl Usage {
+impl ProcessUsage {
     /// Reads the usage of the process `pid`.
     ///
     /// # Errors
@@ -116,8 +116,8 @@ mod tests {
     fn process_usage_is_parsed_from_procfs() {
         let stat = "7 (a) b) S 1 1 1 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 1 0 777 1 1";
         let io = "rchar: 1\nwchar: 2\nsyscr: 3\nsyscw: 4\nread_bytes: 5\nwrite_bytes: 8192\ncancelled_write_bytes: 1\n";
-        let usage = Usage::parse(stat, io, "Name:\tx\nVmHWM:\t  20 kB\nVmRSS:\t  10 kB\n").unwrap();
-        let expected = Usage {
+        let usage = ProcessUsage::parse(stat, io, "Name:\tx\nVmHWM:\t  20 kB\nVmRSS:\t  10 kB\n").unwrap();
+        let expected = ProcessUsage {
             cpu_s: 2.0,
             disk_bytes: 8192,
             resident: 10 << 10,
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(usage, expected);
         assert_eq!(
             usage
-                .since(&Usage {
+                .since(&ProcessUsage {
                     cpu_s: 0.5,
                     disk_bytes: 4096,
                     ..usage
@@ -134,13 +134,13 @@ mod tests {
                 .disk_bytes,
             4096
         );
-        assert!(Usage::parse("7 (a) S", io, "").is_none());
+        assert!(ProcessUsage::parse("7 (a) S", io, "").is_none());
     }
 
     #[test]
     fn memory_usage_of_own_process_is_positive() {
         let me = i32::try_from(std::process::id()).unwrap();
-        let used = Usage::of(me).unwrap();
+        let used = ProcessUsage::of(me).unwrap();
         assert!(used.resident > 0 && used.peak >= used.resident);
         assert!(proportional(me).unwrap() > 0);
     }

@@ -7,29 +7,29 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
-use ursa_harness::report::{Bound, Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 
-use super::cluster::{Cluster, Paths, System};
-use super::load::{Outcome, VALUE, Work, connect, ratio, run};
-use super::probe::Probe;
+use super::cluster::{BenchCluster, StoreBenchPaths, SystemUnderTest};
+use super::load::{LoadMeasurement, LoadOperation, VALUE, connect, ratio, run};
+use super::probe::DiskLatencyProbe;
 use super::syncs;
-use super::usage::Usage;
-use super::{Options, RATIO_OF_VALID};
+use super::usage::ProcessUsage;
+use super::{RATIO_OF_VALID, StoreBenchOptions};
 
 /// Minimum number of clients for the throughput check. The check compares the write rate with the highest rate that the disk and the CPU
 /// allow.
 pub const MANY: usize = 256;
 /// The ratio of the time for a number of REST writes to the time that etcd needs for as many. Runs differ by a tenth.
-const TIME: Bound = Bound { aim: 0.95, limit: 1.0 };
+const TIME: MeasurementBound = MeasurementBound { aim: 0.95, limit: 1.0 };
 /// Like [`TIME`], for fewer than 64 clients. Fewer writes share each sync and each message, so Ursa takes about as long as etcd.
-const TIME_OF_FEW: Bound = Bound { aim: 0.95, limit: 1.15 };
+const TIME_OF_FEW: MeasurementBound = MeasurementBound { aim: 0.95, limit: 1.15 };
 /// Like [`TIME`], for a single client. Its writes share no sync and no message, so the store alone takes 0.8 of etcd's time.
-const TIME_ALONE: Bound = Bound { aim: 1.1, limit: 1.3 };
+const TIME_ALONE: MeasurementBound = MeasurementBound { aim: 1.1, limit: 1.3 };
 /// The ratio of the p99 latency to etcd's. It is mostly below 1, but a single stall of the disk moves it.
-const P99: Bound = Bound::strict(1.3);
+const P99: MeasurementBound = MeasurementBound::strict(1.3);
 /// The ratio of the time for writes to the time that the disk and the CPU allow. It equals 40 % of their rate.
-const TIME_OF_MACHINE: Bound = Bound::strict(2.5);
+const TIME_OF_MACHINE: MeasurementBound = MeasurementBound::strict(2.5);
 /// How long the bare disk is measured before and after each time slice in which a system is under load.
 const PROBE: Duration = Duration::from_millis(500);
 /// Maximum number of measurements for one row of the report.
@@ -37,7 +37,7 @@ const ATTEMPTS: usize = 3;
 
 /// How one system batches writes into syncs, for a given number of clients.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Batch {
+pub struct WriteBatching {
     /// Accepted writes for each sync of the leader.
     pub writes_per_sync: f64,
     /// Growth of the leader's log for each accepted write, in bytes.
@@ -46,23 +46,27 @@ pub struct Batch {
 
 /// How writes are batched into disk syncs, by number of clients. The bare disk is measured with batches of the same size, so that the
 /// results are comparable.
-pub type Batches = BTreeMap<usize, Batch>;
+pub type WriteBatchingTable = BTreeMap<usize, WriteBatching>;
 
 /// Counts the disk syncs of Ursa and etcd with strace. Starts separate clusters for this measurement.
 ///
 /// # Errors
 /// If a cluster does not come up, or a load fails.
-pub async fn sync_counts(options: &Options, places: &Paths, report: &mut Report) -> anyhow::Result<Batches> {
+pub async fn sync_counts(
+    options: &StoreBenchOptions,
+    places: &StoreBenchPaths,
+    report: &mut ScenarioReport,
+) -> anyhow::Result<WriteBatchingTable> {
     report.step("Syncs, counted by strace: is an accepted write durable, and how many share one sync?");
-    let mut batches = Batches::new();
+    let mut batches = WriteBatchingTable::new();
     let mut told = Vec::new();
     for system in options.systems(places) {
-        let cluster = Cluster::start(system, places, &format!("{}-traced", system.name()), true).await?;
+        let cluster = BenchCluster::start(system, places, &format!("{}-traced", system.name()), true).await?;
         for &clients in &options.clients {
             let leader = cluster.leader().await?;
             let before = log_bytes(&cluster, &leader);
             let loaded = connect(&[cluster.endpoint(&leader)?], clients).await?;
-            let (outcome, from) = run(loaded, Work::Put, options.slice, || Ok(syncs::now())).await?;
+            let (outcome, from) = run(loaded, LoadOperation::Put, options.slice, || Ok(syncs::now())).await?;
             let to = from + options.slice;
             let grown = log_bytes(&cluster, &leader).saturating_sub(before);
             let writes = outcome.times.count();
@@ -70,7 +74,7 @@ pub async fn sync_counts(options: &Options, places: &Paths, report: &mut Report)
             for member in &cluster.members {
                 let seen = syncs::counted(&cluster.syncs_file(member), from, to)?;
                 if member.id == leader.id {
-                    let batch = Batch {
+                    let batch = WriteBatching {
                         writes_per_sync: ratio(writes as f64, syncs::sum(&seen) as f64),
                         // The log also grew during the 0.3 s of warm-up, so scale the number of writes to include it.
                         log_bytes: ratio(
@@ -78,7 +82,7 @@ pub async fn sync_counts(options: &Options, places: &Paths, report: &mut Report)
                             writes as f64 * ratio(options.slice.as_secs_f64() + 0.3, options.slice.as_secs_f64()),
                         ),
                     };
-                    if system == System::Ursa {
+                    if system == SystemUnderTest::Ursa {
                         batches.insert(clients, batch);
                     }
                     report.fact(
@@ -110,8 +114,8 @@ pub async fn sync_counts(options: &Options, places: &Paths, report: &mut Report)
 }
 
 /// Returns the size of a member's log without its preallocated end. Returns 0 for etcd, which reuses its files.
-fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
-    if cluster.system == System::Etcd {
+fn log_bytes(cluster: &BenchCluster, member: &super::cluster::BenchMember) -> u64 {
+    if cluster.system == SystemUnderTest::Etcd {
         return 0;
     }
     let dir = cluster.data_of(member).join("log");
@@ -137,21 +141,21 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
 /// The results of one system for one row of the report, summed over all time slices. The first entry of `used` is the leader's usage.
 #[derive(Debug, Default)]
 struct Part {
-    outcome: Outcome,
-    used: Vec<Usage>,
+    outcome: LoadMeasurement,
+    used: Vec<ProcessUsage>,
     /// The rate of accepted calls in each slice.
     slices: Vec<f64>,
 }
 
 impl Part {
-    fn add(&mut self, outcome: &Outcome, used: Vec<Usage>) {
+    fn add(&mut self, outcome: &LoadMeasurement, used: Vec<ProcessUsage>) {
         self.slices.push(outcome.rate());
         self.outcome.add(outcome);
         if self.used.is_empty() {
             self.used = used;
         } else {
             for (sum, more) in self.used.iter_mut().zip(used) {
-                *sum = Usage {
+                *sum = ProcessUsage {
                     cpu_s: sum.cpu_s + more.cpu_s,
                     disk_bytes: sum.disk_bytes + more.disk_bytes,
                     ..more
@@ -190,16 +194,21 @@ impl Part {
 ///
 /// # Errors
 /// If the load cannot run.
-pub async fn slice(cluster: &Cluster, work: Work, clients: usize, time: Duration) -> anyhow::Result<(Outcome, Vec<Usage>)> {
+pub async fn slice(
+    cluster: &BenchCluster,
+    work: LoadOperation,
+    clients: usize,
+    time: Duration,
+) -> anyhow::Result<(LoadMeasurement, Vec<ProcessUsage>)> {
     let leader = cluster.leader().await?;
-    let (outcome, before) = if cluster.system == System::Inside {
+    let (outcome, before) = if cluster.system == SystemUnderTest::Inside {
         cluster.load_inside(&leader, work, clients, time).await?
     } else {
         let loaded = connect(&[cluster.endpoint(&leader)?], clients).await?;
         run(loaded, work, time, || cluster.usage()).await?
     };
     let after = cluster.usage()?;
-    let mut used: Vec<(bool, Usage)> = cluster
+    let mut used: Vec<(bool, ProcessUsage)> = cluster
         .members
         .iter()
         .zip(after.iter().zip(&before))
@@ -214,35 +223,35 @@ pub async fn slice(cluster: &Cluster, work: Work, clients: usize, time: Duration
 /// # Errors
 /// If a load cannot run.
 pub async fn run_all(
-    options: &Options,
-    clusters: &[&Cluster],
-    probe: &Probe,
-    batches: &Batches,
-    report: &mut Report,
+    options: &StoreBenchOptions,
+    clusters: &[&BenchCluster],
+    probe: &DiskLatencyProbe,
+    batches: &WriteBatchingTable,
+    report: &mut ScenarioReport,
 ) -> anyhow::Result<()> {
     report.step("Writes at the leader, in turn with the bare disk");
     report.note("ursa: through its REST API; store: the same store inside the program that writes, clients and all; etcd: through its API; ram: as ursa, its data in memory");
     let mut told = Vec::new();
     for &clients in &options.clients {
-        let batch = batches.get(&clients).copied().unwrap_or(Batch {
+        let batch = batches.get(&clients).copied().unwrap_or(WriteBatching {
             writes_per_sync: 1.0,
             log_bytes: 1024.0,
         });
         let bytes = (batch.writes_per_sync.max(1.0) * batch.log_bytes) as usize;
-        let clusters: Vec<&Cluster> = clusters
+        let clusters: Vec<&BenchCluster> = clusters
             .iter()
             .copied()
-            .filter(|c| c.system != System::Memory || clients >= MANY)
+            .filter(|c| c.system != SystemUnderTest::Memory || clients >= MANY)
             .collect();
         let measure = async || {
-            let mut parts: Vec<(System, Part)> = clusters.iter().map(|c| (c.system, Part::default())).collect();
-            let (mut raw, mut medians) = (Times::default(), Vec::new());
+            let mut parts: Vec<(SystemUnderTest, Part)> = clusters.iter().map(|c| (c.system, Part::default())).collect();
+            let (mut raw, mut medians) = (DurationHistogram::default(), Vec::new());
             for _ in 0..options.rounds {
                 for (cluster, (_, part)) in clusters.iter().zip(&mut parts) {
                     let bare = probe.run(bytes, PROBE).await?;
                     medians.push(bare.quantile(0.5));
                     raw.add(&bare);
-                    let (outcome, used) = slice(cluster, Work::Put, clients, options.slice).await?;
+                    let (outcome, used) = slice(cluster, LoadOperation::Put, clients, options.slice).await?;
                     part.add(&outcome, used);
                     cluster.wait_idle().await?;
                 }
@@ -265,7 +274,7 @@ pub async fn run_all(
 }
 
 /// Repeats a measurement during which the disk's speed varied. A row with a failed write is never replaced.
-async fn on_a_steady_disk(mut measure: impl AsyncFnMut() -> anyhow::Result<RowOf>, report: &mut Report) -> anyhow::Result<RowOf> {
+async fn on_a_steady_disk(mut measure: impl AsyncFnMut() -> anyhow::Result<RowOf>, report: &mut ScenarioReport) -> anyhow::Result<RowOf> {
     for _ in 1..ATTEMPTS {
         let row = measure().await?;
         let (clients, moved) = (row.clients, row.moved());
@@ -281,10 +290,10 @@ async fn on_a_steady_disk(mut measure: impl AsyncFnMut() -> anyhow::Result<RowOf
 
 struct RowOf {
     clients: usize,
-    batch: Batch,
-    probe: Times,
+    batch: WriteBatching,
+    probe: DurationHistogram,
     medians: Vec<Duration>,
-    parts: Vec<(System, Part)>,
+    parts: Vec<(SystemUnderTest, Part)>,
 }
 
 impl RowOf {
@@ -297,14 +306,14 @@ impl RowOf {
         ratio(most.map_or(0.0, Duration::as_secs_f64), least.map_or(0.0, Duration::as_secs_f64))
     }
 
-    fn of(&self, system: System) -> Option<&Part> {
+    fn of(&self, system: SystemUnderTest) -> Option<&Part> {
         self.parts.iter().find(|(of, _)| *of == system).map(|(_, part)| part)
     }
 
     /// Pairs each of Ursa's results with etcd's.
-    fn pairs(&self) -> impl Iterator<Item = (System, &Part, &Part)> {
-        let theirs = self.of(System::Etcd);
-        let ours = [System::Ursa, System::Inside].into_iter();
+    fn pairs(&self) -> impl Iterator<Item = (SystemUnderTest, &Part, &Part)> {
+        let theirs = self.of(SystemUnderTest::Etcd);
+        let ours = [SystemUnderTest::Ursa, SystemUnderTest::Inside].into_iter();
         ours.filter_map(move |system| Some((system, self.of(system)?, theirs?)))
     }
 
@@ -313,14 +322,14 @@ impl RowOf {
         ratio(self.batch.writes_per_sync.max(1.0), self.probe.mean().as_secs_f64())
     }
 
-    fn show(&self, report: &mut Report) {
+    fn show(&self, report: &mut ScenarioReport) {
         let group = format!("{} clients", self.clients);
-        let mut rows = vec![Row {
+        let mut rows = vec![TimingRow {
             group: group.clone(),
             name: format!("append + fdatasync of {:.0} writes", self.batch.writes_per_sync.max(1.0)),
             times: self.probe.clone(),
         }];
-        rows.extend(self.parts.iter().map(|(system, part)| Row {
+        rows.extend(self.parts.iter().map(|(system, part)| TimingRow {
             group: group.clone(),
             name: system.name().to_owned(),
             times: part.outcome.times.clone(),
@@ -354,9 +363,9 @@ impl RowOf {
     }
 
     /// Checks the results against the benchmark's thresholds. Skips the checks if the disk's speed changed during the run.
-    fn judge(&self, report: &mut Report) {
+    fn judge(&self, report: &mut ScenarioReport) {
         let clients = self.clients;
-        let Some(ours) = self.of(System::Ursa) else { return };
+        let Some(ours) = self.of(SystemUnderTest::Ursa) else { return };
         report.check(&format!("{clients} clients: no write failed"), self.failed() == 0, "");
         let moved = self.moved();
         if moved > RATIO_OF_VALID {
@@ -371,7 +380,7 @@ impl RowOf {
         if clients >= MANY {
             // Compare with the lower of two limits: the rate that the disk allows, and the rate that the CPU allows. The run on an
             // in-memory file system gives the CPU's limit.
-            let processor = self.of(System::Memory).map_or(f64::INFINITY, |part| part.outcome.rate());
+            let processor = self.of(SystemUnderTest::Memory).map_or(f64::INFINITY, |part| part.outcome.rate());
             report.judge(
                 &format!("{clients} clients: time against what the disk and the processor allow"),
                 of(self.limit().min(processor)).recip(),
@@ -387,7 +396,7 @@ impl RowOf {
                 shown,
             );
         }
-        if let Some(theirs) = self.of(System::Etcd) {
+        if let Some(theirs) = self.of(SystemUnderTest::Etcd) {
             let bound = match clients {
                 1 => TIME_ALONE,
                 2..64 => TIME_OF_FEW,
@@ -420,7 +429,7 @@ fn times_ratio(ours: &Part, theirs: &Part, q: f64) -> f64 {
     ratio(of(ours), of(theirs))
 }
 
-pub(super) fn note_failures(report: &mut Report, system: System, outcome: &Outcome) {
+pub(super) fn note_failures(report: &mut ScenarioReport, system: SystemUnderTest, outcome: &LoadMeasurement) {
     if let Some(failure) = &outcome.failure {
         report.note(&format!("{}: {} calls failed, the first: {failure}", system.name(), outcome.failed));
     }
@@ -444,16 +453,19 @@ mod tests {
                 part.outcome.failed = failed;
                 Ok(RowOf {
                     clients: 1,
-                    batch: Batch {
+                    batch: WriteBatching {
                         writes_per_sync: 1.0,
                         log_bytes: 1.0,
                     },
-                    probe: Times::default(),
+                    probe: DurationHistogram::default(),
                     medians: [1, factors.next().unwrap()].map(Duration::from_secs).into(),
-                    parts: vec![(System::Ursa, part)],
+                    parts: vec![(SystemUnderTest::Ursa, part)],
                 })
             };
-            assert_eq!(on_a_steady_disk(measure, &mut Report::new("test")).await.unwrap().moved(), kept);
+            assert_eq!(
+                on_a_steady_disk(measure, &mut ScenarioReport::new("test")).await.unwrap().moved(),
+                kept
+            );
         }
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::join_all;
-use ursa_harness::client::Api;
+use ursa_harness::client::TestHttpClient;
 use ursa_harness::oracles::cluster_status::{self, NodeStatus};
-use ursa_harness::processes::wait::{Poll, wait_through};
+use ursa_harness::processes::wait::{PollOutcome, wait_through};
 use ursa_harness::traffic::sightings::{PERIOD, REQUEST_TIMEOUT, read_status};
 
 /// Time limit for the reachable nodes to report matching cluster statuses at the end of a check.
@@ -17,7 +17,7 @@ const SETTLE: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If an address does not respond, or the addresses belong to different installations.
-pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<NodeStatus>> {
+pub async fn all(nodes: &[TestHttpClient]) -> anyhow::Result<Vec<NodeStatus>> {
     let mut seen = Vec::new();
     for api in nodes {
         let one = read_status(&api.fork().with_deadline(REQUEST_TIMEOUT * 5)).await;
@@ -45,13 +45,13 @@ fn counting(mut seen: Vec<NodeStatus>) -> Vec<NodeStatus> {
 }
 
 /// Polls the nodes until their statuses agree or the time limit passes. Returns the last status of each reachable address.
-pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
-    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
+pub async fn settled(nodes: &[TestHttpClient]) -> Vec<NodeStatus> {
+    let clients: Vec<TestHttpClient> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
     let mut last = Vec::new();
     let agreed = wait_through("all that answer agree", SETTLE, PERIOD, async || {
         last = counting(join_all(clients.iter().map(read_status)).await.into_iter().flatten().collect());
         let disagreement = cluster_status::disagreement(&last);
-        Ok(Poll::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
+        Ok(PollOutcome::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
     });
     // Ignore a timeout: the caller checks the statuses in either case.
     let _agreed = agreed.await;
@@ -59,8 +59,8 @@ pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
 }
 
 /// Returns the addresses that do not respond or have no contact with a majority.
-pub async fn silent(nodes: &[Api]) -> BTreeSet<String> {
-    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
+pub async fn silent(nodes: &[TestHttpClient]) -> BTreeSet<String> {
+    let clients: Vec<TestHttpClient> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
     let seen = join_all(clients.iter().map(read_status)).await;
     let silent = nodes
         .iter()

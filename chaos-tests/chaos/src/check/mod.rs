@@ -14,28 +14,28 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use target::{Address, TemporaryMesh};
+use target::{RestApiAddress, TemporaryMesh};
 use tokio::time::Instant;
-use ursa_harness::client::Api;
-use ursa_harness::oracles::registers::History;
-use ursa_harness::oracles::streams::{Acknowledged, Excused, FollowerRecord};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::oracles::registers::RegisterHistory;
+use ursa_harness::oracles::streams::{AcknowledgedWrite, ChangeLogExceptions, FollowerRecord};
 use ursa_harness::oracles::{self, cluster_status};
-use ursa_harness::processes::wait::{Pace, pause_until};
-use ursa_harness::report::{Report, Row, milliseconds, page};
-use ursa_harness::traffic::follow::{FollowedHistory, Followers};
-use ursa_harness::traffic::registers::{self, Costs, Registers, Retry};
-use ursa_harness::traffic::sightings::Sightings;
-use ursa_harness::traffic::views::Views;
-use ursa_harness::traffic::waits::Waits;
+use ursa_harness::processes::wait::{RateSchedule, pause_until};
+use ursa_harness::report::{ScenarioReport, TimingRow, milliseconds, page};
+use ursa_harness::traffic::follow::{ChangeLogFollowers, FollowedHistory};
+use ursa_harness::traffic::registers::{self, RegisterClientStats, RegisterClients, WriteRetry};
+use ursa_harness::traffic::sightings::ClusterStatusPoller;
+use ursa_harness::traffic::views::ReplicaComparer;
+use ursa_harness::traffic::waits::WaitingWriter;
 
 /// Interval of the progress messages.
 const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Options of a check.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct LiveCheckOptions {
     /// Nodes of the global control plane, or a load balancer in front of them.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<RestApiAddress>,
     /// CA certificates by which the servers are verified.
     pub ca_file: Option<PathBuf>,
     /// An administrator's token.
@@ -56,7 +56,7 @@ pub struct Options {
     pub quiet: bool,
 }
 
-impl Options {
+impl LiveCheckOptions {
     /// Describes what will be done, so that the user can agree to it.
     #[must_use]
     pub fn plan(&self) -> String {
@@ -78,20 +78,20 @@ impl Options {
 
 /// The groups of clients that write and read. Each entry has a name, a retry policy, and the number of writers.
 /// A group has as many readers as writers.
-const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", Retry::Never, 1)];
+const CLIENTS: [(&str, WriteRetry, u32); 2] = [("again", WriteRetry::SameId, 2), ("once", WriteRetry::Never, 1)];
 
 /// Runs the check, for the configured time or until `stop`. Returns whether everything passed.
 ///
 /// # Errors
 /// If the check cannot start (nothing was changed then), or its report cannot be written.
-pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::Result<bool> {
+pub async fn run(options: &LiveCheckOptions, stop: impl Future<Output = ()>) -> anyhow::Result<bool> {
     anyhow::ensure!(options.yes, "{}\nNothing was done: pass --yes to run it.", options.plan());
     let nodes = target::clients(options)?;
     let first = cluster::all(&nodes).await?;
     let mut report = if options.quiet {
-        Report::quiet("check")
+        ScenarioReport::quiet("check")
     } else {
-        Report::new("check")
+        ScenarioReport::new("check")
     };
     report.about("command", "chaos check");
     report.about(
@@ -126,13 +126,18 @@ pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::R
     Ok(failed == 0)
 }
 
-async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()>, report: &mut Report) -> anyhow::Result<()> {
-    let followers = Followers::begin(nodes, &options.mesh).await?;
-    let sightings = Sightings::start(nodes);
-    let clients: Vec<Registers> = CLIENTS
+async fn observe(
+    options: &LiveCheckOptions,
+    nodes: &[TestHttpClient],
+    stop: impl Future<Output = ()>,
+    report: &mut ScenarioReport,
+) -> anyhow::Result<()> {
+    let followers = ChangeLogFollowers::begin(nodes, &options.mesh).await?;
+    let sightings = ClusterStatusPoller::start(nodes);
+    let clients: Vec<RegisterClients> = CLIENTS
         .iter()
         .map(|(name, retry, many)| {
-            Registers::start(registers::Plan {
+            RegisterClients::start(registers::RegisterLoadPlan {
                 nodes: nodes.to_vec(),
                 mesh: options.mesh.clone(),
                 name: format!("register-{name}"),
@@ -143,7 +148,10 @@ async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()
             })
         })
         .collect();
-    let (waits, views) = (Waits::start(nodes, &options.mesh), Views::start(nodes, &options.mesh));
+    let (waits, views) = (
+        WaitingWriter::start(nodes, &options.mesh),
+        ReplicaComparer::start(nodes, &options.mesh),
+    );
     let begun = Instant::now();
     tokio::select! {
         () = stop => report.note("stopped before its time"),
@@ -151,7 +159,7 @@ async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()
     }
     let ended = Instant::now();
     let waited = waits.stop().await;
-    let (mut history, mut costs) = (History::default(), Vec::new());
+    let (mut history, mut costs) = (RegisterHistory::default(), Vec::new());
     for registers in clients {
         let (seen, cost) = registers.stop().await;
         history.add(seen);
@@ -159,7 +167,7 @@ async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()
     }
     // Read the nodes' final status only after the clients have finished.
     let last = cluster::settled(nodes).await;
-    let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
+    let acknowledged: Vec<AcknowledgedWrite> = history.with_revisions().collect();
     let newest = acknowledged.iter().map(|write| write.revision).max();
     let mut away = cluster::silent(nodes).await;
     let told = followers.stop(newest.unwrap_or_default()).await;
@@ -182,8 +190,8 @@ async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()
 }
 
 /// Prints the progress regularly, until the time is over.
-async fn progress(options: &Options, clients: &[Registers], sightings: &Sightings) {
-    let (begun, mut pace) = (Instant::now(), Pace::every(PROGRESS));
+async fn progress(options: &LiveCheckOptions, clients: &[RegisterClients], sightings: &ClusterStatusPoller) {
+    let (begun, mut pace) = (Instant::now(), RateSchedule::every(PROGRESS));
     loop {
         tokio::select! {
             biased;
@@ -191,12 +199,12 @@ async fn progress(options: &Options, clients: &[Registers], sightings: &Sighting
             _due = pace.slot() => {}
         }
         if !options.quiet {
-            let sum = |look: fn(&History) -> usize| clients.iter().map(|c| c.so_far(look)).sum::<usize>();
+            let sum = |look: fn(&RegisterHistory) -> usize| clients.iter().map(|c| c.so_far(look)).sum::<usize>();
             println!(
                 "   {:>4.0} of {:.0} s: {} writes acknowledged, {} reads; {}",
                 begun.elapsed().as_secs_f64(),
                 options.duration.as_secs_f64(),
-                sum(History::acknowledged),
+                sum(RegisterHistory::acknowledged),
                 sum(|history| history.reads.len()),
                 sightings.now()
             );
@@ -204,7 +212,7 @@ async fn progress(options: &Options, clients: &[Registers], sightings: &Sighting
     }
 }
 
-fn judge_registers(report: &mut Report, history: &History, costs: &[Costs]) {
+fn judge_registers(report: &mut ScenarioReport, history: &RegisterHistory, costs: &[RegisterClientStats]) {
     let (holds, detail) = history.verdict();
     report.verdict(
         oracles::REGISTERS,
@@ -229,7 +237,7 @@ fn judge_registers(report: &mut Report, history: &History, costs: &[Costs]) {
         refusals.is_empty(),
         refusals.first().map(ToString::to_string).unwrap_or_default(),
     );
-    let sum = |of: fn(&Costs) -> u64| costs.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&RegisterClientStats) -> u64| costs.iter().map(of).sum::<u64>();
     report.fact(
         "attempts without an answer",
         format!("{} writes, {} reads", sum(|c| c.failed_attempts), sum(|c| c.failed_reads)),
@@ -237,7 +245,13 @@ fn judge_registers(report: &mut Report, history: &History, costs: &[Costs]) {
 }
 
 /// Measures, reports and returns the longest time without an acknowledged write.
-fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>, begun: Instant, ended: Instant) -> Duration {
+fn judge_pauses(
+    report: &mut ScenarioReport,
+    history: &RegisterHistory,
+    limit: Option<Duration>,
+    begun: Instant,
+    ended: Instant,
+) -> Duration {
     let mut moments: Vec<Instant> = history.writes.iter().filter_map(|w| w.acked).filter(|at| *at < ended).collect();
     moments.extend([begun, ended]);
     moments.sort_unstable();
@@ -254,10 +268,16 @@ fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>,
     longest
 }
 
-fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
+fn judge_streams(
+    report: &mut ScenarioReport,
+    told: &FollowedHistory,
+    acknowledged: &[AcknowledgedWrite],
+    history: &RegisterHistory,
+    away: BTreeSet<String>,
+) {
     // A client that follows the change history may start over without failing the check, because the installation may keep only a short
     // history.
-    let excused = Excused { anew: true, away };
+    let excused = ChangeLogExceptions { anew: true, away };
     let found = told.wrong(acknowledged, &excused);
     let revisions: usize = told.stories.iter().map(FollowerRecord::told).sum();
     report.verdict(
@@ -288,14 +308,18 @@ fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Ac
     );
 }
 
-fn times(costs: Vec<Costs>, pause: Duration) -> Vec<Row> {
-    let (mut writes, mut reads, mut pauses) = (Costs::default().writes, Costs::default().reads, Costs::default().writes);
+fn times(costs: Vec<RegisterClientStats>, pause: Duration) -> Vec<TimingRow> {
+    let (mut writes, mut reads, mut pauses) = (
+        RegisterClientStats::default().writes,
+        RegisterClientStats::default().reads,
+        RegisterClientStats::default().writes,
+    );
     for cost in costs {
         writes.add(&cost.writes);
         reads.add(&cost.reads);
     }
     pauses.record(pause);
-    let row = |name: &str, times| Row {
+    let row = |name: &str, times| TimingRow {
         group: "clients".into(),
         name: name.into(),
         times,

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use http::StatusCode;
 use serde_json::{Value, json};
-use ursa_harness::client::{Answer, Api, Target, Trust};
-use ursa_harness::processes::wait::{Poll, wait_through};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse, TlsTrustRoots};
+use ursa_harness::processes::wait::{PollOutcome, wait_through};
 
-use super::Options;
+use super::LiveCheckOptions;
 
 /// Default port of a REST API.
 const PORT: u16 = 5682;
@@ -26,13 +26,13 @@ const AGAIN: Duration = Duration::from_millis(200);
 
 /// The address of a REST API: `https://HOST[:PORT]`. `http://` is accepted only for loopback, for example for a forwarded port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
+pub struct RestApiAddress {
     plain: Option<SocketAddr>,
     host: String,
     port: u16,
 }
 
-impl FromStr for Address {
+impl FromStr for RestApiAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -59,7 +59,7 @@ impl FromStr for Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for RestApiAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.plain.is_some() { "http" } else { "https" };
         write!(f, "{scheme}://{}:{}", self.host, self.port)
@@ -70,17 +70,17 @@ impl fmt::Display for Address {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn clients(options: &Options) -> anyhow::Result<Vec<Api>> {
-    let trust = options.ca_file.as_deref().map(Trust::from_ca_file).transpose()?;
+pub fn clients(options: &LiveCheckOptions) -> anyhow::Result<Vec<TestHttpClient>> {
+    let trust = options.ca_file.as_deref().map(TlsTrustRoots::from_ca_file).transpose()?;
     let token = &options.token_file;
     let token = std::fs::read_to_string(token).with_context(|| format!("cannot read {}", token.display()))?;
-    let client = |address: &Address| {
+    let client = |address: &RestApiAddress| {
         let target = match (address.plain, &trust) {
-            (Some(at), _) => Target::Tcp(at),
-            (None, Some(trust)) => Target::Host(address.host.clone(), address.port, trust.clone()),
+            (Some(at), _) => HttpTarget::Tcp(at),
+            (None, Some(trust)) => HttpTarget::Host(address.host.clone(), address.port, trust.clone()),
             (None, None) => anyhow::bail!("{address} needs --ca-file: the CA of the servers' certificates"),
         };
-        Ok(Api::new(target).with_token(&token))
+        Ok(TestHttpClient::new(target).with_token(&token))
     };
     options.addresses.iter().map(client).collect()
 }
@@ -88,16 +88,16 @@ pub fn clients(options: &Options) -> anyhow::Result<Vec<Api>> {
 /// The mesh that a check creates, writes into and removes.
 #[derive(Debug)]
 pub struct TemporaryMesh {
-    nodes: Vec<Api>,
+    nodes: Vec<TestHttpClient>,
     mesh: String,
 }
 
 /// Sends the request to the nodes in turn, until one gives a usable answer.
 async fn ask(
-    nodes: &[Api],
+    nodes: &[TestHttpClient],
     what: &str,
-    request: impl AsyncFn(&Api) -> Result<Answer, ursa_harness::client::Error>,
-) -> anyhow::Result<Answer> {
+    request: impl AsyncFn(&TestHttpClient) -> Result<TimedResponse, ursa_harness::client::Error>,
+) -> anyhow::Result<TimedResponse> {
     let mut turn = 0;
     let (answer, _) = wait_through(what, REQUEST_TIMEOUT, AGAIN, async || {
         let node = nodes.get(turn % nodes.len().max(1)).context("no address")?;
@@ -110,7 +110,7 @@ async fn ask(
             node.target(),
             ursa_harness::client::head(&answer.text())
         );
-        Ok(Poll::when(!later, answer, || why))
+        Ok(PollOutcome::when(!later, answer, || why))
     })
     .await?;
     Ok(answer)
@@ -121,9 +121,9 @@ impl TemporaryMesh {
     ///
     /// # Errors
     /// If the mesh exists or cannot be created. Either nothing was changed, or the error says what to do.
-    pub async fn claim(nodes: &[Api], mesh: &str) -> anyhow::Result<Self> {
+    pub async fn claim(nodes: &[TestHttpClient], mesh: &str) -> anyhow::Result<Self> {
         let path = format!("/meshes/{mesh}");
-        let there = ask(nodes, "whether the mesh exists", async |api: &Api| api.get(&path).await).await?;
+        let there = ask(nodes, "whether the mesh exists", async |api: &TestHttpClient| api.get(&path).await).await?;
         match there.status {
             StatusCode::NOT_FOUND => {}
             status if status.is_success() => anyhow::bail!(
@@ -135,7 +135,7 @@ impl TemporaryMesh {
         let document = json!({"type": "Mesh", "name": mesh, "skipCreatingInitialPolicies": ["*"]});
         // All attempts have the same request id, so an attempt whose outcome is unknown can be repeated.
         let id = uuid::Uuid::new_v4();
-        let made = ask(nodes, "the mesh is made", async |api: &Api| {
+        let made = ask(nodes, "the mesh is made", async |api: &TestHttpClient| {
             api.put_once(&path, &document, id).await
         })
         .await?;
@@ -159,13 +159,19 @@ impl TemporaryMesh {
     async fn try_remove(&self) -> anyhow::Result<()> {
         let list = format!("/meshes/{}/meshtrafficpermissions?size=1000", self.mesh);
         loop {
-            let page = ask(&self.nodes, "what is in the mesh", async |api: &Api| api.get(&list).await).await?;
+            let page = ask(&self.nodes, "what is in the mesh", async |api: &TestHttpClient| {
+                api.get(&list).await
+            })
+            .await?;
             let page: Value = page.success()?.json()?;
             let items = page["items"].as_array().cloned().unwrap_or_default();
             for item in &items {
                 let name = item["name"].as_str().context("a resource without a name")?;
                 let path = ursa_harness::traffic::registers::path(&self.mesh, name);
-                let gone = ask(&self.nodes, "a register is removed", async |api: &Api| api.delete(&path).await).await?;
+                let gone = ask(&self.nodes, "a register is removed", async |api: &TestHttpClient| {
+                    api.delete(&path).await
+                })
+                .await?;
                 anyhow::ensure!(
                     gone.status.is_success() || gone.status == StatusCode::NOT_FOUND,
                     "DELETE {path}: {} {}",
@@ -179,10 +185,13 @@ impl TemporaryMesh {
         }
         let path = format!("/meshes/{}", self.mesh);
         // Retry, because the deletion is refused while a zone that may have proxies in the mesh is offline.
-        let gone = async || -> anyhow::Result<Poll<()>> {
-            let gone = ask(&self.nodes, "the mesh is removed", async |api: &Api| api.delete(&path).await).await?;
+        let gone = async || -> anyhow::Result<PollOutcome<()>> {
+            let gone = ask(&self.nodes, "the mesh is removed", async |api: &TestHttpClient| {
+                api.delete(&path).await
+            })
+            .await?;
             let done = gone.status.is_success() || gone.status == StatusCode::NOT_FOUND;
-            Ok(Poll::when(done, (), || format!("{} {}", gone.status, gone.text())))
+            Ok(PollOutcome::when(done, (), || format!("{} {}", gone.status, gone.text())))
         };
         wait_through("the mesh may be removed", REQUEST_TIMEOUT, AGAIN, gone).await?;
         Ok(())
@@ -195,7 +204,7 @@ mod tests {
 
     #[test]
     fn address_parser_allows_plain_http_only_on_loopback() {
-        let shown = |text: &str| text.parse::<Address>().map(|address| address.to_string());
+        let shown = |text: &str| text.parse::<RestApiAddress>().map(|address| address.to_string());
         assert_eq!(shown("https://cp.example").unwrap(), "https://cp.example:5682");
         assert_eq!(shown("https://127.0.0.1:443/").unwrap(), "https://127.0.0.1:443");
         assert_eq!(shown("https://[::1]:1").unwrap(), "https://[::1]:1");

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use ursa_harness::processes::wait::pause_until;
-use ursa_test_kit::{links::Host, patience};
+use ursa_test_kit::{links::NamespacedHost, patience};
 
 use super::programs::{self, Client, Server};
 use super::script::{self, Pause, Script};
@@ -58,7 +58,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) async fn start(hosts: [&Host; 2], peers: &Path) -> anyhow::Result<Self> {
+    pub(super) async fn start(hosts: [&NamespacedHost; 2], peers: &Path) -> anyhow::Result<Self> {
         let (mut running, mut readers) = (BTreeMap::new(), JoinSet::new());
         let waiting = Arc::new(Mutex::new(HashMap::<_, oneshot::Sender<_>>::new()));
         for (host, client) in hosts

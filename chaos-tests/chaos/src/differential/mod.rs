@@ -20,7 +20,7 @@ use clap::Args;
 use futures::future::try_join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use tokio::time::Instant;
-use ursa_harness::builder::Paths;
+use ursa_harness::builder::TestMeshPaths;
 use ursa_harness::clouds::until;
 use ursa_harness::mesh::{data_folder, programs::fresh_folder};
 
@@ -43,7 +43,7 @@ const INTEROP_CASES: &str = "empty_unary large_unary client_streaming server_str
 
 /// The arguments of `chaos differential`.
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct DifferentialOptions {
     /// Seed of the calls. With an even seed, the servers' zone is hidden behind a relay [default: random, printed at the start]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
@@ -101,7 +101,7 @@ impl Tally {
 ///
 /// # Errors
 /// If the mesh, a client or a server does not start.
-pub fn run(options: &Options, seed: u64, bin: &Path) -> anyhow::Result<bool> {
+pub fn run(options: &DifferentialOptions, seed: u64, bin: &Path) -> anyhow::Result<bool> {
     crate::isolated(async || {
         ursa_runtime::descriptors::raise_open_file_limit();
         let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
@@ -113,7 +113,7 @@ pub fn run(options: &Options, seed: u64, bin: &Path) -> anyhow::Result<bool> {
         let _lock = fresh_folder(&data)?;
         println!("Seed {seed}. The logs are in {}.", data.display());
         let (bin, envoy) = (absolute(bin)?, absolute(&options.envoy)?);
-        let testbed = Box::pin(Testbed::start(Paths { bin, envoy, data }, &peers, seed.is_multiple_of(2))).await?;
+        let testbed = Box::pin(Testbed::start(TestMeshPaths { bin, envoy, data }, &peers, seed.is_multiple_of(2))).await?;
         let applications = fixed::Applications::start(&testbed).await?;
         let clients = Clients::start([&testbed.clouds.east, &testbed.clouds.west], &peers).await?;
         testbed.wait_for_ports().await?;

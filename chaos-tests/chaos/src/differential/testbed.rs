@@ -7,10 +7,10 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::process::Child;
-use ursa_harness::builder::{MeshBuilder, Paths};
+use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
 use ursa_harness::clouds::proxies::resource;
-use ursa_harness::clouds::{Clouds, until};
-use ursa_test_kit::links::Host;
+use ursa_harness::clouds::{TestMesh, until};
+use ursa_test_kit::links::NamespacedHost;
 
 use super::programs::Server;
 
@@ -48,7 +48,7 @@ impl fmt::Display for Route {
 /// The address that a client calls, and the host on which the client runs.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
-    pub host: Host,
+    pub host: NamespacedHost,
     pub address: SocketAddr,
 }
 
@@ -61,13 +61,13 @@ impl Endpoint {
 /// The running mesh and servers.
 pub(super) struct Testbed {
     _servers: Vec<Child>,
-    pub clouds: Clouds,
+    pub clouds: TestMesh,
     is_hidden: bool,
 }
 
 impl Testbed {
     /// Starts the servers and the mesh. Its only policies are an identity, a permission and the gateway's routes.
-    pub(super) async fn start(paths: Paths, peers: &Path, is_hidden: bool) -> anyhow::Result<Self> {
+    pub(super) async fn start(paths: TestMeshPaths, peers: &Path, is_hidden: bool) -> anyhow::Result<Self> {
         let builder = MeshBuilder::new(paths);
         let mut clouds = Box::pin(if is_hidden { builder.hidden_zone("west", "hub") } else { builder }.start()).await?;
         let mut servers = Vec::new();

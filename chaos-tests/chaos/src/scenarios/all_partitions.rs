@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
-use ursa_harness::faults::Partition;
+use ursa_harness::faults::NetworkPartition;
 use ursa_harness::mesh::START;
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::{self, Expected, LIMIT, Observation, Tries, Wrong};
+use ursa_harness::oracles::leadership::{self, ExpectedLeadership, FaultAttempts, LIMIT, LeadershipViolation, PartitionObservation};
 use ursa_harness::report::milliseconds;
-use ursa_harness::times::Times;
+use ursa_harness::times::DurationHistogram;
 
-use crate::scenarios::cluster::{self, Standing};
+use crate::scenarios::cluster::{self, RaftNodeView};
 use crate::scenarios::leader::row;
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// Minimum duration of each partition. It is long enough that any election which the partition causes has started.
 const LASTS: Duration = Duration::from_millis(1500);
@@ -22,17 +22,17 @@ const LASTS: Duration = Duration::from_millis(1500);
 ///
 /// # Errors
 /// If the cluster does not recover from a partition.
-pub async fn run(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, count: usize) -> anyhow::Result<()> {
     let nodes = cluster::ids(stage.demo);
-    let mut all = Partition::all(&nodes);
+    let mut all = NetworkPartition::all(&nodes);
     all.shuffle(&mut stage.rng);
     all.truncate(count);
     let limit = LIMIT * stage.slack;
-    let (mut elections, mut wrongs, mut counts) = (Times::default(), Vec::new(), [0; 3]);
+    let (mut elections, mut wrongs, mut counts) = (DurationHistogram::default(), Vec::new(), [0; 3]);
     for partition in &all {
         let (expected, seen, wrong) = tried(stage, partition, &nodes).await?;
         counts[expected as usize] += 1;
-        if let (Expected::Fails, Some(took)) = (expected, seen.accepted) {
+        if let (ExpectedLeadership::Fails, Some(took)) = (expected, seen.accepted) {
             elections.record(took);
         }
         wrongs.extend(wrong.map(|why| format!("{partition}, {} led: {why}", seen.before.0)));
@@ -66,9 +66,9 @@ pub async fn run(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn any(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+pub async fn any(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let nodes = cluster::ids(stage.demo);
-    let mut all = Partition::all(&nodes);
+    let mut all = NetworkPartition::all(&nodes);
     all.shuffle(&mut stage.rng);
     let Some(partition) = all.pop() else { return Ok(()) };
     let (_, seen, wrong) = tried(stage, &partition, &nodes).await?;
@@ -82,8 +82,12 @@ pub async fn any(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 /// Applies the partition and checks the outcome. If an unexpected election occurs, restores the original leader and tries once more.
-async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation, Option<Wrong>)> {
-    let mut tries = Tries::default();
+async fn tried(
+    stage: &mut ScenarioContext<'_>,
+    partition: &NetworkPartition,
+    nodes: &[u64],
+) -> anyhow::Result<(ExpectedLeadership, PartitionObservation, Option<LeadershipViolation>)> {
+    let mut tries = FaultAttempts::default();
     loop {
         let (expected, seen) = one(stage, partition, nodes).await?;
         let wrong = leadership::wrong(expected, &seen, stage.slack);
@@ -95,9 +99,13 @@ async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> a
     }
 }
 
-async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation)> {
+async fn one(
+    stage: &mut ScenarioContext<'_>,
+    partition: &NetworkPartition,
+    nodes: &[u64],
+) -> anyhow::Result<(ExpectedLeadership, PartitionObservation)> {
     let limit = LIMIT * stage.slack;
-    let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
+    let of = |standing: RaftNodeView| (standing.leader.unwrap_or_default(), standing.term);
     let (leader, before) = stage.leader().await?;
     let expected = leadership::expected(partition, nodes, leader.id);
     let probe = stage.background.probe().await?;
@@ -108,16 +116,18 @@ async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> any
     let begin = Instant::now();
     stage.links.cut(partition);
     let accepted = match expected {
-        Expected::Nothing => None,
+        ExpectedLeadership::Nothing => None,
         // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
-        Expected::Stays | Expected::Fails => probe.accepted_after(begin, "a write is accepted", limit.max(START)).await.ok(),
+        ExpectedLeadership::Stays | ExpectedLeadership::Fails => {
+            probe.accepted_after(begin, "a write is accepted", limit.max(START)).await.ok()
+        }
     };
     if let Some(left) = LASTS.checked_sub(begin.elapsed()) {
         stage.last(left).await;
     }
     probe.stop();
     let after = stage.whole(&partition.to_string()).await?;
-    let seen = Observation {
+    let seen = PartitionObservation {
         before: of(before),
         after: of(after),
         accepted,

@@ -8,37 +8,37 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::join_all;
-use ursa_harness::client::{Api, Mode};
+use ursa_harness::client::{ConnectionMode, TestHttpClient};
 use ursa_harness::mesh::topology::MESH;
-use ursa_harness::mesh::{Demo, SOON, describe, echo_reply};
-use ursa_harness::oracles::streams::{Acknowledged, Excused};
-use ursa_harness::oracles::{self, registers::History};
-use ursa_harness::processes::wait::Pace;
-use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::report::Row;
-use ursa_harness::times::Times;
+use ursa_harness::mesh::{DemoMesh, SOON, describe, echo_reply};
+use ursa_harness::oracles::streams::{AcknowledgedWrite, ChangeLogExceptions};
+use ursa_harness::oracles::{self, registers::RegisterHistory};
+use ursa_harness::processes::wait::RateSchedule;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
+use ursa_harness::report::TimingRow;
+use ursa_harness::times::DurationHistogram;
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::follow::Followers;
-use ursa_harness::traffic::load::{Judge, Load, Plan};
-use ursa_harness::traffic::pairs::{Pairs, RATE};
+use ursa_harness::traffic::follow::ChangeLogFollowers;
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan, ResponseValidator};
+use ursa_harness::traffic::pairs::{ProxyPairTraffic, RATE};
 use ursa_harness::traffic::probe::{self, WriteProbe};
-use ursa_harness::traffic::registers::{self, Costs, Registers, Retry};
-use ursa_harness::traffic::sightings::Sightings;
-use ursa_harness::traffic::views::Views;
-use ursa_harness::traffic::waits::{self, Waits};
+use ursa_harness::traffic::registers::{self, RegisterClientStats, RegisterClients, WriteRetry};
+use ursa_harness::traffic::sightings::ClusterStatusPoller;
+use ursa_harness::traffic::views::ReplicaComparer;
+use ursa_harness::traffic::waits::{self, WaitingWriter};
 
 /// The clients that write and read. The first group retries a write that gets no answer, and the second never does. Without a
 /// retry, the outcome of a write may stay unknown, but all readers must see the same outcome.
 const CLIENTS: [Clients; 2] = [
     Clients {
         name: "again",
-        retry: Retry::SameId,
+        retry: WriteRetry::SameId,
         writers: 2,
         readers: 2,
     },
     Clients {
         name: "once",
-        retry: Retry::Never,
+        retry: WriteRetry::Never,
         writers: 1,
         readers: 1,
     },
@@ -48,7 +48,7 @@ const OPERATIONS: u32 = 25;
 
 struct Clients {
     name: &'static str,
-    retry: Retry,
+    retry: WriteRetry,
     /// Number of writers, each with a key of its own.
     writers: u32,
     /// Number of readers, each of which reads all keys.
@@ -56,14 +56,14 @@ struct Clients {
 }
 
 /// Returns the background traffic flows. Each has a name (caller and callee), a request, and the zone that must answer the request.
-fn pairs(demo: &Demo) -> [(&'static str, RequestTemplate, &'static str); 2] {
+fn pairs(demo: &DemoMesh) -> [(&'static str, RequestTemplate, &'static str); 2] {
     [
         ("frontend (east) -> backend (west)", demo.call(), "west"),
         ("frontend (east) -> backend (east)", demo.call().with("x-canary", "yes"), "east"),
     ]
 }
 
-fn answered_in(zone: &'static str) -> Judge {
+fn answered_in(zone: &'static str) -> ResponseValidator {
     Arc::new(move |answer| {
         let said = echo_reply(answer)?;
         if said.zone == zone {
@@ -79,25 +79,25 @@ fn answered_in(zone: &'static str) -> Judge {
 ///
 /// # Errors
 /// If a resource is refused or does not take effect.
-pub async fn open_the_way(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn open_the_way(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.apply("allow-frontend.yaml").await?;
     demo.apply("mesh-http-route-header.yaml").await?;
     for (name, template, zone) in pairs(demo) {
         let judge = answered_in(zone);
         wait_through(&format!("{name} is answered"), SOON, POLL, async || {
-            let mut outcome = Load::exactly(
-                Plan {
+            let mut outcome = LoadGenerator::exactly(
+                LoadPlan {
                     name: name.into(),
                     template: template.clone(),
                     rate: RATE,
-                    mode: Mode::KeptAlive,
+                    mode: ConnectionMode::KeptAlive,
                     judge: judge.clone(),
                 },
                 5,
             )
             .await;
             let why = outcome.failures.pop().map(|f| f.why);
-            Ok(Poll::when(why.is_none(), (), || why.unwrap_or_default()))
+            Ok(PollOutcome::when(why.is_none(), (), || why.unwrap_or_default()))
         })
         .await?;
     }
@@ -106,41 +106,41 @@ pub async fn open_the_way(demo: &mut Demo) -> anyhow::Result<()> {
 
 /// The running traffic and clients. Dropping this value stops them and discards their results.
 #[derive(Debug)]
-pub struct Background {
-    pairs: Pairs,
+pub struct BackgroundTraffic {
+    pairs: ProxyPairTraffic,
     /// The running groups of clients that write and read test resources (registers), in the order of [`CLIENTS`]. Empty if the scenario
     /// writes nothing.
-    registers: Vec<Registers>,
+    registers: Vec<RegisterClients>,
     /// The clients that follow the change history (not Raft followers). `None` if the scenario writes nothing.
-    followers: Option<Followers>,
+    followers: Option<ChangeLogFollowers>,
     /// The recorder of the nodes' cluster status. `None` if the scenario writes nothing.
-    sightings: Option<Sightings>,
+    sightings: Option<ClusterStatusPoller>,
     /// The task that checks that all nodes have the same content at the same revision. `None` if the scenario writes nothing.
-    views: Option<Views>,
+    views: Option<ReplicaComparer>,
     /// The clients that write with `?wait`, and so wait for the zones to store each write. `None` if the scenario writes nothing.
-    waits: Option<Waits>,
-    nodes: Vec<Api>,
+    waits: Option<WaitingWriter>,
+    nodes: Vec<TestHttpClient>,
 }
 
-impl Background {
+impl BackgroundTraffic {
     /// Starts the traffic between workloads. If `registers` is set, also starts the clients that write and read test resources (registers),
     /// whose names are derived from that value.
     ///
     /// # Errors
     /// If a control plane's credentials cannot be read, or a node does not answer.
-    pub async fn start(demo: &Demo, registers: Option<&str>) -> anyhow::Result<Self> {
-        let modes = [Mode::KeptAlive, Mode::NewConnection];
-        let plans = pairs(demo).into_iter().zip(modes).map(|((name, template, zone), mode)| Plan {
+    pub async fn start(demo: &DemoMesh, registers: Option<&str>) -> anyhow::Result<Self> {
+        let modes = [ConnectionMode::KeptAlive, ConnectionMode::NewConnection];
+        let plans = pairs(demo).into_iter().zip(modes).map(|((name, template, zone), mode)| LoadPlan {
             name: name.into(),
             template,
             rate: RATE,
             mode,
             judge: answered_in(zone),
         });
-        let pairs = Pairs::start(plans.collect());
+        let pairs = ProxyPairTraffic::start(plans.collect());
         let nodes = demo.nodes()?;
         let start = |name: &str, clients: &Clients| {
-            Registers::start(registers::Plan {
+            RegisterClients::start(registers::RegisterLoadPlan {
                 nodes: nodes.clone(),
                 mesh: MESH.into(),
                 name: format!("register-{name}-{}", clients.name),
@@ -152,12 +152,12 @@ impl Background {
         };
         // Start the clients that follow the change history first. They must receive every write, so the writers start after them.
         let followers = match registers {
-            Some(_) => Some(Followers::begin(&nodes, MESH).await?),
+            Some(_) => Some(ChangeLogFollowers::begin(&nodes, MESH).await?),
             None => None,
         };
-        let sightings = registers.map(|_| Sightings::start(&nodes));
-        let views = registers.map(|_| Views::start(&nodes, MESH));
-        let waits = registers.map(|_| Waits::start(&nodes, MESH));
+        let sightings = registers.map(|_| ClusterStatusPoller::start(&nodes));
+        let views = registers.map(|_| ReplicaComparer::start(&nodes, MESH));
+        let waits = registers.map(|_| WaitingWriter::start(&nodes, MESH));
         let registers = registers.map(|name| CLIENTS.iter().map(|clients| start(name, clients)).collect());
         let registers = registers.unwrap_or_default();
         Ok(Self {
@@ -175,7 +175,7 @@ impl Background {
     ///
     /// # Errors
     /// If the scenario writes nothing.
-    fn so_far<T>(&self, look: impl FnOnce(&History) -> T) -> anyhow::Result<T> {
+    fn so_far<T>(&self, look: impl FnOnce(&RegisterHistory) -> T) -> anyhow::Result<T> {
         Ok(self.registers.first().context("nothing is written")?.so_far(look))
     }
 
@@ -201,7 +201,7 @@ impl Background {
 
     /// Sleeps for the time in which the background traffic sends `requests` requests.
     pub async fn pass(&self, requests: u32) {
-        let mut pace = Pace::every(Duration::from_secs(1) / RATE);
+        let mut pace = RateSchedule::every(Duration::from_secs(1) / RATE);
         for _ in 0..requests {
             pace.slot().await;
         }
@@ -215,7 +215,7 @@ impl Background {
         let before = self.so_far(|h| h.acknowledged())?;
         wait_through(&format!("{writes} further writes"), SOON, POLL, async || {
             let now = self.so_far(|h| h.acknowledged())?;
-            Ok(Poll::when(now >= before + writes, (), || format!("{} so far", now - before)))
+            Ok(PollOutcome::when(now >= before + writes, (), || format!("{} so far", now - before)))
         })
         .await?;
         Ok(())
@@ -223,7 +223,7 @@ impl Background {
 
     /// Stops the traffic and all clients, and checks their results. Returns the recorded writes and reads, which are empty if nothing was
     /// written.
-    pub async fn finish(self, demo: &mut Demo, during: &str) -> History {
+    pub async fn finish(self, demo: &mut DemoMesh, during: &str) -> RegisterHistory {
         let outcomes = self.pairs.stop().await;
         let mut rows = Vec::new();
         for (name, outcome) in outcomes {
@@ -242,9 +242,9 @@ impl Background {
             Some(waits) => Some(waits.stop().await),
             None => None,
         };
-        let mut history = History::default();
-        let (mut writes, mut reads) = (Times::default(), Times::default());
-        let stopped = join_all(self.registers.into_iter().map(Registers::stop)).await;
+        let mut history = RegisterHistory::default();
+        let (mut writes, mut reads) = (DurationHistogram::default(), DurationHistogram::default());
+        let stopped = join_all(self.registers.into_iter().map(RegisterClients::stop)).await;
         for (clients, (seen, costs)) in CLIENTS.iter().zip(stopped) {
             judge(demo, during, clients, &seen, &costs);
             writes.add(&costs.writes);
@@ -273,15 +273,15 @@ impl Background {
     }
 }
 
-fn row(group: &str, name: &str, times: Times) -> Row {
-    Row {
+fn row(group: &str, name: &str, times: DurationHistogram) -> TimingRow {
+    TimingRow {
         group: group.into(),
         name: name.into(),
         times,
     }
 }
 
-fn judge(demo: &mut Demo, during: &str, clients: &Clients, history: &History, costs: &Costs) {
+fn judge(demo: &mut DemoMesh, during: &str, clients: &Clients, history: &RegisterHistory, costs: &RegisterClientStats) {
     let during = format!("{during}, clients that send {}", clients.name);
     let (holds, detail) = history.verdict();
     demo.report.verdict(
@@ -292,13 +292,13 @@ fn judge(demo: &mut Demo, during: &str, clients: &Clients, history: &History, co
     );
     let open = history.writes.len() - history.acknowledged();
     match clients.retry {
-        Retry::SameId => drop(demo.report.verdict(
+        WriteRetry::SameId => drop(demo.report.verdict(
             oracles::ACKNOWLEDGED,
             &format!("{during}: every write was acknowledged in the end"),
             open == 0,
             format!("{open} open"),
         )),
-        Retry::Never => demo
+        WriteRetry::Never => demo
             .report
             .fact(&format!("{during}: writes whose outcome stayed unknown"), open.to_string()),
     }
@@ -315,11 +315,11 @@ fn judge(demo: &mut Demo, during: &str, clients: &Clients, history: &History, co
 
 /// Checks that the clients that follow the change history received every acknowledged write. No gap is allowed: all nodes are up by now,
 /// and every scenario is shorter than the history's retention time.
-async fn told(demo: &mut Demo, during: &str, followers: Followers, history: &History) {
-    let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
+async fn told(demo: &mut DemoMesh, during: &str, followers: ChangeLogFollowers, history: &RegisterHistory) {
+    let acknowledged: Vec<AcknowledgedWrite> = history.with_revisions().collect();
     let newest = acknowledged.iter().map(|write| write.revision).max();
     let told = followers.stop(newest.unwrap_or_default()).await;
-    let found = told.wrong(&acknowledged, &Excused::default());
+    let found = told.wrong(&acknowledged, &ChangeLogExceptions::default());
     let revisions: Vec<String> = told.stories.iter().map(|s| format!("{} by {}", s.told(), s.node)).collect();
     demo.report.verdict(
         oracles::STREAMS,
@@ -333,7 +333,7 @@ async fn told(demo: &mut Demo, during: &str, followers: Followers, history: &His
 }
 
 /// Deletes the test resources (registers) that the clients wrote.
-async fn remove(nodes: &[Api], history: &History) {
+async fn remove(nodes: &[TestHttpClient], history: &RegisterHistory) {
     let Some(node) = nodes.first() else { return };
     // Also delete the keys of writes with an unknown outcome, because those writes may have been stored.
     let keys: BTreeSet<&str> = history.writes.iter().map(|w| w.key.as_str()).collect();

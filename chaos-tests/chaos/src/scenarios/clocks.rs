@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ursa_harness::faults::clock;
-use ursa_harness::oracles::leadership::Tries;
+use ursa_harness::oracles::leadership::FaultAttempts;
 
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// How long the clock stays wrong.
 const LASTS: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ pub const ANY: std::ops::Range<i64> = -290..4_000;
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     for _ in 0..rounds {
         for seconds in JUMPS {
             for of_leader in [false, true] {
@@ -38,9 +38,9 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn jump(stage: &mut Stage<'_>, seconds: i64, of_leader: bool) -> anyhow::Result<()> {
+pub async fn jump(stage: &mut ScenarioContext<'_>, seconds: i64, of_leader: bool) -> anyhow::Result<()> {
     let shim = stage.demo.places.shim.clone().context("the nodes run without the shim")?;
-    let mut tries = Tries::default();
+    let mut tries = FaultAttempts::default();
     while tries.due() {
         let (leading, before) = stage.leader().await?;
         let (node, role) = if of_leader {

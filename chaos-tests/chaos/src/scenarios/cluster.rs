@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::Value;
-use ursa_harness::client::Api;
-use ursa_harness::mesh::topology::Global;
-use ursa_harness::mesh::{Demo, SOON, START};
-use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::mesh::topology::DemoGlobalNode;
+use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through, wait_until};
 
 /// Timeout for one request that queries a node's state.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If no node becomes leader in time.
-pub async fn leader(demo: &Demo) -> anyhow::Result<Global> {
+pub async fn leader(demo: &DemoMesh) -> anyhow::Result<DemoGlobalNode> {
     leader_without(demo, None).await
 }
 
@@ -26,19 +26,19 @@ pub async fn leader(demo: &Demo) -> anyhow::Result<Global> {
 ///
 /// # Errors
 /// If no node becomes leader in time.
-pub async fn leader_without(demo: &Demo, left_out: Option<u64>) -> anyhow::Result<Global> {
+pub async fn leader_without(demo: &DemoMesh, left_out: Option<u64>) -> anyhow::Result<DemoGlobalNode> {
     let globals = &demo.topology.globals;
     if let [only] = globals.as_slice() {
         return Ok(only.clone());
     }
     let (leader, _) = wait_until("a leader", SOON, POLL, async || {
-        let mut best: Option<Standing> = None;
+        let mut best: Option<RaftNodeView> = None;
         for global in globals.iter().filter(|g| Some(g.id) != left_out) {
             best = best.max(standing(demo, global).await.ok());
         }
         Ok(match best.and_then(|b| b.leader) {
-            Some(id) => Poll::Ready(id),
-            None => Poll::NotYet("no node names one".into()),
+            Some(id) => PollOutcome::Ready(id),
+            None => PollOutcome::NotYet("no node names one".into()),
         })
     })
     .await?;
@@ -51,7 +51,7 @@ pub async fn leader_without(demo: &Demo, left_out: Option<u64>) -> anyhow::Resul
 
 /// The ids of all nodes.
 #[must_use]
-pub fn ids(demo: &Demo) -> Vec<u64> {
+pub fn ids(demo: &DemoMesh) -> Vec<u64> {
     demo.topology.globals.iter().map(|g| g.id).collect()
 }
 
@@ -59,7 +59,7 @@ pub fn ids(demo: &Demo) -> Vec<u64> {
 ///
 /// # Errors
 /// If the nodes do not agree in time.
-pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
+pub async fn whole(demo: &DemoMesh) -> anyhow::Result<RaftNodeView> {
     let (nodes, globals) = (demo.nodes()?, &demo.topology.globals);
     let (seen, _) = wait_through("all nodes agree on the leader and read", START, POLL, async || {
         let mut seen = Vec::new();
@@ -75,7 +75,7 @@ pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
         let agreed = seen
             .iter()
             .all(|s| s.leader.is_some() && s.quorum && (s.leader, s.term) == (first.leader, first.term));
-        Ok(Poll::when(agreed, first, || format!("{seen:?}")))
+        Ok(PollOutcome::when(agreed, first, || format!("{seen:?}")))
     })
     .await?;
     Ok(seen)
@@ -83,7 +83,7 @@ pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
 
 /// A node's view of the Raft group. Values are ordered by term first, so the greater value is the newer one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Standing {
+pub struct RaftNodeView {
     /// The node's current term.
     pub term: u64,
     /// The leader that the node knows.
@@ -96,7 +96,7 @@ pub struct Standing {
 ///
 /// # Errors
 /// If the node does not answer as expected.
-pub async fn standing(demo: &Demo, node: &Global) -> anyhow::Result<Standing> {
+pub async fn standing(demo: &DemoMesh, node: &DemoGlobalNode) -> anyhow::Result<RaftNodeView> {
     let seen = demo
         .diagnostics(node.ip)
         .with_deadline(REQUEST_TIMEOUT)
@@ -105,8 +105,8 @@ pub async fn standing(demo: &Demo, node: &Global) -> anyhow::Result<Standing> {
     standing_in(&seen).with_context(|| format!("/cluster of {} answers {seen}", node.name()))
 }
 
-fn standing_in(seen: &Value) -> Option<Standing> {
-    Some(Standing {
+fn standing_in(seen: &Value) -> Option<RaftNodeView> {
+    Some(RaftNodeView {
         term: seen["term"].as_u64()?,
         leader: seen["leader"].as_u64(),
         quorum: seen["quorum"].as_bool()?,
@@ -117,7 +117,7 @@ fn standing_in(seen: &Value) -> Option<Standing> {
 ///
 /// # Errors
 /// If the node does not answer.
-pub async fn zone_revisions(node: &Api) -> anyhow::Result<BTreeMap<String, u64>> {
+pub async fn zone_revisions(node: &TestHttpClient) -> anyhow::Result<BTreeMap<String, u64>> {
     Ok(revisions_in(&node.get_json("/zones/_overview").await?))
 }
 
@@ -140,7 +140,7 @@ fn revisions_in(overview: &Value) -> BTreeMap<String, u64> {
 ///
 /// # Errors
 /// If the node does not answer.
-pub async fn instance(node: &Api) -> anyhow::Result<String> {
+pub async fn instance(node: &TestHttpClient) -> anyhow::Result<String> {
     let index = node.get_json("/").await?;
     Ok(index["instanceId"].as_str().context("no instanceId at /")?.to_owned())
 }

@@ -2,11 +2,11 @@
 //! [`ursa_harness::oracles::compaction`] checks that they do.
 use anyhow::Context as _;
 use ursa_harness::mesh::programs::StoreSizes;
-use ursa_harness::mesh::topology::Global;
-use ursa_harness::mesh::{Demo, START};
+use ursa_harness::mesh::topology::DemoGlobalNode;
+use ursa_harness::mesh::{DemoMesh, START};
 use ursa_harness::oracles;
 use ursa_harness::oracles::compaction::{self, LogIndexes};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 /// Store sizes that cause a snapshot about every three seconds, and a new log file every one or two. A scenario's clients write
 /// about 75 entries per second, each smaller than a KiB.
@@ -21,7 +21,7 @@ pub const INSTALLS: &str = "installing a snapshot from the leader";
 ///
 /// # Errors
 /// If the control plane does not answer as expected.
-pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<LogIndexes> {
+pub async fn kept(demo: &DemoMesh, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<LogIndexes> {
     let seen = demo.diagnostics(ip).get_json("/cluster").await?;
     LogIndexes::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
 }
@@ -30,15 +30,15 @@ pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Re
 ///
 /// # Errors
 /// If that does not happen in time.
-pub async fn purged_beyond(demo: &Demo, nodes: &[Global], entry: u64) -> anyhow::Result<()> {
+pub async fn purged_beyond(demo: &DemoMesh, nodes: &[DemoGlobalNode], entry: u64) -> anyhow::Result<()> {
     wait_through(&format!("the logs go up to beyond entry {entry}"), START, POLL, async || {
         for node in nodes {
             let kept = kept(demo, &node.name(), node.ip).await?;
             if kept.purged.is_none_or(|purged| purged <= entry) {
-                return Ok(Poll::NotYet(format!("{kept:?}")));
+                return Ok(PollOutcome::NotYet(format!("{kept:?}")));
             }
         }
-        Ok(Poll::Ready(()))
+        Ok(PollOutcome::Ready(()))
     })
     .await?;
     Ok(())
@@ -48,7 +48,7 @@ pub async fn purged_beyond(demo: &Demo, nodes: &[Global], entry: u64) -> anyhow:
 ///
 /// # Errors
 /// If a control plane does not answer.
-pub async fn judge(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn judge(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let globals = demo.topology.globals.iter().map(|global| (global.name(), global.ip));
     let zones = demo.topology.zones.iter().map(|zone| (zone.control_plane(), zone.ip));
     let mut seen = Vec::new();

@@ -4,41 +4,41 @@
 //! must never panic, and the other nodes must not lose or change anything.
 use std::time::Duration;
 
-use ursa_harness::faults::damage::{self, Damage, Damaged, Expected};
+use ursa_harness::faults::damage::{self, DamageCase, DamagedFolder, ExpectedDamageOutcome};
 use ursa_harness::faults::kill;
-use ursa_harness::mesh::topology::{Global, port};
+use ursa_harness::mesh::topology::{DemoGlobalNode, port};
 use ursa_harness::mesh::{SOON, START};
 use ursa_harness::oracles;
-use ursa_harness::oracles::damage::{Outcome, judged, refusal};
-use ursa_harness::processes::logs::{self, Allowed};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::oracles::damage::{DamageOutcome, judged, refusal};
+use ursa_harness::processes::logs::{self, AllowedLogLine};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 use crate::scenarios::{compaction, leader, outage};
 
 /// Log lines of a node about its damaged files.
-const ALLOWED_LINES: [Allowed; 5] = [
-    Allowed {
+const ALLOWED_LINES: [AllowedLogLine; 5] = [
+    AllowedLogLine {
         process: "global-",
         text: "/log",
         reason: "the scenario damaged the log",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ursa_store::local",
         reason: "the scenario damaged the node's own database",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "sled::pagecache::snapshot: unexpected corruption",
         reason: "the scenario damaged the node's own database",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "moved a damaged snapshot aside",
         reason: "the scenario damaged the snapshot",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: ".json",
         reason: "the scenario damaged a file of the folder",
@@ -49,7 +49,7 @@ const ALLOWED_LINES: [Allowed; 5] = [
 ///
 /// # Errors
 /// If there is nothing to damage, or the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, damages: &[Damage]) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, damages: &[DamageCase]) -> anyhow::Result<()> {
     stage.demo.allowed.extend(ALLOWED_LINES);
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);
@@ -71,7 +71,12 @@ pub async fn run(stage: &mut Stage<'_>, damages: &[Damage]) -> anyhow::Result<()
     Ok(())
 }
 
-async fn one(stage: &mut Stage<'_>, node: &Global, expected: Expected, damaged: Damaged) -> anyhow::Result<()> {
+async fn one(
+    stage: &mut ScenarioContext<'_>,
+    node: &DemoGlobalNode,
+    expected: ExpectedDamageOutcome,
+    damaged: DamagedFolder,
+) -> anyhow::Result<()> {
     let (name, what) = (node.name(), damaged.what.clone());
     let outcome = start(stage, node, expected).await?;
     let judged = judged(expected, &outcome);
@@ -81,10 +86,10 @@ async fn one(stage: &mut Stage<'_>, node: &Global, expected: Expected, damaged: 
         judged.is_ok(),
         judged.unwrap_or_else(|wrong| wrong),
     );
-    if outcome == Outcome::Started {
+    if outcome == DamageOutcome::Started {
         return damaged.keep();
     }
-    if matches!(outcome, Outcome::Neither(_)) {
+    if matches!(outcome, DamageOutcome::Neither(_)) {
         kill::begin(&stage.demo.fleet, &name, SOON).await?;
     }
     damaged.undo()?;
@@ -93,16 +98,16 @@ async fn one(stage: &mut Stage<'_>, node: &Global, expected: Expected, damaged: 
     Ok(())
 }
 
-fn in_words(expected: Expected) -> &'static str {
+fn in_words(expected: ExpectedDamageOutcome) -> &'static str {
     match expected {
-        Expected::Repaired => "it repairs it",
-        Expected::Refused(_) => "it takes no part, and says why",
-        Expected::Either(_) => "it repairs it, or takes no part and says why",
+        ExpectedDamageOutcome::Repaired => "it repairs it",
+        ExpectedDamageOutcome::Refused(_) => "it takes no part, and says why",
+        ExpectedDamageOutcome::Either(_) => "it repairs it, or takes no part and says why",
     }
 }
 
 /// Starts the node and waits for the result.
-async fn start(stage: &mut Stage<'_>, node: &Global, expected: Expected) -> anyhow::Result<Outcome> {
+async fn start(stage: &mut ScenarioContext<'_>, node: &DemoGlobalNode, expected: ExpectedDamageOutcome) -> anyhow::Result<DamageOutcome> {
     let name = node.name();
     let length = stage.demo.fleet.log_length(&name);
     kill::end(&stage.demo.fleet, &name)?;
@@ -110,10 +115,10 @@ async fn start(stage: &mut Stage<'_>, node: &Global, expected: Expected) -> anyh
     let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
     let started = wait_through("the node is ready, or has ended", START, POLL, async || {
         if let Some(how) = stage.demo.fleet.ended(&name)? {
-            return Ok(Poll::Ready(Some(how)));
+            return Ok(PollOutcome::Ready(Some(how)));
         }
         let answer = ready.get("/ready").await?;
-        Ok(Poll::when(answer.status.is_success(), None, || {
+        Ok(PollOutcome::when(answer.status.is_success(), None, || {
             format!("{port}: {}", answer.status, port = port::DIAGNOSTICS)
         }))
     })
@@ -121,14 +126,14 @@ async fn start(stage: &mut Stage<'_>, node: &Global, expected: Expected) -> anyh
     let told = logs::since(&stage.demo.fleet.log(&name), length);
     let folder = stage.demo.places.data.join(&name).display().to_string();
     let refused = match expected {
-        Expected::Refused(says) | Expected::Either(says) => refusal(&told, &folder, says),
+        ExpectedDamageOutcome::Refused(says) | ExpectedDamageOutcome::Either(says) => refusal(&told, &folder, says),
         // The node is expected to start. If it refuses anyway, accept any error message, so that the report can show it.
-        Expected::Repaired => refusal(&told, &folder, ""),
+        ExpectedDamageOutcome::Repaired => refusal(&told, &folder, ""),
     };
     Ok(match (started, refused) {
-        (Ok((None, _)), _) => Outcome::Started,
-        (Ok((Some(how), _)), Some(words)) if how == "exit code 1" => Outcome::Refused(words),
-        (Ok((Some(how), _)), _) => Outcome::Neither(format!("{how}: {}", logs::tail(&stage.demo.fleet.log(&name), 8))),
-        (Err(error), _) => Outcome::Neither(format!("{error:#}")),
+        (Ok((None, _)), _) => DamageOutcome::Started,
+        (Ok((Some(how), _)), Some(words)) if how == "exit code 1" => DamageOutcome::Refused(words),
+        (Ok((Some(how), _)), _) => DamageOutcome::Neither(format!("{how}: {}", logs::tail(&stage.demo.fleet.log(&name), 8))),
+        (Err(error), _) => DamageOutcome::Neither(format!("{error:#}")),
     })
 }

@@ -1,16 +1,16 @@
 //! Disasters, each mended with the commands of the manual. Callers judge: no call may fail, though they open a new connection each second.
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use ursa_harness::mesh::{Demo, START};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::mesh::{DemoMesh, START};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
-use super::background::Background;
+use super::background::BackgroundTraffic;
 
 mod old_backup;
 mod tokens;
 mod zone_lost;
 
-pub(super) async fn run(demo: &mut Demo, name: &str, rounds: u32) -> anyhow::Result<()> {
+pub(super) async fn run(demo: &mut DemoMesh, name: &str, rounds: u32) -> anyhow::Result<()> {
     ensure!(rounds == 1, "{name} has one round");
     // An open connection never presents a certificate again, so it would hide a lost root.
     let renewing = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1s"}}}]});
@@ -19,7 +19,7 @@ pub(super) async fn run(demo: &mut Demo, name: &str, rounds: u32) -> anyhow::Res
     if name == "old-backup" {
         old_backup::prepare(demo).await?;
     }
-    let background = Background::start(demo, None).await?;
+    let background = BackgroundTraffic::start(demo, None).await?;
     let done = match name {
         "old-backup" => Box::pin(old_backup::run(demo, &background)).await,
         "zone-lost" => Box::pin(zone_lost::run(demo, &background)).await,
@@ -52,13 +52,13 @@ impl Output {
     }
 
     /// Reports whether the command has failed with this text.
-    fn must_refuse(&self, demo: &mut Demo, what: &str, text: &str) {
+    fn must_refuse(&self, demo: &mut DemoMesh, what: &str, text: &str) {
         demo.report.check(what, !self.succeeded && self.says(text), self.notes.trim());
     }
 }
 
 /// Runs a command line in the scenario's folder. The first word names one of Ursa's programs.
-async fn command(demo: &Demo, line: &str) -> anyhow::Result<Output> {
+async fn command(demo: &DemoMesh, line: &str) -> anyhow::Result<Output> {
     let (program, arguments) = line.split_once(' ').context("a command has arguments")?;
     let mut command = tokio::process::Command::new(demo.places.program(program));
     command.args(arguments.split(' ')).current_dir(&demo.places.data).env_clear();
@@ -71,7 +71,7 @@ async fn command(demo: &Demo, line: &str) -> anyhow::Result<Output> {
 }
 
 /// Runs `ursactl` against the first node of the global control plane, with the token in a file.
-async fn ursactl_with(demo: &Demo, token_file: &str, words: &str) -> anyhow::Result<Output> {
+async fn ursactl_with(demo: &DemoMesh, token_file: &str, words: &str) -> anyhow::Result<Output> {
     let node = demo.topology.globals.first().context("a global")?;
     let ca = demo.places.ca_file(&node.name());
     let ca = ca.strip_prefix(&demo.places.data)?.display();
@@ -86,22 +86,22 @@ async fn ursactl_with(demo: &Demo, token_file: &str, words: &str) -> anyhow::Res
 }
 
 /// Runs `ursactl` against the global control plane, as its administrator.
-async fn ursactl(demo: &Demo, words: &str) -> anyhow::Result<Output> {
+async fn ursactl(demo: &DemoMesh, words: &str) -> anyhow::Result<Output> {
     ursactl_with(demo, "global-1/admin-user-token", words).await
 }
 
 /// Repeats a command of `ursactl` until its output passes a test.
-async fn until(demo: &Demo, what: &str, words: &str, is_done: impl Fn(&Output) -> bool) -> anyhow::Result<()> {
+async fn until(demo: &DemoMesh, what: &str, words: &str, is_done: impl Fn(&Output) -> bool) -> anyhow::Result<()> {
     wait_through(what, START * 2, POLL * 10, async || {
         let output = ursactl(demo, words).await?;
-        Ok(Poll::when(is_done(&output), (), || format!("{output:?}")))
+        Ok(PollOutcome::when(is_done(&output), (), || format!("{output:?}")))
     })
     .await?;
     Ok(())
 }
 
 /// Backs up a control plane into `file`. The key that opens it is `backup-key`.
-async fn back_up(demo: &Demo, program: &str, node: &str, file: &str) -> anyhow::Result<()> {
+async fn back_up(demo: &DemoMesh, program: &str, node: &str, file: &str) -> anyhow::Result<()> {
     let recipient = demo.places.data.join("recipient");
     if !recipient.exists() {
         std::fs::write(
@@ -119,7 +119,7 @@ async fn back_up(demo: &Demo, program: &str, node: &str, file: &str) -> anyhow::
 }
 
 /// Returns the root certificates of a zone, as the global control plane has them.
-async fn roots(demo: &Demo, zone: &str) -> anyhow::Result<Vec<Value>> {
+async fn roots(demo: &DemoMesh, zone: &str) -> anyhow::Result<Vec<Value>> {
     let trusts = demo.global()?.get_json("/meshes/default/meshtrusts").await?;
     let of_zone = trusts["items"]
         .as_array()

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::time::Instant;
-use ursa_harness::faults::shim::Shim;
+use ursa_harness::faults::shim::FaultShim;
 use ursa_harness::faults::{disk_full, failing_sync, kill, read_only, slow_sync};
-use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{SOON, START};
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::{LIMIT, Tries};
-use ursa_harness::processes::logs::Allowed;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::oracles::leadership::{FaultAttempts, LIMIT};
+use ursa_harness::processes::logs::AllowedLogLine;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 use crate::scenarios::{leader, outage};
 
 /// How long a fault lasts if there is no event to wait for.
@@ -30,48 +30,48 @@ const SLOW: Duration = Duration::from_millis(200);
 const MUCH: usize = 400 << 10;
 
 /// The warnings that nodes are expected to log about their faulty disks and about stopping.
-const ALLOWED_LINES: [Allowed; 9] = [
-    Allowed {
+const ALLOWED_LINES: [AllowedLogLine; 9] = [
+    AllowedLogLine {
         process: "global-",
         text: "leadership is not transferred yet",
         reason: "the scenario has its disk take nothing, and another one may have taken over by itself",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ursa_sync::storing: cannot store a peer's resources yet",
         reason: "the scenario has its disk take nothing",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "the disk refuses writes: this node accepts none until it recovers",
         reason: "the scenario has its disk take nothing",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "the leader's disk refuses writes: transferring leadership",
         reason: "the scenario has its disk take nothing",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ursa_plane::group::checkpoint: the observed state could not be saved",
         reason: "the scenario has its disk take nothing",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "os error",
         reason: "the scenario has writes or syncs of this node fail",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ERROR openraft::",
         reason: "the library tells at every layer that the log cannot be written",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ERROR sled::",
         reason: "the node's own database cannot be written either; it may be lost",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ursa_store::local",
         reason: "the node's own database cannot be written either; it may be lost",
@@ -79,7 +79,7 @@ const ALLOWED_LINES: [Allowed; 9] = [
 ];
 /// The only panic that this scenario allows: the embedded database sled panics when an fsync fails. The panic is caught on sled's own
 /// thread. The node tolerates the loss of the data in that database.
-const CRASHES: [Allowed; 1] = [Allowed {
+const CRASHES: [AllowedLogLine; 1] = [AllowedLogLine {
     process: "global-",
     text: "/src/pagecache/logger.rs",
     reason: "sled 0.34 unwraps the result of a sync, on the thread of the node's own database",
@@ -101,7 +101,7 @@ impl Disk {
         }
     }
 
-    fn begin(self, shim: &Shim, node: &str) -> anyhow::Result<()> {
+    fn begin(self, shim: &FaultShim, node: &str) -> anyhow::Result<()> {
         match self {
             Self::Full => disk_full::begin(shim, node),
             Self::ReadOnly => read_only::begin(shim, node),
@@ -109,7 +109,7 @@ impl Disk {
         }
     }
 
-    fn end(self, shim: &Shim, node: &str) -> anyhow::Result<()> {
+    fn end(self, shim: &FaultShim, node: &str) -> anyhow::Result<()> {
         match self {
             Self::Full => disk_full::end(shim, node),
             Self::ReadOnly => read_only::end(shim, node),
@@ -122,7 +122,7 @@ impl Disk {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     stage.demo.allowed.extend(ALLOWED_LINES);
     stage.demo.known_crashes.extend(CRASHES);
     stage.demo.allowed.extend(leader::ALLOWED);
@@ -139,12 +139,12 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn shim(stage: &Stage<'_>) -> anyhow::Result<Shim> {
+fn shim(stage: &ScenarioContext<'_>) -> anyhow::Result<FaultShim> {
     stage.demo.places.shim.clone().context("the nodes run without the shim")
 }
 
 /// Makes the disk of one node fail or fill up. The other nodes continue. Once the disk works, the node recovers by itself or after a restart.
-async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::Result<()> {
+async fn of_one(stage: &mut ScenarioContext<'_>, disk: Disk, of_leader: bool) -> anyhow::Result<()> {
     let (shim, (leading, _)) = (shim(stage)?, stage.leader().await?);
     let (node, role) = if of_leader {
         (leading, "the leader")
@@ -219,15 +219,15 @@ async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::R
 }
 
 /// Sends writes to `node` until the node reports a full disk. That happens once the node has used up its reserved disk space.
-async fn refuses(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
+async fn refuses(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::Result<String> {
     let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
     let text = "x".repeat(MUCH);
     let secret = serde_json::json!({ "type": "Secret", "mesh": "default", "name": "filler", "data": text });
     wait_through("a write is refused for want of space", START, POLL, async || {
         let answer = api.put("/meshes/default/secrets/filler", &secret).await?;
         Ok(match (answer.status.as_u16(), answer.text()) {
-            (507, text) if text.contains("make room") => Poll::Ready(text),
-            (status, text) => Poll::NotYet(format!("{status}: {text}")),
+            (507, text) if text.contains("make room") => PollOutcome::Ready(text),
+            (status, text) => PollOutcome::NotYet(format!("{status}: {text}")),
         })
     })
     .await
@@ -236,13 +236,13 @@ async fn refuses(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
 
 /// Waits until `node` reports that it is not ready, which makes clients use the other nodes. The other nodes keep accepting writes during
 /// the wait.
-async fn is_unready(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
+async fn is_unready(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::Result<String> {
     let diagnostics = stage.demo.diagnostics(node.ip).with_deadline(SOON);
     wait_through("the node is not ready", START, POLL, async || {
         let answer = diagnostics.get("/ready").await?;
         Ok(match answer.status.is_success() {
-            true => Poll::NotYet("it is ready".into()),
-            false => Poll::Ready(answer.text().trim().replace('\n', ", ")),
+            true => PollOutcome::NotYet("it is ready".into()),
+            false => PollOutcome::Ready(answer.text().trim().replace('\n', ", ")),
         })
     })
     .await
@@ -250,20 +250,20 @@ async fn is_unready(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> 
 }
 
 /// Waits until the node accepts writes again. It must do so without a restart once its disk works.
-async fn takes_writes_again(stage: &Stage<'_>, node: &Global) -> anyhow::Result<()> {
+async fn takes_writes_again(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::Result<()> {
     let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
     let filler = "/meshes/default/secrets/filler";
     wait_through("the node takes writes again", START, POLL, async || {
         let answer = api.delete(filler).await?;
         let done = answer.status.is_success() || answer.status.as_u16() == 404;
-        Ok(Poll::when(done, (), || answer.text()))
+        Ok(PollOutcome::when(done, (), || answer.text()))
     })
     .await?;
     Ok(())
 }
 
 /// Starts the node again if it ended, and waits until it is ready and part of the group.
-async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> anyhow::Result<()> {
+async fn back(stage: &mut ScenarioContext<'_>, node: &DemoGlobalNode, ended: bool, what: &str) -> anyhow::Result<()> {
     let name = node.name();
     if ended {
         kill::end(&stage.demo.fleet, &name)?;
@@ -275,7 +275,7 @@ async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> 
             kill::end(&stage.demo.fleet, &name)?;
         }
         let answer = ready.get("/ready").await?;
-        Ok(Poll::when(answer.status.is_success(), (), || answer.text()))
+        Ok(PollOutcome::when(answer.status.is_success(), (), || answer.text()))
     })
     .await?;
     stage.whole(what).await?;
@@ -284,7 +284,7 @@ async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> 
 
 /// Fills the disks of all nodes. No write may be accepted, nothing may be lost, and reads must continue. Once there is space, the
 /// nodes must recover without a restart.
-async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn all_full(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let shim = shim(stage)?;
     let globals = stage.demo.topology.globals.clone();
     stage.demo.report.injected("disk full", "every global node");
@@ -338,10 +338,10 @@ async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+pub async fn slow(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let shim = shim(stage)?;
     for of_leader in [false, true] {
-        let mut tries = Tries::default();
+        let mut tries = FaultAttempts::default();
         while tries.due() {
             slow_one(stage, &shim, of_leader, &mut tries).await?;
         }
@@ -349,7 +349,7 @@ pub async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn slow_one(stage: &mut Stage<'_>, shim: &Shim, of_leader: bool, tries: &mut Tries) -> anyhow::Result<()> {
+async fn slow_one(stage: &mut ScenarioContext<'_>, shim: &FaultShim, of_leader: bool, tries: &mut FaultAttempts) -> anyhow::Result<()> {
     let (leading, before) = stage.leader().await?;
     let (node, role) = if of_leader {
         (leading, "the leader")

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use ursa_harness::faults::{LinkFaults, Partition};
+use ursa_harness::faults::{LinkFaults, NetworkPartition};
 use ursa_harness::mesh::{SOON, START};
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::Tries;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 
 use crate::scenarios::cluster;
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// The round trips in milliseconds, one for each round.
 const ROUND_TRIPS: [u64; 3] = [280, 80, 150];
@@ -29,7 +29,7 @@ const LEASES: u32 = 10;
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     for (_, millis) in (0..rounds).zip(ROUND_TRIPS.into_iter().cycle()) {
         let (far, what) = (
             LinkFaults::slow(Duration::from_millis(millis / 2)),
@@ -38,7 +38,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         stage.demo.report.injected("distance", &what);
         stage.links.between_nodes(far);
         let limit = lease_at(stage, millis).await? * LEASES * stage.slack;
-        let mut tries = Tries::default();
+        let mut tries = FaultAttempts::default();
         while tries.due() {
             let before = cluster::whole(stage.demo).await?;
             stage.last(CALM).await;
@@ -58,7 +58,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         let (leader, _) = stage.leader().await?;
         let fault = format!("{what}, and the leader is cut off");
         stage.demo.report.injected("distance", &fault);
-        let alone = Partition::of_one(leader.id, &cluster::ids(stage.demo), true, true);
+        let alone = NetworkPartition::of_one(leader.id, &cluster::ids(stage.demo), true, true);
         stage.links.cut_and_delay(&alone, far.there);
         writes_go_on(stage, limit, &fault).await;
         stage.links.between_nodes(far);
@@ -69,7 +69,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 }
 
 /// Waits until every node has measured the round trip and lengthened its lease. Returns the longest lease.
-async fn lease_at(stage: &Stage<'_>, round_trip_ms: u64) -> anyhow::Result<Duration> {
+async fn lease_at(stage: &ScenarioContext<'_>, round_trip_ms: u64) -> anyhow::Result<Duration> {
     let (lease, _) = wait_through("the timings follow the round trip", START, POLL, async || {
         let mut leases = Vec::new();
         for node in &stage.demo.topology.globals {
@@ -78,7 +78,7 @@ async fn lease_at(stage: &Stage<'_>, round_trip_ms: u64) -> anyhow::Result<Durat
             leases.push(status["electionTimeoutMaxMs"].as_u64().filter(|_| is_measured).unwrap_or_default());
         }
         let (all_follow, longest) = (leases.iter().all(|lease| *lease > 5 * round_trip_ms), leases.iter().max());
-        Ok(Poll::when(all_follow, longest.copied().unwrap_or_default(), || {
+        Ok(PollOutcome::when(all_follow, longest.copied().unwrap_or_default(), || {
             format!("{leases:?}")
         }))
     })
@@ -87,7 +87,7 @@ async fn lease_at(stage: &Stage<'_>, round_trip_ms: u64) -> anyhow::Result<Durat
 }
 
 /// Checks that the cluster accepts a new write within `limit`. Writes that were sent before this call do not count.
-async fn writes_go_on(stage: &mut Stage<'_>, limit: Duration, fault: &str) {
+async fn writes_go_on(stage: &mut ScenarioContext<'_>, limit: Duration, fault: &str) {
     let probe = stage.background.slow_probe(limit);
     let took = probe.accepted_after(Instant::now(), "a write is accepted", limit.max(START)).await;
     probe.stop();

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use tokio::time::Instant;
-use ursa_harness::faults::{LinkFaults, Partition};
-use ursa_harness::oracles::leadership::Tries;
+use ursa_harness::faults::{LinkFaults, NetworkPartition};
+use ursa_harness::oracles::leadership::FaultAttempts;
 use ursa_harness::report::milliseconds;
 
 use crate::scenarios::cluster;
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// How long the links go up and down.
 const LASTS: Duration = Duration::from_secs(8);
@@ -24,7 +24,7 @@ const PERIOD: std::ops::Range<u64> = 50..800;
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     for _ in 0..rounds {
         follower(stage, LASTS).await?;
         leader(stage, LASTS).await?;
@@ -37,8 +37,8 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn follower(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
-    let mut tries = Tries::default();
+pub async fn follower(stage: &mut ScenarioContext<'_>, lasts: Duration) -> anyhow::Result<()> {
+    let mut tries = FaultAttempts::default();
     while tries.due() {
         let (leader, before) = stage.leader().await?;
         let follower = stage.another(leader.id)?;
@@ -46,9 +46,9 @@ pub async fn follower(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<
         stage.demo.report.injected("flapping", &what);
         let nodes = cluster::ids(stage.demo);
         let ways = [
-            Partition::of_one(follower.id, &nodes, true, true),
-            Partition::of_one(follower.id, &nodes, false, true),
-            Partition::of_one(follower.id, &nodes, true, false),
+            NetworkPartition::of_one(follower.id, &nodes, true, true),
+            NetworkPartition::of_one(follower.id, &nodes, false, true),
+            NetworkPartition::of_one(follower.id, &nodes, true, false),
         ];
         flap(stage, lasts, &ways).await;
         let after = stage.whole(&what).await?;
@@ -61,14 +61,14 @@ pub async fn follower(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn leader(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
+pub async fn leader(stage: &mut ScenarioContext<'_>, lasts: Duration) -> anyhow::Result<()> {
     let (leader, before) = stage.leader().await?;
     let what = format!("the links of the leader {} come and go", leader.name());
     stage.demo.report.injected("flapping", &what);
     let nodes = cluster::ids(stage.demo);
     let probe = stage.background.probe().await?;
     let begin = Instant::now();
-    let healed = flap(stage, lasts, &[Partition::of_one(leader.id, &nodes, true, true)]).await;
+    let healed = flap(stage, lasts, &[NetworkPartition::of_one(leader.id, &nodes, true, true)]).await;
     let pause = probe.longest_pause(begin, healed);
     stage.check_writes_resume(probe, healed, &format!("{what}, and then stay")).await;
     let after = stage.whole(&what).await?;
@@ -85,7 +85,7 @@ pub async fn leader(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()
 }
 
 /// Alternately cuts and heals the links for the time `lasts`. Returns the moment at which they were last healed.
-async fn flap(stage: &mut Stage<'_>, lasts: Duration, ways: &[Partition]) -> Instant {
+async fn flap(stage: &mut ScenarioContext<'_>, lasts: Duration, ways: &[NetworkPartition]) -> Instant {
     let (begin, mut chance) = (Instant::now(), stage.chance());
     let (mut turn, mut healed) = (0, begin);
     while begin.elapsed() < lasts {
@@ -100,7 +100,7 @@ async fn flap(stage: &mut Stage<'_>, lasts: Duration, ways: &[Partition]) -> Ins
 }
 
 /// All connections between nodes are reset again and again.
-async fn resets(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
+async fn resets(stage: &mut ScenarioContext<'_>, lasts: Duration) -> anyhow::Result<()> {
     let what = "all connections between nodes are reset again and again";
     stage.demo.report.injected("flapping", what);
     let (begin, mut chance) = (Instant::now(), stage.chance());

@@ -6,15 +6,15 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 use ursa_harness::mesh::bring_up::start_proxy;
-use ursa_harness::mesh::topology::{Proxy, port};
-use ursa_harness::mesh::{Demo, SOON, START, final_checks};
+use ursa_harness::mesh::topology::{DemoProxy, port};
+use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
 use ursa_harness::oracles::leadership;
-use ursa_harness::processes::fleet::Ending;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::processes::fleet::ShutdownResult;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
-use ursa_harness::times::Times;
+use ursa_harness::times::DurationHistogram;
 
-use crate::scenarios::background::Background;
+use crate::scenarios::background::BackgroundTraffic;
 use crate::scenarios::{cluster, leader, outage};
 
 /// Time limit for the graceful shutdown of a process.
@@ -28,7 +28,7 @@ const AROUND: usize = 30;
 ///
 /// # Errors
 /// If the cluster stops accepting writes, or the node does not come back.
-pub async fn leader(demo: &mut Demo, background: &Background) -> anyhow::Result<()> {
+pub async fn leader(demo: &mut DemoMesh, background: &BackgroundTraffic) -> anyhow::Result<()> {
     demo.allowed.extend(leader::ALLOWED);
     demo.allowed.extend(outage::GONE);
     background.until_further(AROUND).await?;
@@ -55,7 +55,7 @@ pub async fn leader(demo: &mut Demo, background: &Background) -> anyhow::Result<
 ///
 /// # Errors
 /// If a node does not become ready again.
-pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> anyhow::Result<()> {
+pub async fn globals(demo: &mut DemoMesh, background: &BackgroundTraffic, slack: u32) -> anyhow::Result<()> {
     let (probe, begin) = (background.probe().await?, Instant::now());
     let first = cluster::leader(demo).await?;
     let followers: Vec<_> = demo.topology.globals.iter().filter(|g| g.id != first.id).cloned().collect();
@@ -84,7 +84,7 @@ pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> an
 ///
 /// # Errors
 /// If a control plane does not become ready again.
-pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn zones(demo: &mut DemoMesh) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
         outage::restart_zone(demo, &zone.name, outage::StopMethod::Asked(GRACE)).await?;
     }
@@ -95,7 +95,7 @@ pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If an ingress does not start or is not used in time.
-pub async fn ingress(demo: &mut Demo, zone: &str, both: bool) -> anyhow::Result<()> {
+pub async fn ingress(demo: &mut DemoMesh, zone: &str, both: bool) -> anyhow::Result<()> {
     let first = demo.topology.zone(zone).ingress.clone();
     let second = demo.topology.join(&format!("{}-2", first.name));
     let start = Instant::now();
@@ -115,7 +115,7 @@ pub async fn ingress(demo: &mut Demo, zone: &str, both: bool) -> anyhow::Result<
 }
 
 /// Stops one ingress, checks that callers dropped its endpoint before it exited, and restarts it.
-async fn end_ingress(demo: &mut Demo, ingress: &Proxy) -> anyhow::Result<()> {
+async fn end_ingress(demo: &mut DemoMesh, ingress: &DemoProxy) -> anyhow::Result<()> {
     let asked = Instant::now();
     let withdrawn = async {
         wait_addressed(demo, ingress, false).await?;
@@ -140,9 +140,9 @@ async fn end_ingress(demo: &mut Demo, ingress: &Proxy) -> anyhow::Result<()> {
 }
 
 /// Waits until the callers in other zones have the ingress among their endpoints. If `wanted` is false, waits until they no longer have it.
-async fn wait_addressed(demo: &Demo, ingress: &Proxy, wanted: bool) -> anyhow::Result<()> {
+async fn wait_addressed(demo: &DemoMesh, ingress: &DemoProxy, wanted: bool) -> anyhow::Result<()> {
     let address = ingress.at(port::INGRESS).to_string();
-    let callers: Vec<&Proxy> = demo
+    let callers: Vec<&DemoProxy> = demo
         .topology
         .sidecars()
         .filter(|p| p.zone != ingress.zone && p.workload == "frontend")
@@ -151,7 +151,7 @@ async fn wait_addressed(demo: &Demo, ingress: &Proxy, wanted: bool) -> anyhow::R
     wait_through(&what, SOON, POLL, async || {
         let lists = try_join_all(callers.iter().map(async |c| demo.envoy(c).endpoints().await)).await?;
         let everywhere = lists.iter().all(|list| list.values().any(|a| a.contains(&address)) == wanted);
-        Ok(Poll::when(everywhere, (), || format!("{lists:?}")))
+        Ok(PollOutcome::when(everywhere, (), || format!("{lists:?}")))
     })
     .await?;
     Ok(())
@@ -161,15 +161,15 @@ async fn wait_addressed(demo: &Demo, ingress: &Proxy, wanted: bool) -> anyhow::R
 ///
 /// # Errors
 /// If a sidecar does not become ready again.
-pub async fn sidecars(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn sidecars(demo: &mut DemoMesh) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
         let spare = zone.spares.iter().find(|p| !p.is_ingress());
         if let Some(spare) = spare {
             outage::join_sidecar(demo, &spare.name, None).await?;
         }
     }
-    let backends: Vec<Proxy> = demo.topology.sidecars().filter(|p| p.workload == "backend").cloned().collect();
-    let (mut ends, mut returns) = (Times::default(), Times::default());
+    let backends: Vec<DemoProxy> = demo.topology.sidecars().filter(|p| p.workload == "backend").cloned().collect();
+    let (mut ends, mut returns) = (DurationHistogram::default(), DurationHistogram::default());
     for backend in backends {
         let ending = demo.fleet.terminate(&backend.name, GRACE).await?;
         ends.record(ending.took);
@@ -188,7 +188,7 @@ pub async fn sidecars(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn ended(demo: &mut Demo, ending: &Ending) {
+fn ended(demo: &mut DemoMesh, ending: &ShutdownResult) {
     demo.report.did(&format!("SIGTERM to {}: {}", ending.name, ending.how), ending.took);
     if !ending.clean {
         demo.report.check(
@@ -199,7 +199,7 @@ fn ended(demo: &mut Demo, ending: &Ending) {
     }
 }
 
-async fn restart(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
+async fn restart(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.fleet.restart(name)?;
     demo.fleet.wait_ready(name, START).await?;

@@ -1,4 +1,4 @@
-//! Kills the leader again and again while clients write, zones are connected and workloads call each other ([`Background`]).
+//! Kills the leader again and again while clients write, zones are connected and workloads call each other ([`BackgroundTraffic`]).
 //!
 //! A failover is timed from the signal until any node first acknowledges a write that was sent after the signal.
 use std::collections::BTreeMap;
@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use ursa_harness::client::Api;
-use ursa_harness::mesh::topology::Global;
-use ursa_harness::mesh::{Demo, SOON, START, final_checks};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::mesh::topology::DemoGlobalNode;
+use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
 use ursa_harness::oracles;
-use ursa_harness::processes::logs::Allowed;
-use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::report::{Row, milliseconds};
-use ursa_harness::times::Times;
-use ursa_harness::zone_streams::{self, Stream};
+use ursa_harness::processes::logs::AllowedLogLine;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
+use ursa_harness::report::{TimingRow, milliseconds};
+use ursa_harness::times::DurationHistogram;
+use ursa_harness::zone_streams::{self, ZoneSyncStream};
 
-use crate::scenarios::background::Background;
+use crate::scenarios::background::BackgroundTraffic;
 use crate::scenarios::cluster;
 use crate::scenarios::outage;
 
@@ -24,33 +24,33 @@ use crate::scenarios::outage;
 const BETWEEN: usize = 50;
 
 /// The warnings that the remaining nodes may log while one node is down or unreachable.
-pub const ALLOWED: [Allowed; 6] = [
-    Allowed {
+pub const ALLOWED: [AllowedLogLine; 6] = [
+    AllowedLogLine {
         process: "global-",
         text: "WARN h2::proto::streams::recv: recv_reset; remotely-reset pending-accept streams reached limit",
         reason: "calls that their sender gave up while a link was silent arrive all at once when that ends",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "WARN openraft::core::raft_core: ",
         reason: "openraft tells of every vote that a dead or unheard node does not give, and of answers of an earlier term",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "WARN openraft::raft: failed to forward IO completion",
         reason: "a node that was told to stop while it wrote",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "WARN openraft::raft::responder::impls::progress_responder: ProgressResponder.complete_tx.send",
         reason: "a client gave up waiting before its write was done",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ursa_store::background: no majority responds to this leader: it is muted",
         reason: "a leader that the scenario cut off, or whose followers it ended",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "ursa_sync::server::up: the node of the zone's earlier connection did not confirm that it closed",
         reason: "the node that the zone was connected to is dead",
@@ -62,10 +62,10 @@ pub const ALLOWED: [Allowed; 6] = [
 ///
 /// # Errors
 /// If the cluster does not recover at all.
-pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32) -> anyhow::Result<()> {
+pub async fn kill(demo: &mut DemoMesh, background: &BackgroundTraffic, rounds: u32) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     demo.allowed.extend(outage::GONE);
-    let (mut pauses, mut returns) = (Times::default(), Times::default());
+    let (mut pauses, mut returns) = (DurationHistogram::default(), DurationHistogram::default());
     for round in 1..=rounds {
         background.until_further(BETWEEN).await?;
         let leader = cluster::leader(demo).await?;
@@ -123,8 +123,8 @@ pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32) -> anyh
 
 /// A row for the table of times.
 #[must_use]
-pub fn row(group: &str, name: &str, times: Times) -> Row {
-    Row {
+pub fn row(group: &str, name: &str, times: DurationHistogram) -> TimingRow {
+    TimingRow {
         group: group.into(),
         name: name.into(),
         times,
@@ -135,18 +135,18 @@ pub fn row(group: &str, name: &str, times: Times) -> Row {
 ///
 /// # Errors
 /// If credentials cannot be read.
-pub fn survivors(demo: &Demo, without: &Global) -> anyhow::Result<Vec<Api>> {
+pub fn survivors(demo: &DemoMesh, without: &DemoGlobalNode) -> anyhow::Result<Vec<TestHttpClient>> {
     let others = demo.topology.globals.iter().filter(|g| g.id != without.id);
     others.map(|g| demo.api(&g.name(), g.ip)).collect()
 }
 
 /// Checks that killing the leader did not interrupt the sync streams of zones that were connected to other nodes.
 async fn streams_stood(
-    demo: &mut Demo,
-    witness: &Api,
-    before: &BTreeMap<String, Stream>,
+    demo: &mut DemoMesh,
+    witness: &TestHttpClient,
+    before: &BTreeMap<String, ZoneSyncStream>,
     doomed: &str,
-    leader: &Global,
+    leader: &DemoGlobalNode,
 ) -> anyhow::Result<()> {
     let (now, _) = wait_through("every zone has a stream", SOON, POLL, async || {
         let now = zone_streams::streams(witness).await?;
@@ -156,7 +156,7 @@ async fn streams_stood(
             .zones
             .iter()
             .all(|z| now.get(&z.name).is_some_and(|s| s.instance != doomed));
-        Ok(Poll::when(all, now.clone(), || format!("{now:?}")))
+        Ok(PollOutcome::when(all, now.clone(), || format!("{now:?}")))
     })
     .await?;
     let dropped: Vec<&String> = before
@@ -175,7 +175,7 @@ async fn streams_stood(
 }
 
 /// Waits until a restarted node answers a linearizable read that is as new as another node's.
-async fn caught_up(demo: &Demo, node: &Global, witness: &Api) -> anyhow::Result<()> {
+async fn caught_up(demo: &DemoMesh, node: &DemoGlobalNode, witness: &TestHttpClient) -> anyhow::Result<()> {
     let read = "/meshes/default";
     let want = witness.get(read).await?.success()?.revision().context("no revision in an answer")?;
     let api = demo.api(&node.name(), node.ip)?;
@@ -183,10 +183,10 @@ async fn caught_up(demo: &Demo, node: &Global, witness: &Api) -> anyhow::Result<
         Ok(match api.get(read).await {
             Ok(answer) if answer.status.is_success() => {
                 let seen = answer.revision();
-                Poll::when(seen >= Some(want), (), || format!("{seen:?}"))
+                PollOutcome::when(seen >= Some(want), (), || format!("{seen:?}"))
             }
-            Ok(answer) => Poll::NotYet(answer.status.to_string()),
-            Err(error) => Poll::NotYet(error.to_string()),
+            Ok(answer) => PollOutcome::NotYet(answer.status.to_string()),
+            Err(error) => PollOutcome::NotYet(error.to_string()),
         })
     })
     .await?;

@@ -1,29 +1,29 @@
 //! The network links of a scenario: between all nodes of the global control plane, and from each zone to each node. Their
-//! connections all pass through [`Link`] proxies in this process.
+//! connections all pass through [`FaultProxy`] proxies in this process.
 //!
 //! Two nodes A and B have two links: one for the connections that A opens, and one for those that B opens. Traffic from A to B consists of
 //! requests on the first link and responses on the second, so cutting that direction affects both links.
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use ursa_harness::faults::{DirectionFault, Link, LinkFaults, Partition};
-use ursa_harness::mesh::topology::{Topology, port};
+use ursa_harness::faults::{DirectionFault, FaultProxy, LinkFaults, NetworkPartition};
+use ursa_harness::mesh::topology::{DemoTopology, port};
 
 /// The links of a run.
 #[derive(Debug)]
-pub struct Links {
+pub struct ScenarioLinks {
     /// The links between nodes, by sending and receiving node.
-    nodes: BTreeMap<(u64, u64), Link>,
+    nodes: BTreeMap<(u64, u64), FaultProxy>,
     /// The links from zones to nodes, by zone and node.
-    zones: BTreeMap<(String, u64), Link>,
+    zones: BTreeMap<(String, u64), FaultProxy>,
 }
 
-impl Links {
+impl ScenarioLinks {
     /// Creates a link for every connection from node to node and from zone to node, and configures the topology to use the links.
     ///
     /// # Errors
     /// If an address is taken.
-    pub async fn between(topology: &mut Topology) -> anyhow::Result<Self> {
+    pub async fn between(topology: &mut DemoTopology) -> anyhow::Result<Self> {
         let mut links = Self {
             nodes: BTreeMap::new(),
             zones: BTreeMap::new(),
@@ -33,12 +33,12 @@ impl Links {
         let any_port = |ip: Ipv4Addr| (ip, 0).into();
         for to in &topology.globals {
             for from in topology.globals.iter().filter(|from| from.id != to.id) {
-                let link = Link::new(any_port(to.ip), (to.ip, port::CLUSTER).into()).await?;
+                let link = FaultProxy::new(any_port(to.ip), (to.ip, port::CLUSTER).into()).await?;
                 topology.links.nodes.insert((from.id, to.id), link.address());
                 links.nodes.insert((from.id, to.id), link);
             }
             for zone in &topology.zones {
-                let link = Link::new(any_port(to.ip), (to.ip, port::KDS).into()).await?;
+                let link = FaultProxy::new(any_port(to.ip), (to.ip, port::KDS).into()).await?;
                 topology.links.zones.insert((zone.name.clone(), to.id), link.address());
                 links.zones.insert((zone.name.clone(), to.id), link);
             }
@@ -47,12 +47,12 @@ impl Links {
     }
 
     /// Cuts the directions between nodes that `partition` lists, and heals all other directions.
-    pub fn cut(&self, partition: &Partition) {
+    pub fn cut(&self, partition: &NetworkPartition) {
         self.cut_and_delay(partition, DirectionFault::Open);
     }
 
     /// Cuts the directions between nodes that `partition` lists, and applies the fault `others` to all other directions.
-    pub fn cut_and_delay(&self, partition: &Partition, others: DirectionFault) {
+    pub fn cut_and_delay(&self, partition: &NetworkPartition, others: DirectionFault) {
         let way = |from, to| if partition.cuts(from, to) { DirectionFault::Silent } else { others };
         for ((from, to), link) in &self.nodes {
             link.set(LinkFaults {
@@ -70,7 +70,7 @@ impl Links {
 
     /// The link of a zone to a node.
     #[must_use]
-    pub fn zone_to(&self, zone: &str, node: u64) -> Option<&Link> {
+    pub fn zone_to(&self, zone: &str, node: u64) -> Option<&FaultProxy> {
         self.zones.get(&(zone.to_owned(), node))
     }
 
@@ -93,10 +93,10 @@ mod tests {
 
     #[tokio::test]
     async fn one_way_cut_holds_requests_and_responses_until_healed() {
-        let mut topology = Topology::with_globals(3);
-        let links = Links::between(&mut topology).await.unwrap();
+        let mut topology = DemoTopology::with_globals(3);
+        let links = ScenarioLinks::between(&mut topology).await.unwrap();
         assert_eq!((topology.links.nodes.len(), topology.links.zones.len()), (6, 6));
-        links.cut(&Partition::of_one(1, &[1, 2, 3], true, false));
+        links.cut(&NetworkPartition::of_one(1, &[1, 2, 3], true, false));
         let weather = |from, to| links.nodes[&(from, to)].weather();
         assert_eq!(
             (weather(1, 2), weather(2, 1)),

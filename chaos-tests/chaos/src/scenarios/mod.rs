@@ -35,17 +35,17 @@ pub mod zone_nodes;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use background::{Background, open_the_way};
-use links::Links;
+use background::{BackgroundTraffic, open_the_way};
+use links::ScenarioLinks;
 use outage::{JOIN_LIMIT, StopMethod};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use stage::Stage;
+use stage::ScenarioContext;
 use ursa_harness::faults::damage;
-use ursa_harness::faults::shim::Shim;
-use ursa_harness::mesh::topology::Topology;
-use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
-use ursa_harness::oracles::resource_limits::Watch;
+use ursa_harness::faults::shim::FaultShim;
+use ursa_harness::mesh::topology::DemoTopology;
+use ursa_harness::mesh::{DemoMesh, DemoOptions, bring_up, conduct, identity};
+use ursa_harness::oracles::resource_limits::UsageSampler;
 
 /// Duration of the global control plane's outage, measured in requests of each background traffic flow. This many requests take 30 s. That
 /// is longer than any timeout that the programs use when they talk to the global control plane.
@@ -55,7 +55,7 @@ const BETWEEN: u32 = 400;
 
 /// The environment that a scenario needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum ScenarioRequirement {
     /// A global control plane with one node is enough.
     Any,
     /// A global control plane with several nodes.
@@ -68,13 +68,13 @@ pub enum Needs {
 
 /// A scenario that can be run.
 #[derive(Clone, Copy, Debug)]
-pub struct Scenario {
+pub struct ChaosScenario {
     /// The scenario's name, which is also the name of its folder.
     pub name: &'static str,
     /// Description in one line.
     pub about: &'static str,
     /// The environment that the scenario needs.
-    pub needs: Needs,
+    pub needs: ScenarioRequirement,
     /// Default number of rounds.
     pub rounds: u32,
     /// Duration in seconds with the default number of rounds, on an idle machine with two cores. All scenarios together should take less than
@@ -82,8 +82,8 @@ pub struct Scenario {
     pub takes: u32,
 }
 
-const fn scenario(name: &'static str, needs: Needs, (rounds, takes): (u32, u32), about: &'static str) -> Scenario {
-    Scenario {
+const fn scenario(name: &'static str, needs: ScenarioRequirement, (rounds, takes): (u32, u32), about: &'static str) -> ChaosScenario {
+    ChaosScenario {
         name,
         about,
         needs,
@@ -93,132 +93,137 @@ const fn scenario(name: &'static str, needs: Needs, (rounds, takes): (u32, u32),
 }
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 22] = [
+pub const SCENARIOS: [ChaosScenario; 22] = [
     scenario(
         "leader-kill",
-        Needs::Cluster,
+        ScenarioRequirement::Cluster,
         (5, 40),
         "kill -9 of the leader under writes and traffic, again and again",
     ),
     scenario(
         "global-down",
-        Needs::Any,
+        ScenarioRequirement::Any,
         (1, 60),
         "kill -9 of every global node; a zone keeps working and admits a new sidecar; the global returns",
     ),
     scenario(
         "zone-cp-restart",
-        Needs::Any,
+        ScenarioRequirement::Any,
         (5, 70),
         "kill -9 of a zone's control plane with no global reachable, again and again",
     ),
     scenario(
         "zone-nodes",
-        Needs::Any,
+        ScenarioRequirement::Any,
         (4, 60),
         "three nodes share a zone's store: the active one is killed, frozen, and shut down",
     ),
     scenario(
         "rolling-restart",
-        Needs::Any,
+        ScenarioRequirement::Any,
         (1, 20),
         "SIGTERM to every program in turn, each started again before the next",
     ),
     scenario(
         "restore",
-        Needs::Cluster,
+        ScenarioRequirement::Cluster,
         (1, 10),
         "every node of the global is lost with its disk, and restored from a backup",
     ),
     scenario(
         "old-backup",
-        Needs::Cluster,
+        ScenarioRequirement::Cluster,
         (1, 30),
         "the global is restored from before a CA rotation and policy changes; one zone returns late",
     ),
     scenario(
         "zone-lost",
-        Needs::Any,
+        ScenarioRequirement::Any,
         (1, 170),
         "a zone loses its data folder, and comes back by enrolling again, and from two backups",
     ),
     scenario(
         "leaked-token",
-        Needs::Any,
+        ScenarioRequirement::Any,
         (1, 25),
         "the tokens of an administrator, a proxy and a zone are revoked and replaced",
     ),
     scenario(
         "partition",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (1, 105),
         "links between nodes, and between zones and nodes, are silent, one-way, slow or cut",
     ),
     scenario(
         "partitions",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (64, 160),
         "all 64 directed partitions of three nodes; rounds: how many of them",
     ),
-    scenario("flapping", Needs::Links, (1, 45), "flapping links: a follower's, the leader's, all"),
+    scenario(
+        "flapping",
+        ScenarioRequirement::Links,
+        (1, 45),
+        "flapping links: a follower's, the leader's, all",
+    ),
     scenario(
         "distance",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (2, 70),
         "the round trip between the nodes jumps to 280 or 80 ms; the leader dies, and is cut off",
     ),
     scenario(
         "pause",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (2, 50),
         "SIGSTOP and SIGCONT: the leader, a follower, all nodes, a zone's control plane",
     ),
     scenario(
         "wiped",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (2, 30),
         "a node restarts without its data folder, then with its old one, and gets a snapshot",
     ),
     scenario(
         "damaged",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (13, 40),
         "a node comes back with a file cut short, changed or gone; rounds: how many damages",
     ),
     scenario(
         "rollout",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (12, 185),
         "the leader, a zone's control plane and its network fail in each phase of a rollout",
     ),
     scenario(
         "ca-rotation",
-        Needs::Links,
+        ScenarioRequirement::Links,
         (3, 95),
         "the faults of `rollout` while the CAs of both zones are rotated; no call may fail",
     ),
     scenario(
         "disks",
-        Needs::Shim,
+        ScenarioRequirement::Shim,
         (1, 70),
         "disks are full, slow, or fail to sync: a follower's, the leader's, all",
     ),
     scenario(
         "power",
-        Needs::Shim,
+        ScenarioRequirement::Shim,
         (3, 45),
         "one, two or all nodes lose power at once, and with it their unsynced data",
     ),
-    scenario("clocks", Needs::Shim, (1, 30), "the time of day jumps at one node"),
+    scenario("clocks", ScenarioRequirement::Shim, (1, 30), "the time of day jumps at one node"),
     scenario(
         "soak",
-        Needs::Shim,
+        ScenarioRequirement::Shim,
         (20, 130),
         "random faults, one after another or two at once; rounds: how many",
     ),
 ];
 
-impl Scenario {
+impl ChaosScenario {
     /// Estimated duration with this number of rounds, including the set-up.
     #[must_use]
     pub fn takes(&self, rounds: u32) -> Duration {
@@ -232,7 +237,7 @@ const SET_UP: u32 = 5;
 
 /// Settings for running a scenario.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct ScenarioSettings {
     /// Number of rounds or faults.
     pub rounds: u32,
     /// Seed of the random choices: the same seed leads to the same faults in the same order.
@@ -243,7 +248,7 @@ pub struct Settings {
     pub lasts: Option<Duration>,
 }
 
-impl Settings {
+impl ScenarioSettings {
     /// The command that repeats this run.
     fn command(&self, name: &str) -> String {
         let what = match self.lasts {
@@ -263,35 +268,35 @@ impl Settings {
 ///
 /// # Errors
 /// If the scenario cannot start, or its report cannot be written.
-pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) -> anyhow::Result<bool> {
+pub async fn run(scenario: &ChaosScenario, settings: &ScenarioSettings, options: &DemoOptions) -> anyhow::Result<bool> {
     let rounds = settings.rounds;
     anyhow::ensure!(
-        scenario.needs == Needs::Any || options.nodes > 1,
+        scenario.needs == ScenarioRequirement::Any || options.nodes > 1,
         "{} needs a global of three nodes",
         scenario.name
     );
-    let mut topology = Topology::with_globals(options.nodes);
+    let mut topology = DemoTopology::with_globals(options.nodes);
     if scenario.name == "zone-nodes" {
         topology.zones[1].further_nodes = vec![[127, 0, 2, 4].into(), [127, 0, 2, 5].into()];
     }
     // The links must live until the end of the run, because they carry the connections between the programs.
     let links = match scenario.needs {
-        Needs::Links | Needs::Shim => Some(Links::between(&mut topology).await?),
-        Needs::Any | Needs::Cluster => None,
+        ScenarioRequirement::Links | ScenarioRequirement::Shim => Some(ScenarioLinks::between(&mut topology).await?),
+        ScenarioRequirement::Any | ScenarioRequirement::Cluster => None,
     };
-    let mut demo = Demo::prepare(scenario.name, topology, options)?;
+    let mut demo = DemoMesh::prepare(scenario.name, topology, options)?;
     demo.judges_times = true;
     demo.places.store = Some(compaction::SIZES);
-    if scenario.needs == Needs::Shim {
-        demo.places.shim = Some(Shim::build(&demo.places.data)?);
+    if scenario.needs == ScenarioRequirement::Shim {
+        demo.places.shim = Some(FaultShim::build(&demo.places.data)?);
     }
     let name = scenario.name;
     demo.report.about("rounds", rounds);
     demo.report.about("seed", settings.seed);
     demo.report.about("scenario", format!("{name}: {}", scenario.about));
     demo.report.about("command", settings.command(name));
-    let done = conduct(demo, options, async |demo: &mut Demo| {
-        let watch = Watch::start(&demo.fleet);
+    let done = conduct(demo, options, async |demo: &mut DemoMesh| {
+        let watch = UsageSampler::start(&demo.fleet);
         bring_up::run(demo).await.context("bring-up")?;
         identity::run(demo).await.context("identities")?;
         demo.report.step(&format!("{name}: {}", scenario.about));
@@ -319,13 +324,13 @@ pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) ->
     done
 }
 
-/// Runs a scenario that uses a [`Stage`].
-async fn staged(demo: &mut Demo, links: &Links, name: &str, settings: &Settings) -> anyhow::Result<()> {
+/// Runs a scenario that uses a [`ScenarioContext`].
+async fn staged(demo: &mut DemoMesh, links: &ScenarioLinks, name: &str, settings: &ScenarioSettings) -> anyhow::Result<()> {
     let rounds = settings.rounds;
     demo.allowed.extend(leader::ALLOWED);
     demo.allowed.extend(outage::GONE);
-    let background = Background::start(demo, Some(name)).await?;
-    let mut stage = Stage {
+    let background = BackgroundTraffic::start(demo, Some(name)).await?;
+    let mut stage = ScenarioContext {
         demo,
         links,
         background: &background,
@@ -357,15 +362,15 @@ async fn staged(demo: &mut Demo, links: &Links, name: &str, settings: &Settings)
     done
 }
 
-async fn leader_kill(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
-    let background = Background::start(demo, Some("kills")).await?;
+async fn leader_kill(demo: &mut DemoMesh, rounds: u32) -> anyhow::Result<()> {
+    let background = BackgroundTraffic::start(demo, Some("kills")).await?;
     let done = leader::kill(demo, &background, rounds).await;
     background.finish(demo, "leaders die").await;
     done
 }
 
-async fn global_down(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
-    let background = Background::start(demo, None).await?;
+async fn global_down(demo: &mut DemoMesh, rounds: u32) -> anyhow::Result<()> {
+    let background = BackgroundTraffic::start(demo, None).await?;
     let done = async {
         for round in 0..rounds {
             outage::kill_globals(demo).await?;
@@ -382,16 +387,16 @@ async fn global_down(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
     done
 }
 
-async fn restore(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
+async fn restore(demo: &mut DemoMesh, rounds: u32) -> anyhow::Result<()> {
     anyhow::ensure!(rounds == 1, "restore has one round: the old global is lost once");
-    let background = Background::start(demo, None).await?;
+    let background = BackgroundTraffic::start(demo, None).await?;
     let done = restored::run(demo).await;
     background.finish(demo, "the global is lost and restored").await;
     done
 }
 
-async fn zone_cp_restart(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
-    let background = Background::start(demo, None).await?;
+async fn zone_cp_restart(demo: &mut DemoMesh, rounds: u32) -> anyhow::Result<()> {
+    let background = BackgroundTraffic::start(demo, None).await?;
     let done = async {
         outage::kill_globals(demo).await?;
         for _ in 0..rounds {
@@ -406,16 +411,16 @@ async fn zone_cp_restart(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
     done
 }
 
-async fn zone_nodes(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
-    let background = Background::start(demo, None).await?;
+async fn zone_nodes(demo: &mut DemoMesh, rounds: u32) -> anyhow::Result<()> {
+    let background = BackgroundTraffic::start(demo, None).await?;
     let done = zone_nodes::run(demo, &background, "west", rounds).await;
     background.finish(demo, "a zone's active node is lost").await;
     done
 }
 
-async fn rolling_restart(demo: &mut Demo, rounds: u32, slack: u32) -> anyhow::Result<()> {
+async fn rolling_restart(demo: &mut DemoMesh, rounds: u32, slack: u32) -> anyhow::Result<()> {
     let cluster = demo.topology.is_cluster();
-    let background = Background::start(demo, cluster.then_some("rolling")).await?;
+    let background = BackgroundTraffic::start(demo, cluster.then_some("rolling")).await?;
     let done = async {
         for round in 0..rounds {
             if cluster {
@@ -438,7 +443,7 @@ async fn rolling_restart(demo: &mut Demo, rounds: u32, slack: u32) -> anyhow::Re
 ///
 /// # Errors
 /// If a name matches no scenario.
-pub fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Scenario>> {
+pub fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static ChaosScenario>> {
     for name in names {
         anyhow::ensure!(
             SCENARIOS.iter().any(|s| s.name == *name),
@@ -457,14 +462,14 @@ mod tests {
 
     #[test]
     fn printed_make_command_reproduces_the_run() {
-        let settings = Settings {
+        let settings = ScenarioSettings {
             rounds: 3,
             seed: 7,
             slack: 1,
             lasts: None,
         };
         assert_eq!(settings.command("pause"), "make chaos SCENARIO=pause ROUNDS=3 SEED=7");
-        let settings = Settings {
+        let settings = ScenarioSettings {
             slack: 3,
             lasts: Some(Duration::from_secs(7200)),
             ..settings

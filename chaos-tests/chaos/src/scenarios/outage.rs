@@ -9,15 +9,15 @@ use anyhow::Context as _;
 use futures::future::try_join_all;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api, Mode};
-use ursa_harness::envoy_admin::{Endpoints, lost};
+use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
+use ursa_harness::envoy_admin::{EndpointsByCluster, lost};
 use ursa_harness::mesh::bring_up::start_proxy;
-use ursa_harness::mesh::topology::{Global, MESH, Proxy, port};
-use ursa_harness::mesh::{Demo, SOON, START, final_checks};
-use ursa_harness::processes::logs::Allowed;
-use ursa_harness::processes::metrics::Metrics;
-use ursa_harness::processes::stages::Stages;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::mesh::topology::{DemoGlobalNode, DemoProxy, MESH, port};
+use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::processes::logs::AllowedLogLine;
+use ursa_harness::processes::metrics::ScrapedMetrics;
+use ursa_harness::processes::stages::StageLogReader;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::registers;
 
 use crate::scenarios::{cluster, leader};
@@ -30,7 +30,7 @@ const RETURN_LIMIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The warning that a zone may log when the global control plane node that serves its sync stream is killed or stopped.
-pub const GONE: [Allowed; 1] = [Allowed {
+pub const GONE: [AllowedLogLine; 1] = [AllowedLogLine {
     process: "zone-",
     text: "ursa_sync::client: the connection to the global ended, reconnecting",
     reason: "the node that held the zone's stream was killed or stopped",
@@ -40,10 +40,10 @@ pub const GONE: [Allowed; 1] = [Allowed {
 ///
 /// # Errors
 /// If a node does not exit.
-pub async fn kill_globals(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn kill_globals(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.allowed.extend(GONE);
     demo.allowed.extend(leader::ALLOWED);
-    let names: Vec<String> = demo.topology.globals.iter().map(Global::name).collect();
+    let names: Vec<String> = demo.topology.globals.iter().map(DemoGlobalNode::name).collect();
     for name in &names {
         final_checks::counters_before_the_end_of(demo, name).await;
     }
@@ -72,10 +72,10 @@ pub enum StopMethod {
 ///
 /// # Errors
 /// If the control plane does not become ready again, or a proxy does not reconnect to it.
-pub async fn restart_zone(demo: &mut Demo, name: &str, how: StopMethod) -> anyhow::Result<()> {
+pub async fn restart_zone(demo: &mut DemoMesh, name: &str, how: StopMethod) -> anyhow::Result<()> {
     let zone = demo.topology.zone(name).clone();
     let process = zone.control_plane();
-    let proxies: Vec<Proxy> = zone.proxies().cloned().collect();
+    let proxies: Vec<DemoProxy> = zone.proxies().cloned().collect();
     final_checks::counters_before_the_end_of(demo, &process).await;
     let before = endpoints(demo, &proxies).await?;
     let start = Instant::now();
@@ -97,7 +97,7 @@ pub async fn restart_zone(demo: &mut Demo, name: &str, how: StopMethod) -> anyho
     let (mut looks, mut losses) = (0, Vec::new());
     let mut ready = None;
     let want = f64::from(u32::try_from(proxies.len())?);
-    let diagnostics = demo.diagnostics(zone.ip).with_mode(Mode::NewConnection);
+    let diagnostics = demo.diagnostics(zone.ip).with_mode(ConnectionMode::NewConnection);
     // Check the endpoints at every poll. Once all proxies have reconnected, continue for two more polls.
     let mut calm = 0;
     wait_through(&format!("{process} serves its proxies again"), START, POLL_INTERVAL, async || {
@@ -105,15 +105,17 @@ pub async fn restart_zone(demo: &mut Demo, name: &str, how: StopMethod) -> anyho
         let now = endpoints(demo, &proxies).await?;
         losses.extend(losses_between(&proxies, &before, &now));
         let Ok(answer) = diagnostics.get("/ready").await else {
-            return Ok(Poll::NotYet("no answer".into()));
+            return Ok(PollOutcome::NotYet("no answer".into()));
         };
         if !answer.status.is_success() {
-            return Ok(Poll::NotYet("not ready".into()));
+            return Ok(PollOutcome::NotYet("not ready".into()));
         }
         ready.get_or_insert_with(|| start.elapsed());
-        let connected = Metrics::parse(&diagnostics.get("/metrics").await?.text()).sum("xds_connected_proxies");
+        let connected = ScrapedMetrics::parse(&diagnostics.get("/metrics").await?.text()).sum("xds_connected_proxies");
         calm += u32::from(connected == Some(want));
-        Ok(Poll::when(calm > 2, (), || format!("{connected:?} of {want} proxies connected")))
+        Ok(PollOutcome::when(calm > 2, (), || {
+            format!("{connected:?} of {want} proxies connected")
+        }))
     })
     .await?;
     demo.report
@@ -126,29 +128,29 @@ pub async fn restart_zone(demo: &mut Demo, name: &str, how: StopMethod) -> anyho
         losses.is_empty(),
         format!(
             "{looks} looks at {} endpoints{}",
-            before.iter().flat_map(Endpoints::values).map(BTreeSet::len).sum::<usize>(),
+            before.iter().flat_map(EndpointsByCluster::values).map(BTreeSet::len).sum::<usize>(),
             losses.first().map(|l| format!("; lost {l}")).unwrap_or_default()
         ),
     );
     Ok(())
 }
 
-async fn endpoints(demo: &Demo, proxies: &[Proxy]) -> anyhow::Result<Vec<Endpoints>> {
+async fn endpoints(demo: &DemoMesh, proxies: &[DemoProxy]) -> anyhow::Result<Vec<EndpointsByCluster>> {
     try_join_all(proxies.iter().map(async |proxy| demo.envoy(proxy).endpoints().await)).await
 }
 
-fn losses_between(proxies: &[Proxy], before: &[Endpoints], now: &[Endpoints]) -> Vec<String> {
+fn losses_between(proxies: &[DemoProxy], before: &[EndpointsByCluster], now: &[EndpointsByCluster]) -> Vec<String> {
     let each = proxies.iter().zip(before).zip(now);
     each.flat_map(|((proxy, before), now)| lost(before, now).into_iter().map(|l| format!("{l} at {}", proxy.name)))
         .collect()
 }
 
 /// Adds the sidecar `name` to the running mesh: requests its token, and starts it with its application. If `limit` is set, it is the
-/// [time limit](Demo::timed) for the sidecar's configuration and certificate.
+/// [time limit](DemoMesh::timed) for the sidecar's configuration and certificate.
 ///
 /// # Errors
 /// If the sidecar never gets its configuration or certificate.
-pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) -> anyhow::Result<()> {
+pub async fn join_sidecar(demo: &mut DemoMesh, name: &str, limit: Option<Duration>) -> anyhow::Result<()> {
     let start = Instant::now();
     let proxy = demo.topology.join(name);
     start_proxy(demo, &proxy).await?;
@@ -161,7 +163,9 @@ pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) 
     wait_through(&format!("{name} has its certificate {id}"), SOON, POLL, async || {
         let (uris, listeners) = (envoy.certificate_uris().await?, envoy.listeners().await?);
         let inbound = listeners.iter().any(|l| l.port == u64::from(port::INBOUND));
-        Ok(Poll::when(uris.contains(&id) && inbound, (), || format!("{uris:?}, {listeners:?}")))
+        Ok(PollOutcome::when(uris.contains(&id) && inbound, (), || {
+            format!("{uris:?}, {listeners:?}")
+        }))
     })
     .await?;
     let took = start.elapsed();
@@ -177,10 +181,10 @@ pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) 
 ///
 /// # Errors
 /// If a caller does not get the endpoint in time.
-pub async fn wait_called(demo: &mut Demo, proxy: &Proxy) -> anyhow::Result<()> {
+pub async fn wait_called(demo: &mut DemoMesh, proxy: &DemoProxy) -> anyhow::Result<()> {
     let start = Instant::now();
     let zone = demo.topology.zone(&proxy.zone).clone();
-    let callers: Vec<Proxy> = zone
+    let callers: Vec<DemoProxy> = zone
         .ingresses()
         .chain(zone.sidecars.iter().filter(|p| p.workload == "frontend"))
         .cloned()
@@ -193,7 +197,7 @@ pub async fn wait_called(demo: &mut Demo, proxy: &Proxy) -> anyhow::Result<()> {
         async || {
             let now = endpoints(demo, &callers).await?;
             let without = now.iter().zip(&callers).find(|(e, _)| !e.values().any(|a| a.contains(&address)));
-            Ok(Poll::when(without.is_none(), (), || {
+            Ok(PollOutcome::when(without.is_none(), (), || {
                 format!("not at {}", without.map_or("", |(_, caller)| &caller.name))
             }))
         },
@@ -208,20 +212,20 @@ pub async fn wait_called(demo: &mut Demo, proxy: &Proxy) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the nodes do not recover in time.
-pub async fn globals_return(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn globals_return(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
-    for name in demo.topology.globals.iter().map(Global::name) {
+    for name in demo.topology.globals.iter().map(DemoGlobalNode::name) {
         demo.fleet.restart(&name)?;
     }
-    let nodes: Vec<Api> = demo.nodes()?;
+    let nodes: Vec<TestHttpClient> = demo.nodes()?;
     let (path, write) = registers::probe(MESH, "first-write");
     let mut turn = 0;
     let (answer, _) = wait_through("the first accepted write", START, POLL, async || {
         turn += 1;
         let node = nodes[turn % nodes.len()].fork().with_deadline(Duration::from_secs(1));
-        Ok(match node.put(&path, &write).await.map(Answer::success) {
-            Ok(Ok(answer)) => Poll::Ready(answer),
-            Ok(Err(error)) | Err(error) => Poll::NotYet(error.to_string()),
+        Ok(match node.put(&path, &write).await.map(TimedResponse::success) {
+            Ok(Ok(answer)) => PollOutcome::Ready(answer),
+            Ok(Err(error)) | Err(error) => PollOutcome::NotYet(error.to_string()),
         })
     })
     .await?;
@@ -230,7 +234,7 @@ pub async fn globals_return(demo: &mut Demo) -> anyhow::Result<()> {
         .did("all nodes are started; the first write is accepted", start.elapsed());
     let revision = answer.revision().context("the answer to a PUT has no revision")?;
     for zone in demo.topology.zones.clone() {
-        let mut stages = Stages::new(demo.diagnostics(zone.ip));
+        let mut stages = StageLogReader::new(demo.diagnostics(zone.ip));
         stages
             .first(&format!("zone {} stores revision {revision}", zone.name), START, |e| {
                 e.stage == "stored" && e.revision >= revision
@@ -249,12 +253,12 @@ pub async fn globals_return(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Waits until every node reports this revision for every zone.
-async fn reported_everywhere(demo: &Demo, nodes: &[Api], revision: u64) -> anyhow::Result<()> {
+async fn reported_everywhere(demo: &DemoMesh, nodes: &[TestHttpClient], revision: u64) -> anyhow::Result<()> {
     wait_through("every zone reports the newest revision at every node", START, POLL, async || {
         for (node, global) in nodes.iter().zip(&demo.topology.globals) {
             let reported = match cluster::zone_revisions(node).await {
                 Ok(reported) => reported,
-                Err(error) => return Ok(Poll::NotYet(format!("{}: {error:#}", global.name()))),
+                Err(error) => return Ok(PollOutcome::NotYet(format!("{}: {error:#}", global.name()))),
             };
             let behind = demo
                 .topology
@@ -263,10 +267,14 @@ async fn reported_everywhere(demo: &Demo, nodes: &[Api], revision: u64) -> anyho
                 .find(|z| reported.get(&z.name).is_none_or(|r| *r < revision));
             if let Some(zone) = behind {
                 let at = reported.get(&zone.name);
-                return Ok(Poll::NotYet(format!("{}: {} at {at:?}, not {revision}", global.name(), zone.name)));
+                return Ok(PollOutcome::NotYet(format!(
+                    "{}: {} at {at:?}, not {revision}",
+                    global.name(),
+                    zone.name
+                )));
             }
         }
-        Ok(Poll::Ready(()))
+        Ok(PollOutcome::Ready(()))
     })
     .await?;
     Ok(())

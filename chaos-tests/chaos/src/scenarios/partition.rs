@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::time::Instant;
-use ursa_harness::faults::{LinkFaults, Partition};
-use ursa_harness::mesh::topology::Global;
-use ursa_harness::mesh::{Demo, SOON, START};
-use ursa_harness::oracles::leadership::Tries;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::faults::{LinkFaults, NetworkPartition};
+use ursa_harness::mesh::topology::DemoGlobalNode;
+use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 use ursa_harness::zone_streams;
 
 use crate::scenarios::cluster;
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// Duration of a fault: several election timeouts. It is long enough that any election which the fault causes has started.
 const DISTURBED: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ const DURING: usize = 60;
 ///
 /// # Errors
 /// If the cluster does not recover from a fault.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     for _ in 0..rounds {
         leader_alone(stage).await.context("the leader is cut off")?;
         leader_deaf(stage).await.context("the leader does not hear")?;
@@ -42,15 +42,17 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn elects_another(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
+async fn elects_another(stage: &mut ScenarioContext<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
     let old = cluster::leader(stage.demo).await?;
     let probe = stage.background.probe().await?;
     let begin = Instant::now();
-    stage.links.cut(&Partition::of_one(old.id, &cluster::ids(stage.demo), sent, heard));
+    stage
+        .links
+        .cut(&NetworkPartition::of_one(old.id, &cluster::ids(stage.demo), sent, heard));
     stage.check_writes_resume(probe, begin, what).await;
     let (new, _) = wait_through("another node leads", START, POLL, async || {
         let new = cluster::leader_without(stage.demo, Some(old.id)).await?;
-        Ok(Poll::when(new.id != old.id, new.clone(), || format!("{} still", new.name())))
+        Ok(PollOutcome::when(new.id != old.id, new.clone(), || format!("{} still", new.name())))
     })
     .await?;
     stage.demo.report.note(&format!("{what}: {} follows {}", new.name(), old.name()));
@@ -61,11 +63,11 @@ async fn elects_another(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool,
 }
 
 /// Checks that a leader that is cut off notices it, and answers no linearizable read.
-async fn deposed(demo: &mut Demo, old: &Global, what: &str) -> anyhow::Result<()> {
+async fn deposed(demo: &mut DemoMesh, old: &DemoGlobalNode, what: &str) -> anyhow::Result<()> {
     let start = Instant::now();
     wait_through(&format!("{} knows that it hears no majority", old.name()), SOON, POLL, async || {
         let standing = cluster::standing(demo, old).await?;
-        Ok(Poll::when(!standing.quorum, (), || format!("{standing:?}")))
+        Ok(PollOutcome::when(!standing.quorum, (), || format!("{standing:?}")))
     })
     .await?;
     demo.report
@@ -81,28 +83,28 @@ async fn deposed(demo: &mut Demo, old: &Global, what: &str) -> anyhow::Result<()
     Ok(())
 }
 
-async fn leader_alone(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn leader_alone(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     elects_another(stage, "the leader is cut off from both others", (true, true)).await
 }
 
-async fn leader_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn leader_deaf(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     elects_another(stage, "the leader can send but hears nothing", (false, true)).await
 }
 
 /// Cuts the links of one follower, and checks that writes continue. The leader and the term must not change, even when the follower
 /// reconnects.
-async fn leaves_the_leader(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
-    let mut tries = Tries::default();
+async fn leaves_the_leader(stage: &mut ScenarioContext<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
+    let mut tries = FaultAttempts::default();
     while tries.due() {
         let (leading, before) = stage.leader().await?;
         let follower = stage.another(leading.id)?;
         let begin = Instant::now();
         stage
             .links
-            .cut(&Partition::of_one(follower.id, &cluster::ids(stage.demo), sent, heard));
+            .cut(&NetworkPartition::of_one(follower.id, &cluster::ids(stage.demo), sent, heard));
         // Keep the fault long enough for many elections, so that a disruptive follower would be elected or raise the term.
         wait_through("the follower has had time to stand for election", START, POLL, async || {
-            Ok(Poll::when(begin.elapsed() > DISTURBED, (), || "not yet".into()))
+            Ok(PollOutcome::when(begin.elapsed() > DISTURBED, (), || "not yet".into()))
         })
         .await?;
         stage.background.until_further(DURING).await?;
@@ -112,15 +114,15 @@ async fn leaves_the_leader(stage: &mut Stage<'_>, what: &str, (sent, heard): (bo
     Ok(())
 }
 
-async fn follower_alone(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn follower_alone(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     leaves_the_leader(stage, "a follower is cut off", (true, true)).await
 }
 
-async fn follower_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn follower_deaf(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     leaves_the_leader(stage, "a follower can send but hears nothing", (false, true)).await
 }
 
-async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn slow(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     // Simulate a round-trip time of 36 ms, close to the 40 ms that the default timeouts support. The Raft group tolerates this only if the
     // leader needs just one round trip for each exchange with a follower. A longer round-trip time needs longer timeouts.
     let each = Duration::from_millis(18);
@@ -147,7 +149,7 @@ async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 /// Every connection between nodes is reset once: nothing is lost, and writes continue.
-async fn resets(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn resets(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let probe = stage.background.probe().await?;
     let begin = Instant::now();
     stage.links.between_nodes(LinkFaults::CUT);
@@ -164,7 +166,7 @@ const HALF_OPEN_LIMIT: Duration = Duration::from_secs(90);
 
 /// Silently drops all traffic between a zone and the node that serves its sync stream. The zone must connect to another node, and receive
 /// new changes.
-async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn zone_silent(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let (demo, links) = (&mut *stage.demo, stage.links);
     let nodes = demo.nodes()?;
     let mut instances = BTreeMap::new();
@@ -180,7 +182,7 @@ async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     wait_through("zone east has a stream to another node", HALF_OPEN_LIMIT, POLL, async || {
         let now = zone_streams::streams(&nodes[0]).await?;
         let east = now.get("east");
-        Ok(Poll::when(east.is_some_and(|s| s.instance != before.instance), (), || {
+        Ok(PollOutcome::when(east.is_some_and(|s| s.instance != before.instance), (), || {
             format!("{east:?}")
         }))
     })
@@ -194,7 +196,7 @@ async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let begin = Instant::now();
     wait_through("zone east is back", SOON, POLL, async || {
         let now = zone_streams::streams(&nodes[0]).await?;
-        Ok(Poll::when(now.contains_key("east"), (), || format!("{now:?}")))
+        Ok(PollOutcome::when(now.contains_key("east"), (), || format!("{now:?}")))
     })
     .await?;
     demo.report

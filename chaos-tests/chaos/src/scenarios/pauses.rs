@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_harness::faults::pause;
-use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::Tries;
+use ursa_harness::oracles::leadership::FaultAttempts;
 
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// Duration of a pause: several election timeouts.
 const LONG: Duration = Duration::from_secs(3);
@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     for _ in 0..rounds {
         leader(stage).await?;
         follower(stage).await?;
@@ -33,7 +33,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the other nodes do not continue without the leader.
-pub async fn leader(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+pub async fn leader(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let (leader, before) = stage.leader().await?;
     let name = leader.name();
     let probe = stage.background.probe().await?;
@@ -60,8 +60,8 @@ pub async fn leader(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn follower(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    let mut tries = Tries::default();
+pub async fn follower(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
+    let mut tries = FaultAttempts::default();
     while tries.due() {
         let (leader, before) = stage.leader().await?;
         let follower = stage.another(leader.id)?.name();
@@ -78,8 +78,8 @@ pub async fn follower(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 /// Pauses all nodes at once, as if their machine were suspended.
-async fn all(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    let names: Vec<String> = stage.demo.topology.globals.iter().map(Global::name).collect();
+async fn all(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
+    let names: Vec<String> = stage.demo.topology.globals.iter().map(DemoGlobalNode::name).collect();
     stage.demo.report.injected("pause", "every global node");
     for name in &names {
         pause::begin(&stage.demo.fleet, name)?;
@@ -93,7 +93,7 @@ async fn all(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 /// A zone's control plane is paused; its proxies are not affected.
-async fn zone(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+async fn zone(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let zone = stage.demo.topology.zone("west").control_plane();
     stage.demo.report.injected("pause", &zone);
     pause::begin(&stage.demo.fleet, &zone)?;

@@ -10,17 +10,17 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 use ursa_harness::faults::{kill, power_loss, slow_sync};
-use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{SOON, START};
-use ursa_harness::processes::logs::Allowed;
+use ursa_harness::processes::logs::AllowedLogLine;
 
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 /// Range of the delay that is added to each sync, in milliseconds. The delay makes a power failure between a write and its sync likely, but
 /// is too short to cause elections.
 const BUSY: std::ops::Range<u64> = 50..200;
 /// The warning of a node that finds a partly written entry at the end of its log.
-const TORN: Allowed = Allowed {
+const TORN: AllowedLogLine = AllowedLogLine {
     process: "global-",
     text: "WARN ursa_store::log::recover: truncated the torn tail of the log",
     reason: "the power went while it was written",
@@ -32,7 +32,7 @@ const UNTIL: std::ops::Range<u64> = 300..1500;
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     let nodes = stage.demo.topology.globals.len();
     let mut lost = vec![0; nodes];
     for _ in 0..rounds {
@@ -54,12 +54,12 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn lose(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<u64> {
+pub async fn lose(stage: &mut ScenarioContext<'_>, count: usize) -> anyhow::Result<u64> {
     let shim = stage.demo.places.shim.clone().context("the nodes run without the shim")?;
     stage.demo.allowed.push(TORN);
     stage.leader().await?;
     stage.background.until_further(20).await?;
-    let mut names: Vec<String> = stage.demo.topology.globals.iter().map(Global::name).collect();
+    let mut names: Vec<String> = stage.demo.topology.globals.iter().map(DemoGlobalNode::name).collect();
     names.shuffle(&mut stage.rng);
     names.truncate(count);
     for name in &names {

@@ -5,12 +5,12 @@
 //! `docs/operate/backup.md`.
 use anyhow::Context as _;
 use serde_json::json;
-use ursa_harness::client::Api;
-use ursa_harness::faults::wipe::Wiped;
-use ursa_harness::mesh::topology::Zone;
-use ursa_harness::mesh::{Demo, START};
-use ursa_harness::processes::logs::Allowed;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::faults::wipe::WipedFolder;
+use ursa_harness::mesh::topology::DemoZone;
+use ursa_harness::mesh::{DemoMesh, START};
+use ursa_harness::processes::logs::AllowedLogLine;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 use crate::scenarios::{cluster, outage};
 
@@ -19,7 +19,7 @@ const LATER: &str = "after-backup";
 const NEW: &str = "after-restore";
 
 /// The warning that zones log when the restored control plane lacks resources.
-pub(super) const ALLOWED: [Allowed; 1] = [Allowed {
+pub(super) const ALLOWED: [AllowedLogLine; 1] = [AllowedLogLine {
     process: "zone-",
     text: "their deletion is pending",
     reason: "the new global lacks what was made after the backup",
@@ -29,7 +29,7 @@ pub(super) const ALLOWED: [Allowed; 1] = [Allowed {
 ///
 /// # Errors
 /// If a command fails, or an expected state is not reached in time.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     let path = |name: &str| demo.places.data.join(name).display().to_string();
     let (key, file) = (path("backup-key"), path("backup.age"));
@@ -44,7 +44,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     let later = format!("/meshes/{LATER}");
     let mesh = json!({"type": "Mesh", "name": LATER});
     demo.global()?.put(&later, &mesh).await?.success()?;
-    let zones: Vec<(Zone, Api)> = demo
+    let zones: Vec<(DemoZone, TestHttpClient)> = demo
         .topology
         .zones
         .iter()
@@ -84,12 +84,16 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Destroys all nodes of the global control plane with their data, and starts new ones from the backup `file`, which `key` opens.
-pub(super) async fn lose_and_restore(demo: &mut Demo, file: &str, key: &str) -> anyhow::Result<cluster::Standing> {
+pub(super) async fn lose_and_restore(demo: &mut DemoMesh, file: &str, key: &str) -> anyhow::Result<cluster::RaftNodeView> {
     let (places, first) = (demo.places.clone(), demo.topology.globals.first().context("a global")?.name());
     let config = places.config_file(&first).display().to_string();
     outage::kill_globals(demo).await?;
-    let lost = demo.topology.globals.iter().map(|g| Wiped::begin(&places.data.join(g.name())));
-    let _lost: Vec<Wiped> = lost.collect::<anyhow::Result<_>>()?;
+    let lost = demo
+        .topology
+        .globals
+        .iter()
+        .map(|g| WipedFolder::begin(&places.data.join(g.name())));
+    let _lost: Vec<WipedFolder> = lost.collect::<anyhow::Result<_>>()?;
     let restore = ["restore", "--from", file, "--identity", key, "--config", &config];
     let said = places.operate(&restore).await?;
     demo.report.note(said.lines().next().unwrap_or_default());
@@ -106,15 +110,15 @@ pub(super) async fn lose_and_restore(demo: &mut Demo, file: &str, key: &str) -> 
 }
 
 /// Waits until every zone answers a GET of `path` with `status`.
-async fn everywhere(zones: &[(Zone, Api)], path: &str, status: u16) -> anyhow::Result<()> {
+async fn everywhere(zones: &[(DemoZone, TestHttpClient)], path: &str, status: u16) -> anyhow::Result<()> {
     wait_through(&format!("every zone answers GET {path} with {status}"), START, POLL, async || {
         for (zone, api) in zones {
             let answer = api.get(path).await?.status;
             if answer != status {
-                return Ok(Poll::NotYet(format!("{}: {answer}", zone.name)));
+                return Ok(PollOutcome::NotYet(format!("{}: {answer}", zone.name)));
             }
         }
-        Ok(Poll::Ready(()))
+        Ok(PollOutcome::Ready(()))
     })
     .await?;
     Ok(())

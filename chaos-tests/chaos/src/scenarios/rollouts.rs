@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ursa_harness::client::Api;
+use ursa_harness::client::TestHttpClient;
 use ursa_harness::faults::{LinkFaults, kill};
 use ursa_harness::mesh::{SOON, START};
-use ursa_harness::processes::wait::Pace;
-use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::processes::wait::RateSchedule;
+use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 
 use crate::scenarios::outage::{self, StopMethod};
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The API path that lists the two policies that each rollout changes. It filters by the common prefix of their names.
@@ -41,7 +41,7 @@ const FAULTS: [Fault; 3] = [Fault::Leader, Fault::Zone, Fault::Network];
 const PHASES: [Phase; 4] = [Phase::Delivering, Phase::Baking, Phase::Paused, Phase::LastWave];
 
 /// Injects the fault, ends it, and waits until the cluster has recovered.
-async fn inject_fault(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Result<()> {
+async fn inject_fault(stage: &mut ScenarioContext<'_>, fault: Fault, zone: &str) -> anyhow::Result<()> {
     match fault {
         Fault::Leader => {
             let name = stage.leader().await?.0.name();
@@ -83,8 +83,8 @@ fn timeouts(policies: &Value) -> Vec<Value> {
 
 /// Polls the zones until the future is dropped. Returns an error if a zone has applied only half of a rollout: one policy in the new
 /// version and the other in the old version.
-async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
-    let mut pace = Pace::every(Duration::from_millis(10));
+async fn watch(zones: &[TestHttpClient], looks: &mut u64) -> anyhow::Result<Infallible> {
+    let mut pace = RateSchedule::every(Duration::from_millis(10));
     loop {
         pace.slot().await;
         for zone in zones {
@@ -97,7 +97,7 @@ async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
     }
 }
 
-async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
+async fn all_have(planes: &[TestHttpClient], round: u32) -> anyhow::Result<()> {
     for plane in planes {
         wait_through(
             &format!("the policies of round {round} are in force"),
@@ -105,7 +105,7 @@ async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
             POLL_INTERVAL,
             async || {
                 let found = timeouts(&plane.get_json(POLICIES).await?["items"]);
-                Ok(Poll::when(found == timeouts(&policies(round)), (), || format!("{found:?}")))
+                Ok(PollOutcome::when(found == timeouts(&policies(round)), (), || format!("{found:?}")))
             },
         )
         .await?;
@@ -117,7 +117,7 @@ async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a zone has only one of the two changes of a rollout, or does not get the policies that it should have.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     let global = stage.demo.global()?;
     let zones = stage
         .demo
@@ -126,7 +126,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         .iter()
         .map(|zone| stage.demo.zone(zone))
         .collect::<anyhow::Result<Vec<_>>>()?;
-    let planes: Vec<Api> = zones.iter().chain([&global]).map(Api::fork).collect();
+    let planes: Vec<TestHttpClient> = zones.iter().chain([&global]).map(TestHttpClient::fork).collect();
     global.post("/changesets", &policies(0)).await?.success()?;
     all_have(&planes, 0).await?;
     let all = async {
@@ -155,7 +155,13 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 }
 
 /// Runs one rollout with one fault. Returns the rollout's last status.
-async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (Fault, Phase), aborts: bool) -> anyhow::Result<Value> {
+async fn one(
+    stage: &mut ScenarioContext<'_>,
+    global: &TestHttpClient,
+    round: u32,
+    (fault, phase): (Fault, Phase),
+    aborts: bool,
+) -> anyhow::Result<Value> {
     let steer = async |action: &str| anyhow::Ok(global.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?);
     // Tell the rollout to ignore its checks of latency and call volume. On two shared cores, a fault alone slows calls down and delays the
     // call statistics.
@@ -172,7 +178,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
             Phase::Baking => status["watchedSince"].is_string(),
             Phase::LastWave => status["wave"] == 2,
         };
-        Ok(Poll::when(is_there, (), || status.to_string()))
+        Ok(PollOutcome::when(is_there, (), || status.to_string()))
     })
     .await?;
     if matches!(phase, Phase::Paused) {
@@ -195,7 +201,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
 }
 
 /// Returns the zones' root certificates as the global control plane knows them.
-async fn roots(global: &Api) -> anyhow::Result<Vec<Value>> {
+async fn roots(global: &TestHttpClient) -> anyhow::Result<Vec<Value>> {
     let trusts = global.get_json("/meshes/default/meshtrusts").await?;
     let bundles = trusts["items"]
         .as_array()
@@ -205,10 +211,10 @@ async fn roots(global: &Api) -> anyhow::Result<Vec<Value>> {
     Ok(bundles.flatten().cloned().collect())
 }
 
-async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+async fn rotation_is(global: &TestHttpClient, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
     let look = async || {
         let rotation = global.get_json("/meshes/default/_authorities").await?["rotations"][0].take();
-        Ok(Poll::when(is(&rotation), rotation.clone(), || rotation.to_string()))
+        Ok(PollOutcome::when(is(&rotation), rotation.clone(), || rotation.to_string()))
     };
     Ok(wait_through(what, START, POLL_INTERVAL * 5, look).await?.0)
 }
@@ -218,7 +224,7 @@ async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> a
 ///
 /// # Errors
 /// If a rotation does not wait for west, or does not finish.
-pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn rotate(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     let global = stage.demo.global()?;
     // Limit the age of connections, because an open connection never presents a new certificate.
     let renewing = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1s"}}}]});
@@ -248,7 +254,7 @@ pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         rotation_is(&global, "the rotation is done", |rotation| rotation["step"] == "Done").await?;
         let (after, _) = wait_through("each zone has one root", SOON, POLL_INTERVAL, async || {
             let now = roots(&global).await?;
-            Ok(Poll::when(now.len() == before.len(), now.clone(), || {
+            Ok(PollOutcome::when(now.len() == before.len(), now.clone(), || {
                 format!("{} roots", now.len())
             }))
         })

@@ -8,11 +8,11 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;
-use ursa_harness::faults::{LinkFaults, Partition, kill};
+use ursa_harness::faults::{LinkFaults, NetworkPartition, kill};
 use ursa_harness::mesh::{SOON, START};
 
 use crate::scenarios::cluster;
-use crate::scenarios::stage::{Stage, split};
+use crate::scenarios::stage::{ScenarioContext, split};
 use crate::scenarios::{all_partitions, clocks, disks, flapping, leader, outage, pauses, power};
 
 /// The possible faults. The group must recover completely after each.
@@ -64,7 +64,7 @@ impl Chance {
 ///
 /// # Errors
 /// If the cluster does not recover from a fault.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32, lasts: Option<Duration>) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32, lasts: Option<Duration>) -> anyhow::Result<()> {
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);
     let begin = Instant::now();
@@ -82,7 +82,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32, lasts: Option<Duration>) ->
     Ok(())
 }
 
-async fn one(stage: &mut Stage<'_>, fault: Fault) -> anyhow::Result<()> {
+async fn one(stage: &mut ScenarioContext<'_>, fault: Fault) -> anyhow::Result<()> {
     let lasts = Duration::from_millis(stage.rng.random_range(500..5_000));
     match fault {
         Fault::KillLeader => kill_one(stage, true, None).await,
@@ -122,7 +122,7 @@ async fn one(stage: &mut Stage<'_>, fault: Fault) -> anyhow::Result<()> {
 }
 
 /// Kills a node, possibly while it is cut off from the others, and starts it again.
-async fn kill_one(stage: &mut Stage<'_>, of_leader: bool, cut_off: Option<Duration>) -> anyhow::Result<()> {
+async fn kill_one(stage: &mut ScenarioContext<'_>, of_leader: bool, cut_off: Option<Duration>) -> anyhow::Result<()> {
     let (leading, _) = stage.leader().await?;
     let node = if of_leader { leading } else { stage.another(leading.id)? };
     let name = node.name();
@@ -131,7 +131,9 @@ async fn kill_one(stage: &mut Stage<'_>, of_leader: bool, cut_off: Option<Durati
             .demo
             .report
             .injected("partition", &format!("{name} is cut off from both others"));
-        stage.links.cut(&Partition::of_one(node.id, &cluster::ids(stage.demo), true, true));
+        stage
+            .links
+            .cut(&NetworkPartition::of_one(node.id, &cluster::ids(stage.demo), true, true));
         stage.last(lasts).await;
     }
     stage.demo.report.injected("kill", &name);

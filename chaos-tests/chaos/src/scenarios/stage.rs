@@ -1,4 +1,4 @@
-//! The common environment of scenarios with single faults: a running cluster whose programs are connected through [`Links`], a random
+//! The common environment of scenarios with single faults: a running cluster whose programs are connected through [`ScenarioLinks`], a random
 //! generator, and the checks after every fault.
 //!
 //! Before the next fault begins, all nodes must agree on a leader, answer reads and accept writes.
@@ -10,39 +10,39 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::mesh::topology::Global;
-use ursa_harness::mesh::{Demo, SOON, START};
+use ursa_harness::mesh::topology::DemoGlobalNode;
+use ursa_harness::mesh::{DemoMesh, SOON, START};
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::{self, Expected, Observation, Recovery, Tries};
+use ursa_harness::oracles::leadership::{self, ClusterRecovery, ExpectedLeadership, FaultAttempts, PartitionObservation};
 use ursa_harness::oracles::replicas;
-use ursa_harness::oracles::resource_limits::{self, Watch};
+use ursa_harness::oracles::resource_limits::{self, UsageSampler};
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 use ursa_harness::traffic::probe::WriteProbe;
 
-use crate::scenarios::background::Background;
-use crate::scenarios::cluster::{self, Standing};
-use crate::scenarios::links::Links;
+use crate::scenarios::background::BackgroundTraffic;
+use crate::scenarios::cluster::{self, RaftNodeView};
+use crate::scenarios::links::ScenarioLinks;
 
 /// Number of writes that must succeed after each fault.
 const AFTER: usize = 20;
 
 /// The environment of a scenario.
 #[derive(Debug)]
-pub struct Stage<'a> {
+pub struct ScenarioContext<'a> {
     /// The running mesh, with all its processes.
-    pub demo: &'a mut Demo,
+    pub demo: &'a mut DemoMesh,
     /// The network links between the programs.
-    pub links: &'a Links,
+    pub links: &'a ScenarioLinks,
     /// The background load that runs during the faults: traffic between workloads, and writes and reads at the global control plane.
-    pub background: &'a Background,
+    pub background: &'a BackgroundTraffic,
     /// Random generator, seeded for the run.
     pub rng: StdRng,
     /// Factor for all time limits, for busy machines.
     pub slack: u32,
     /// How soon writes were accepted again after each fault, see [`returns_in_time`].
-    pub returns: Vec<Recovery>,
+    pub returns: Vec<ClusterRecovery>,
 }
 
 /// Derives a separate generator from `rng`. Drawing numbers from the new generator does not affect the later numbers of `rng`.
@@ -50,7 +50,7 @@ pub fn split(rng: &mut StdRng) -> StdRng {
     StdRng::seed_from_u64(rng.random())
 }
 
-impl Stage<'_> {
+impl ScenarioContext<'_> {
     /// Sleeps for `time`, to let a fault last that long.
     pub async fn last(&self, time: Duration) {
         pause_until(Instant::now() + time).await;
@@ -60,7 +60,7 @@ impl Stage<'_> {
     ///
     /// # Errors
     /// If the nodes do not agree on a leader in time.
-    pub async fn leader(&self) -> anyhow::Result<(Global, Standing)> {
+    pub async fn leader(&self) -> anyhow::Result<(DemoGlobalNode, RaftNodeView)> {
         let standing = cluster::whole(self.demo).await?;
         let leader = self.node(standing.leader.context("a whole group has a leader")?)?;
         Ok((leader, standing))
@@ -70,7 +70,7 @@ impl Stage<'_> {
     ///
     /// # Errors
     /// If there is no such node.
-    pub fn node(&self, id: u64) -> anyhow::Result<Global> {
+    pub fn node(&self, id: u64) -> anyhow::Result<DemoGlobalNode> {
         let node = self.demo.topology.globals.iter().find(|g| g.id == id);
         node.cloned().with_context(|| format!("no node {id}"))
     }
@@ -79,8 +79,8 @@ impl Stage<'_> {
     ///
     /// # Errors
     /// If there is no other node.
-    pub fn another(&mut self, than: u64) -> anyhow::Result<Global> {
-        let others: Vec<&Global> = self.demo.topology.globals.iter().filter(|g| g.id != than).collect();
+    pub fn another(&mut self, than: u64) -> anyhow::Result<DemoGlobalNode> {
+        let others: Vec<&DemoGlobalNode> = self.demo.topology.globals.iter().filter(|g| g.id != than).collect();
         others.choose(&mut self.rng).copied().cloned().context("no other node")
     }
 
@@ -97,10 +97,10 @@ impl Stage<'_> {
         wait_through(&format!("node {id} leads"), START, POLL, async || {
             let standing = cluster::whole(self.demo).await?;
             if standing.leader == Some(id) {
-                return Ok(Poll::Ready(()));
+                return Ok(PollOutcome::Ready(()));
             }
             let asked = self.demo.global()?.post("/cluster/leader", &json!({ "id": id })).await?;
-            Ok(Poll::NotYet(format!("{standing:?}; asked to hand over: {}", asked.status)))
+            Ok(PollOutcome::NotYet(format!("{standing:?}; asked to hand over: {}", asked.status)))
         })
         .await?;
         Ok(())
@@ -111,14 +111,14 @@ impl Stage<'_> {
     ///
     /// # Errors
     /// If the group does not recover in time.
-    pub async fn whole(&mut self, after: &str) -> anyhow::Result<Standing> {
+    pub async fn whole(&mut self, after: &str) -> anyhow::Result<RaftNodeView> {
         let probe = self.background.probe_at_once();
         let start = Instant::now();
         self.links.heal();
         // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
         let accepted = probe.accepted_after(start, "a write is accepted", START).await;
         probe.stop();
-        self.returns.push(Recovery {
+        self.returns.push(ClusterRecovery {
             after: after.to_owned(),
             accepted: accepted.ok(),
         });
@@ -145,19 +145,19 @@ impl Stage<'_> {
 
     /// Checks that the leader and the term have not changed ([`leadership`]). A change on the first attempt does not fail the check: it is
     /// reported, and `tries` then tells the caller to repeat the fault.
-    pub fn same_leader(&mut self, tries: &mut Tries, before: Standing, after: Standing, during: &str) {
-        let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
-        let seen = Observation {
+    pub fn same_leader(&mut self, tries: &mut FaultAttempts, before: RaftNodeView, after: RaftNodeView, during: &str) {
+        let of = |standing: RaftNodeView| (standing.leader.unwrap_or_default(), standing.term);
+        let seen = PartitionObservation {
             before: of(before),
             after: of(after),
             accepted: Some(Duration::ZERO),
         };
-        let wrong = leadership::wrong(Expected::Stays, &seen, self.slack);
+        let wrong = leadership::wrong(ExpectedLeadership::Stays, &seen, self.slack);
         if !tries.counts(wrong.as_ref()) {
             self.tried_again(during, &wrong.map(|wrong| wrong.to_string()).unwrap_or_default());
             return;
         }
-        let told = |s: Standing| format!("{} in term {}", s.leader.unwrap_or_default(), s.term);
+        let told = |s: RaftNodeView| format!("{} in term {}", s.leader.unwrap_or_default(), s.term);
         self.demo.report.verdict(
             oracles::LEADERSHIP,
             &format!("{during}: the leader stays and so does its term"),
@@ -176,7 +176,7 @@ impl Stage<'_> {
 
 /// Checks that a write was accepted within the time limit after each fault ended. A fault has ended when a majority of the nodes is
 /// connected in both directions.
-pub fn returns_in_time(demo: &mut Demo, returns: &[Recovery], slack: u32) {
+pub fn returns_in_time(demo: &mut DemoMesh, returns: &[ClusterRecovery], slack: u32) {
     let limit = leadership::LIMIT * slack;
     let late = leadership::late(returns, limit);
     let longest = returns.iter().filter_map(|one| one.accepted).max().unwrap_or_default();
@@ -195,19 +195,19 @@ pub fn returns_in_time(demo: &mut Demo, returns: &[Recovery], slack: u32) {
 ///
 /// # Errors
 /// If the nodes do not reach the same revision in time.
-pub async fn equal_replicas(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn equal_replicas(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let nodes = demo.nodes()?;
-    let names: Vec<String> = demo.topology.globals.iter().map(Global::name).collect();
+    let names: Vec<String> = demo.topology.globals.iter().map(DemoGlobalNode::name).collect();
     let (copies, _) = wait_through("a copy of every node at the same revision", SOON, POLL, async || {
         let mut copies = Vec::new();
         for (node, name) in nodes.iter().zip(&names) {
             match replicas::copy(node).await.with_context(|| name.clone())? {
                 Some(copy) => copies.push((name.clone(), copy)),
-                None => return Ok(Poll::NotYet(format!("somebody writes while {name} is read"))),
+                None => return Ok(PollOutcome::NotYet(format!("somebody writes while {name} is read"))),
             }
         }
         let revisions: Vec<u64> = copies.iter().map(|(_, copy)| copy.revision).collect();
-        Ok(Poll::when(replicas::comparable(&copies), copies, || {
+        Ok(PollOutcome::when(replicas::comparable(&copies), copies, || {
             format!("revisions {revisions:?}")
         }))
     })
@@ -227,7 +227,7 @@ pub async fn equal_replicas(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Checks that memory and disk usage of every process stayed below the limits.
-pub fn within_caps(demo: &mut Demo, watch: &Watch) {
+pub fn within_caps(demo: &mut DemoMesh, watch: &UsageSampler) {
     let most = watch.most();
     let over = resource_limits::over(&most);
     let mib = |bytes: u64| bytes >> 20;

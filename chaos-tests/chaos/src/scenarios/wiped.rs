@@ -5,18 +5,18 @@
 //! A node that has lost acknowledged log entries must never vote. Once its old data folder is restored, the cluster accepts the node again,
 //! and sends it a snapshot.
 use ursa_harness::faults::kill;
-use ursa_harness::faults::wipe::Wiped;
-use ursa_harness::mesh::topology::Global;
+use ursa_harness::faults::wipe::WipedFolder;
+use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{SOON, START};
 use ursa_harness::oracles;
-use ursa_harness::processes::logs::{self, Allowed};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::processes::logs::{self, AllowedLogLine};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
-use crate::scenarios::stage::Stage;
+use crate::scenarios::stage::ScenarioContext;
 use crate::scenarios::{compaction, leader, outage};
 
 /// The warning that nodes may log when the cluster rejects a node that has lost its data folder.
-const REFUSED: [Allowed; 1] = [Allowed {
+const REFUSED: [AllowedLogLine; 1] = [AllowedLogLine {
     process: "global-",
     text: WAY_OUT,
     reason: "the scenario took the folder away",
@@ -28,7 +28,7 @@ const WAY_OUT: &str = "or remove node";
 ///
 /// # Errors
 /// If the cluster does not recover.
-pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result<()> {
     stage.demo.allowed.extend(REFUSED);
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);
@@ -39,17 +39,17 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         let name = node.name();
         stage.demo.report.injected("wipe", &format!("{name} loses its data folder"));
         kill::begin(&stage.demo.fleet, &name, SOON).await?;
-        let others: Vec<Global> = stage.demo.topology.globals.iter().filter(|g| g.id != node.id).cloned().collect();
+        let others: Vec<DemoGlobalNode> = stage.demo.topology.globals.iter().filter(|g| g.id != node.id).cloned().collect();
         // Use the newest log index of the other nodes as the upper bound for the log of the killed node.
         let has = newest(stage, &others).await?;
         let length = stage.demo.fleet.log_length(&name);
-        let wiped = Wiped::begin(&stage.demo.places.data.join(&name))?;
+        let wiped = WipedFolder::begin(&stage.demo.places.data.join(&name))?;
         kill::end(&stage.demo.fleet, &name)?;
         stage.demo.fleet.may_end(&name)?;
         let ended = wait_through("the wiped node is refused and ends", START, POLL, async || {
             Ok(match stage.demo.fleet.ended(&name)? {
-                Some(how) => Poll::Ready(how),
-                None => Poll::NotYet("it runs".into()),
+                Some(how) => PollOutcome::Ready(how),
+                None => PollOutcome::NotYet("it runs".into()),
             })
         })
         .await;
@@ -90,7 +90,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 }
 
 /// Returns the highest Raft log index that any of `nodes` has.
-async fn newest(stage: &Stage<'_>, nodes: &[Global]) -> anyhow::Result<u64> {
+async fn newest(stage: &ScenarioContext<'_>, nodes: &[DemoGlobalNode]) -> anyhow::Result<u64> {
     let mut newest = 0;
     for node in nodes {
         newest = newest.max(compaction::kept(stage.demo, &node.name(), node.ip).await?.last);

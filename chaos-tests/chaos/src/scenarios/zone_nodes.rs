@@ -6,16 +6,16 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::client::Mode;
-use ursa_harness::mesh::topology::{Global, Zone};
+use ursa_harness::client::ConnectionMode;
+use ursa_harness::mesh::topology::{DemoGlobalNode, DemoZone};
 use ursa_harness::mesh::zone_nodes::{nodes, whole};
-use ursa_harness::mesh::{Demo, SOON, START};
-use ursa_harness::processes::logs::Allowed;
-use ursa_harness::processes::metrics::Metrics;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::processes::logs::AllowedLogLine;
+use ursa_harness::processes::metrics::ScrapedMetrics;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 
-use crate::scenarios::background::Background;
+use crate::scenarios::background::BackgroundTraffic;
 use crate::scenarios::{cluster, leader, outage};
 
 /// Time limit for all proxies to connect to the next active node. An Envoy waits 3 s for a frozen node before it gives up (`connection_keepalive` in
@@ -28,13 +28,13 @@ const BETWEEN: u32 = 400;
 /// Resource files that are applied to check that both zones still sync with the global control plane.
 const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagation/permission-east.yaml"];
 
-const ALLOWED: [Allowed; 2] = [
-    Allowed {
+const ALLOWED: [AllowedLogLine; 2] = [
+    AllowedLogLine {
         process: "zone-west",
         text: "the zone has no leader: this node goes to standby",
         reason: "the node stood still while the others elected another one",
     },
-    Allowed {
+    AllowedLogLine {
         process: "zone-west",
         text: "leadership transfer failed",
         reason: "the node ends because another one leads already",
@@ -51,24 +51,24 @@ enum Loss {
 }
 
 /// Waits until all proxies of the zone are connected to one node other than `lost`. Returns the ID of that node.
-async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> {
-    let others: Vec<Global> = nodes(zone).into_iter().filter(|node| node.id != lost).collect();
+async fn taken_over(demo: &DemoMesh, zone: &DemoZone, lost: u64) -> anyhow::Result<u64> {
+    let others: Vec<DemoGlobalNode> = nodes(zone).into_iter().filter(|node| node.id != lost).collect();
     let want = f64::from(u32::try_from(zone.proxies().count())?);
     let (active, _) = wait_through("another node has all proxies", START, POLL, async || {
         let mut seen = Vec::new();
         for node in &others {
-            let diagnostics = demo.diagnostics(node.ip).with_mode(Mode::NewConnection);
+            let diagnostics = demo.diagnostics(node.ip).with_mode(ConnectionMode::NewConnection);
             let connected = match diagnostics.get("/metrics").await {
-                Ok(answer) => Metrics::parse(&answer.text()).sum("xds_connected_proxies"),
+                Ok(answer) => ScrapedMetrics::parse(&answer.text()).sum("xds_connected_proxies"),
                 // A node does not answer for a moment while it becomes active.
                 Err(_) => None,
             };
             if connected == Some(want) {
-                return Ok(Poll::Ready(node.id));
+                return Ok(PollOutcome::Ready(node.id));
             }
             seen.push(connected);
         }
-        Ok(Poll::NotYet(format!("{seen:?} of {want}")))
+        Ok(PollOutcome::NotYet(format!("{seen:?} of {want}")))
     })
     .await?;
     Ok(active)
@@ -78,7 +78,7 @@ async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> 
 ///
 /// # Errors
 /// If the zone does not fail over.
-pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u32) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic, zone: &str, rounds: u32) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     demo.allowed.extend(leader::ALLOWED);
     demo.allowed.extend(outage::GONE);
@@ -135,7 +135,7 @@ pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u
 }
 
 /// Checks that a change at the global control plane reaches the zone's new active node, over the zone's only stream.
-async fn follows_the_global(demo: &mut Demo, zone: &Zone, active: u64, file: &str) -> anyhow::Result<()> {
+async fn follows_the_global(demo: &mut DemoMesh, zone: &DemoZone, active: u64, file: &str) -> anyhow::Result<()> {
     let (revision, _) = demo.apply(file).await?;
     let global = demo.global()?;
     let start = Instant::now();
@@ -146,7 +146,7 @@ async fn follows_the_global(demo: &mut Demo, zone: &Zone, active: u64, file: &st
         async || {
             let applied = cluster::zone_revisions(&global).await?;
             let applied = applied.get(&zone.name).copied().unwrap_or_default();
-            Ok(Poll::when(applied >= revision, (), || format!("it is at {applied}")))
+            Ok(PollOutcome::when(applied >= revision, (), || format!("it is at {applied}")))
         },
     )
     .await?;

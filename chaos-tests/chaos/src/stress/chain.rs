@@ -5,11 +5,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use futures::future::join_all;
 use serde_json::{Value, json};
-use ursa_harness::builder::{MeshBuilder, Paths};
+use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
 use ursa_harness::clouds::proxies::{PORTS, resource};
-use ursa_harness::clouds::{Clouds, until};
-use ursa_test_kit::links::Link;
-use ursa_test_kit::workloads::{Call, Caller, Protocol, Server};
+use ursa_harness::clouds::{TestMesh, until};
+use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 pub(super) const SERVICES: [&str; 3] = ["front", "cart", "stock"];
 /// Instances of a service in one zone.
@@ -60,17 +60,17 @@ pub(super) struct Instance {
 
 /// The applications of one protocol, in the mesh or outside of it.
 pub(super) struct Chain {
-    pub protocol: Protocol,
+    pub protocol: WorkloadProtocol,
     is_meshed: bool,
     /// The port of the services in the mesh.
     port: u16,
-    pub servers: Vec<(Instance, Server)>,
+    pub servers: Vec<(Instance, WorkloadServer)>,
     /// Each caller with the index of the service that it calls. The client is last.
-    callers: Vec<(usize, Caller)>,
+    callers: Vec<(usize, WorkloadClient)>,
 }
 
 impl Chain {
-    pub(super) fn client(&self) -> &Caller {
+    pub(super) fn client(&self) -> &WorkloadClient {
         &self.callers.last().expect("a started chain has a client").1
     }
 
@@ -100,18 +100,18 @@ pub(super) struct Chains {
     /// For each protocol, the chain in the mesh and then the direct one.
     pub all: Vec<Chain>,
     pub layout: Layout,
-    pub clouds: Clouds,
+    pub clouds: TestMesh,
 }
 
 /// Describes the call that each hop makes. The application waits a little longer than the mesh, whose timeout would otherwise never end a call.
-pub(super) fn call() -> Call {
-    Call::default().deadline(TIMEOUT + Duration::from_millis(300))
+pub(super) fn call() -> CallSpec {
+    CallSpec::default().deadline(TIMEOUT + Duration::from_millis(300))
 }
 
 impl Chains {
     /// Starts a new mesh whose only policies are an identity, a permission and the request timeout. Waits until all instances get calls.
-    pub(super) async fn start(paths: Paths, layout: Layout) -> anyhow::Result<Self> {
-        let mut clouds = Box::pin(MeshBuilder::new(paths).distance(Link::new(Duration::from_millis(4))).start()).await?;
+    pub(super) async fn start(paths: TestMeshPaths, layout: Layout) -> anyhow::Result<Self> {
+        let mut clouds = Box::pin(MeshBuilder::new(paths).distance(LinkProfile::new(Duration::from_millis(4))).start()).await?;
         for resource in resources(layout) {
             clouds.node(1)?.put(resource).await?;
         }
@@ -165,11 +165,13 @@ impl Chains {
         );
         let application_port = |port: u16| 12_000 + 100 * u16::from(id) + port;
         for chain in &mut self.all {
-            let caller = host.run(Caller::start(chain.protocol, (ip, OUTBOUND + chain.port).into())).await;
+            let caller = host
+                .run(WorkloadClient::start(chain.protocol, (ip, OUTBOUND + chain.port).into()))
+                .await;
             let caller = Some(caller).filter(|_| next < SERVICES.len());
             if let Some(instance) = instance {
                 let address = SocketAddr::from((if chain.is_meshed { ip } else { host.address() }, application_port(chain.port)));
-                let server = host.run(Server::start(name.clone(), chain.protocol, address)).await;
+                let server = host.run(WorkloadServer::start(name.clone(), chain.protocol, address)).await;
                 caller.iter().for_each(|caller| server.depend_on(caller, call()));
                 chain.servers.push((instance, server));
             }

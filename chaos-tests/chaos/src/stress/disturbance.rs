@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 use ursa_harness::clouds::until;
 use ursa_harness::processes::wait::pause_until;
-use ursa_test_kit::workloads::{Body, Code, Fault, Protocol, Server, SteadyCalls};
+use ursa_test_kit::workloads::{BodyShape, Code, ServerFault, SteadyCalls, WorkloadProtocol, WorkloadServer};
 
 use super::Zones;
 use super::chain::{Chain, Chains, INSTANCES, Instance, Layout, PERIOD, SERVICES, TIMEOUT, call};
@@ -43,7 +43,7 @@ async fn pause(time: Duration) {
 }
 
 /// Yields an instance of the last service in each chain, with the chain's protocol.
-fn last_service(chains: &mut Chains, number: u8) -> impl Iterator<Item = (Protocol, &mut Server)> {
+fn last_service(chains: &mut Chains, number: u8) -> impl Iterator<Item = (WorkloadProtocol, &mut WorkloadServer)> {
     let service = SERVICES.len() - 1;
     let zone = chains.layout.zones(service)[0];
     chains.all.iter_mut().filter_map(move |chain| {
@@ -56,7 +56,7 @@ fn last_service(chains: &mut Chains, number: u8) -> impl Iterator<Item = (Protoc
 }
 
 /// Lets this many instances of the last service fail for a time.
-async fn fail(chains: &mut Chains, instances: u8, time: Duration, fault: impl Fn(Protocol) -> Fault) {
+async fn fail(chains: &mut Chains, instances: u8, time: Duration, fault: impl Fn(WorkloadProtocol) -> ServerFault) {
     (0..instances).for_each(|number| last_service(chains, number).for_each(|(protocol, server)| server.fail(fault(protocol))));
     pause(time).await;
     (0..instances).for_each(|number| last_service(chains, number).for_each(|(_, server)| server.recover()));
@@ -125,13 +125,13 @@ impl Disturbance {
             }
             Self::LoadShedding => {
                 let refusal = |protocol| match protocol {
-                    Protocol::Grpc => Fault::GrpcStatus(Code::Unavailable),
-                    Protocol::Tcp => Fault::Close,
-                    _ => Fault::Status(503),
+                    WorkloadProtocol::Grpc => ServerFault::GrpcStatus(Code::Unavailable),
+                    WorkloadProtocol::Tcp => ServerFault::Close,
+                    _ => ServerFault::Status(503),
                 };
                 fail(chains, INSTANCES, LENGTH, refusal).await;
             }
-            Self::BrokenAnswers => fail(chains, 1, Duration::from_secs(1), |_| Fault::CutBody).await,
+            Self::BrokenAnswers => fail(chains, 1, Duration::from_secs(1), |_| ServerFault::CutBody).await,
             Self::DeadInstance => {
                 join_all(last_service(chains, 0).map(|(_, server)| server.stop())).await;
                 pause(LENGTH).await;
@@ -139,7 +139,7 @@ impl Disturbance {
             }
             Self::Deploy => {
                 for number in 0..INSTANCES {
-                    let restart = async |(_, server): (_, &mut Server)| {
+                    let restart = async |(_, server): (_, &mut WorkloadServer)| {
                         server.shut_down().await;
                         pause(Duration::from_secs(2)).await;
                         server.start_again().await;
@@ -150,7 +150,7 @@ impl Disturbance {
             }
             Self::SlowReaders => {
                 let download = call()
-                    .download(Body::chunks(1000, 64 << 10, Duration::ZERO))
+                    .download(BodyShape::chunks(1000, 64 << 10, Duration::ZERO))
                     .stalled()
                     .deadline(2 * LENGTH);
                 let start = |chain: &Chain| chain.client().clone().without_record().call_steadily(download.clone(), 2 * PERIOD);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use clap::{Args, ValueEnum};
-use ursa_harness::builder::Paths;
+use ursa_harness::builder::TestMeshPaths;
 use ursa_harness::mesh::{data_folder, programs::fresh_folder};
 
 use self::chain::{Chains, Layout};
@@ -23,7 +23,7 @@ enum Zones {
 
 /// The arguments of `chaos stress`.
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct StressOptions {
     /// The disturbances [default: all]
     #[arg(long, value_delimiter = ',')]
     disturbance: Vec<Disturbance>,
@@ -48,7 +48,7 @@ pub struct Options {
 ///
 /// # Errors
 /// If a mesh does not start, or the options select nothing.
-pub fn run(options: &Options, bin: &Path) -> anyhow::Result<bool> {
+pub fn run(options: &StressOptions, bin: &Path) -> anyhow::Result<bool> {
     crate::isolated(async || {
         let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
         let (mut passed, mut failed) = (0, 0);
@@ -60,7 +60,7 @@ pub fn run(options: &Options, bin: &Path) -> anyhow::Result<bool> {
                     let out = options.out.join(trial.replace(' ', "_"));
                     let data = data_folder(&out)?;
                     let _lock = fresh_folder(&data)?;
-                    let paths = Paths {
+                    let paths = TestMeshPaths {
                         bin: absolute(bin)?,
                         envoy: absolute(&options.envoy)?,
                         data: data.clone(),

@@ -2,7 +2,7 @@
 use std::fmt;
 
 use tokio::time::Instant;
-use ursa_test_kit::workloads::{Outcome, Protocol};
+use ursa_test_kit::workloads::{ObservedCall, WorkloadProtocol};
 
 use super::chain::{Chain, TIMEOUT};
 
@@ -28,7 +28,7 @@ impl Tally {
     pub(super) fn of(chain: &Chain, before: [usize; 3], began: Instant, recovery: Instant) -> Self {
         let (outcomes, requests) = (chain.client().outcomes(), chain.requests());
         let since = |time: Instant| outcomes.iter().filter(move |outcome| outcome.started >= time);
-        let is_good = |outcome: &Outcome| outcome.is_ok() && outcome.duration <= TIMEOUT;
+        let is_good = |outcome: &ObservedCall| outcome.is_ok() && outcome.duration <= TIMEOUT;
         Self {
             calls: since(began).count(),
             good: since(began).filter(|outcome| is_good(outcome)).count(),
@@ -40,7 +40,7 @@ impl Tally {
 
 /// The result of one trial for one protocol.
 pub(super) struct Verdict {
-    pub protocol: Protocol,
+    pub protocol: WorkloadProtocol,
     pub mesh: Tally,
     pub direct: Tally,
     /// Whether an instance was down. The mesh may deliver the requests that it would have got.
@@ -99,7 +99,7 @@ mod tests {
             (tally(200, 241, true), true, "MORE LOAD"),
             (tally(100, 100, false), false, "NO RECOVERY"),
         ] {
-            let (protocol, direct) = (Protocol::Tcp, tally(100, 100, true));
+            let (protocol, direct) = (WorkloadProtocol::Tcp, tally(100, 100, true));
             assert_eq!(
                 Verdict {
                     protocol,

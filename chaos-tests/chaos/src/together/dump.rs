@@ -35,9 +35,9 @@ pub type ResourceName = (String, String);
 
 /// The active resources of one Envoy.
 #[derive(Clone, Debug, Default)]
-pub struct Dump(BTreeMap<ResourceName, Value>);
+pub struct EnvoyConfigDump(BTreeMap<ResourceName, Value>);
 
-impl Dump {
+impl EnvoyConfigDump {
     /// Reads the configuration of an Envoy.
     pub async fn of(admin: &EnvoyAdmin) -> anyhow::Result<Self> {
         let (mut whole, mut resources) = (admin.config_dump().await?, BTreeMap::new());

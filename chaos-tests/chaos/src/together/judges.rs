@@ -1,4 +1,4 @@
-//! The comparisons that follow a step. [`Judge`] says what each one compares.
+//! The comparisons that follow a step. [`ConsistencyCheck`] says what each one compares.
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use futures::{StreamExt as _, stream};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
-use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_test_kit::patience;
 
 use super::Tester;
-use super::calls::{self, Connection, Load, Observation};
-use super::dump::{Dump, ENDPOINTS};
-use super::model::{Model, Outcomes, list, text};
+use super::calls::{self, BackgroundLoad, CallObservation, LongLivedConnection};
+use super::dump::{ENDPOINTS, EnvoyConfigDump};
+use super::model::{ExpectedCallOutcomes, MeshModel, list, text};
 use super::policies::pick;
-use super::tally::{Judge, Patience, Problem};
-use super::topology::{self, Call, EDGE, GLOBAL, Outcome, Port, Proxy, REQUESTS, ROAM, SERVERS, ZONES};
+use super::tally::{CheckMismatch, ConsistencyCheck, ConvergenceDeadline};
+use super::topology::{self, EDGE, GLOBAL, ModelCall, ModelCallOutcome, ModelPort, ModelProxy, REQUESTS, ROAM, SERVERS, ZONES};
 
 /// Maximum number of calls, after one step, whose outcomes the step has changed.
 const CHANGED_CALLS: usize = 24;
@@ -31,7 +31,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// The guarantee that a step gives to the calls that run during it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promise {
+pub enum TrafficGuarantee {
     /// No call fails that works before and after the step, and no connection closes.
     KeepsConnections,
     /// No call fails that works before and after the step.
@@ -41,53 +41,53 @@ pub enum Promise {
 }
 
 /// The state before a step, with the calls that go on during it.
-pub struct Watch {
-    before: Model,
-    load: Load,
+pub struct StepMonitor {
+    before: MeshModel,
+    load: BackgroundLoad,
     /// The open connections, each with the instance that has answered on it.
-    connections: Vec<(Connection, Option<Proxy>)>,
+    connections: Vec<(LongLivedConnection, Option<ModelProxy>)>,
 }
 
 /// The configurations of some Envoys before a step.
-pub struct Dumps {
+pub struct ConfigDumpsBefore {
     /// The zones that the open rollout had reached. If it skips a wave during the step, the dumps prove nothing.
     reached: Vec<&'static str>,
-    of_proxies: Vec<(Proxy, Dump)>,
+    of_proxies: Vec<(ModelProxy, EnvoyConfigDump)>,
 }
 
 impl Tester {
     /// Opens connections and starts the load, with the calls that work now and that `include` accepts.
-    pub async fn watch(&mut self, include: impl Fn(Call) -> bool) -> Watch {
+    pub async fn watch(&mut self, include: impl Fn(ModelCall) -> bool) -> StepMonitor {
         // On a busy machine, a short timeout also ends requests that the application answers at once.
-        let is_steady = |call: &Call| include(*call) && self.model.works(*call) && !self.model.has_short_timeout(*call);
-        let working: Vec<Call> = Call::quick().filter(is_steady).collect();
-        let (tcp, http): (Vec<Call>, Vec<Call>) = working.iter().partition(|call| call.request.port == Port::Tcp);
+        let is_steady = |call: &ModelCall| include(*call) && self.model.works(*call) && !self.model.has_short_timeout(*call);
+        let working: Vec<ModelCall> = ModelCall::quick().filter(is_steady).collect();
+        let (tcp, http): (Vec<ModelCall>, Vec<ModelCall>) = working.iter().partition(|call| call.request.port == ModelPort::Tcp);
         let calls = [tcp, http].map(|calls| calls.sample(&mut self.samples, OPEN_CONNECTIONS / 2).copied().collect::<Vec<_>>());
         let open = async |call| {
-            let connection = Connection::to(call).await;
+            let connection = LongLivedConnection::to(call).await;
             let outcome = connection.call().await.outcome;
-            let answered = |server: &Proxy| matches!(&outcome, Outcome::Answer(instance, _) if instance == server.name);
+            let answered = |server: &ModelProxy| matches!(&outcome, ModelCallOutcome::Answer(instance, _) if instance == server.name);
             (connection, SERVERS.into_iter().find(answered))
         };
-        Watch {
+        StepMonitor {
             before: self.model.clone(),
             connections: futures::future::join_all(calls.concat().into_iter().map(open)).await,
-            load: Load::start(working, self.samples.random()),
+            load: BackgroundLoad::start(working, self.samples.random()),
         }
     }
 
     /// Waits until the step is in effect, and asks the judges that follow every step.
-    pub async fn judge(&mut self, watch: Watch, promise: Promise) -> anyhow::Result<()> {
-        let Watch { before, load, connections } = watch;
+    pub async fn judge(&mut self, watch: StepMonitor, promise: TrafficGuarantee) -> anyhow::Result<()> {
+        let StepMonitor { before, load, connections } = watch;
         self.settle().await?;
         self.follow().await?;
         let calls = self.judge_calls(&before).await?;
         let results = load.stop().await;
         self.judge_connections(connections, promise).await?;
-        for (call, seen) in results.into_iter().filter(|_| promise != Promise::Nothing) {
+        for (call, seen) in results.into_iter().filter(|_| promise != TrafficGuarantee::Nothing) {
             let must_work = || self.model.works(call) && !self.model.has_short_timeout(call);
             let problem = (!seen.outcome.is_answer() && must_work()).then_some(seen.description);
-            self.tally.record(Judge::Load, call, problem);
+            self.tally.record(ConsistencyCheck::Load, call, problem);
         }
         self.judge_why(&calls).await?;
         self.judge_refusals().await?;
@@ -101,7 +101,8 @@ impl Tester {
                 findings.retain(|finding| !(is_plain_text(finding) && tester.model.has_permissive_policy()));
                 Ok((!findings.is_empty()).then(|| findings.join("; ")))
             };
-            self.insist(Judge::Check, "`ursactl check`", &Patience::new(), failures).await?;
+            self.insist(ConsistencyCheck::Check, "`ursactl check`", &ConvergenceDeadline::new(), failures)
+                .await?;
         }
         Ok(())
     }
@@ -109,10 +110,10 @@ impl Tester {
     /// Counts one comparison. If `problem` finds one, it is asked again while `patience` remains.
     pub async fn insist(
         &mut self,
-        judge: Judge,
+        judge: ConsistencyCheck,
         subject: impl Display,
-        patience: &Patience,
-        mut problem: impl AsyncFnMut(&mut Self) -> anyhow::Result<Problem>,
+        patience: &ConvergenceDeadline,
+        mut problem: impl AsyncFnMut(&mut Self) -> anyhow::Result<CheckMismatch>,
     ) -> anyhow::Result<()> {
         let first = problem(self).await?;
         let mut last = first.clone();
@@ -150,18 +151,18 @@ impl Tester {
             }
             ensure!(answer["inEffect"] == true || self.cut_off.is_some(), "{answer}");
             let after = revisions().await?;
-            Ok(Poll::when(before == after, (), || {
+            Ok(PollOutcome::when(before == after, (), || {
                 format!("the revisions went from {before:?} to {after:?}")
             }))
         };
         let settled = Box::pin(wait_through("the change is in effect", patience::deadline(), POLL, is_settled)).await;
         let problem = settled.err().map(|error| format!("{error:#}"));
-        self.tally.record(Judge::InEffect, "`GET /_in-effect`", problem);
+        self.tally.record(ConsistencyCheck::InEffect, "`GET /_in-effect`", problem);
         Ok(())
     }
 
     /// Returns the proxies that are not stopped.
-    pub fn running(&self) -> impl Iterator<Item = Proxy> {
+    pub fn running(&self) -> impl Iterator<Item = ModelProxy> {
         topology::proxies().filter(|proxy| !self.model.stopped.contains(proxy))
     }
 
@@ -179,31 +180,32 @@ impl Tester {
     }
 
     /// Compares real calls with the model, first those whose outcomes have changed. Returns the calls.
-    async fn judge_calls(&mut self, before: &Model) -> anyhow::Result<Vec<Call>> {
-        let has_changed = |call: &Call| {
+    async fn judge_calls(&mut self, before: &MeshModel) -> anyhow::Result<Vec<ModelCall>> {
+        let has_changed = |call: &ModelCall| {
             let outcomes = self.model.outcomes(*call);
-            outcomes != before.outcomes(*call) && (!call.is_slow() || outcomes == [Outcome::Timeout].into())
+            outcomes != before.outcomes(*call) && (!call.is_slow() || outcomes == [ModelCallOutcome::Timeout].into())
         };
-        let changed: Vec<Call> = Call::all().filter(has_changed).collect();
-        let mut calls: Vec<Call> = changed.sample(&mut self.samples, CHANGED_CALLS).copied().collect();
+        let changed: Vec<ModelCall> = ModelCall::all().filter(has_changed).collect();
+        let mut calls: Vec<ModelCall> = changed.sample(&mut self.samples, CHANGED_CALLS).copied().collect();
         // Several timeouts in a row would make the caller eject the instance, and send the other calls elsewhere.
         let slow = calls.iter().copied().find(|call| call.is_slow());
         calls.retain(|call| !call.is_slow() || Some(*call) == slow);
-        calls.extend(Call::quick().collect::<Vec<_>>().sample(&mut self.samples, RANDOM_CALLS));
-        let results: Vec<Observation> = stream::iter(calls.clone()).map(calls::make).buffered(CALLS_AT_ONCE).collect().await;
-        let patience = Patience::new();
+        calls.extend(ModelCall::quick().collect::<Vec<_>>().sample(&mut self.samples, RANDOM_CALLS));
+        let results: Vec<CallObservation> = stream::iter(calls.clone()).map(calls::make).buffered(CALLS_AT_ONCE).collect().await;
+        let patience = ConvergenceDeadline::new();
         for (&call, seen) in calls.iter().zip(results) {
             let kind = format!("{:?}", seen.outcome);
             self.tally.count(format!("calls: {}", kind.split('(').next().unwrap_or_default()));
             let again = async || calls::make(call).await;
-            let expected = |model: &Model| model.outcomes(call);
-            self.compare(Judge::Model, call, &patience, seen, again, expected).await?;
+            let expected = |model: &MeshModel| model.outcomes(call);
+            self.compare(ConsistencyCheck::Model, call, &patience, seen, again, expected)
+                .await?;
         }
         let (server, request) = (pick(&mut self.samples, &SERVERS), pick(&mut self.samples, &REQUESTS[..5]));
         let again = async || calls::make_in_plain_text(server, request).await;
         let subject = format!("plain text -> {} ({} {})", server.name, request.method, request.path);
-        let expected = |model: &Model| model.plain_text_outcomes(server, request);
-        self.compare(Judge::Model, subject, &patience, again().await, again, expected)
+        let expected = |model: &MeshModel| model.plain_text_outcomes(server, request);
+        self.compare(ConsistencyCheck::Model, subject, &patience, again().await, again, expected)
             .await?;
         Ok(calls)
     }
@@ -211,14 +213,14 @@ impl Tester {
     /// Compares the result `first` of a call with the `expected` outcomes. If it is wrong, [`CONFIRMATIONS`] calls must be right.
     async fn compare(
         &mut self,
-        judge: Judge,
+        judge: ConsistencyCheck,
         subject: impl Display,
-        patience: &Patience,
-        first: Observation,
-        again: impl AsyncFn() -> Observation,
-        expected: impl Fn(&Model) -> Outcomes,
+        patience: &ConvergenceDeadline,
+        first: CallObservation,
+        again: impl AsyncFn() -> CallObservation,
+        expected: impl Fn(&MeshModel) -> ExpectedCallOutcomes,
     ) -> anyhow::Result<()> {
-        let unexpected = |seen: Observation, expected: &Outcomes| {
+        let unexpected = |seen: CallObservation, expected: &ExpectedCallOutcomes| {
             (!expected.contains(&seen.outcome)).then(|| format!("real: {}; model: {expected:?}", seen.description))
         };
         let Some(first) = unexpected(first, &expected(&self.model)) else {
@@ -230,8 +232,8 @@ impl Tester {
             let expected = expected(&self.model);
             let results = stream::iter(0..CONFIRMATIONS).map(|_| again());
             // Calls at the same time would open further connections.
-            let results = results.buffered(if judge == Judge::Connections { 1 } else { CALLS_AT_ONCE });
-            let results: Vec<Observation> = results.collect().await;
+            let results = results.buffered(if judge == ConsistencyCheck::Connections { 1 } else { CALLS_AT_ONCE });
+            let results: Vec<CallObservation> = results.collect().await;
             match results.into_iter().find_map(|seen| unexpected(seen, &expected)) {
                 None => self.tally.record_late(judge, subject, &first, patience.began.elapsed()),
                 Some(_) if patience.remains().await => continue,
@@ -241,48 +243,57 @@ impl Tester {
         }
     }
 
-    async fn judge_connections(&mut self, connections: Vec<(Connection, Option<Proxy>)>, promise: Promise) -> anyhow::Result<()> {
-        let patience = Patience::new();
+    async fn judge_connections(
+        &mut self,
+        connections: Vec<(LongLivedConnection, Option<ModelProxy>)>,
+        promise: TrafficGuarantee,
+    ) -> anyhow::Result<()> {
+        let patience = ConvergenceDeadline::new();
         for (connection, server) in connections {
             let (call, first) = (connection.call, connection.call().await);
             let subject = format!("an open connection of {call}");
-            if promise == Promise::KeepsConnections && server.is_some() {
+            if promise == TrafficGuarantee::KeepsConnections && server.is_some() {
                 let problem = (!connection.is_first()).then(|| "the step has closed it".to_owned());
-                self.tally.record(Judge::Connections, &subject, problem);
+                self.tally.record(ConsistencyCheck::Connections, &subject, problem);
             }
-            let expected = |model: &Model| {
+            let expected = |model: &MeshModel| {
                 let mut outcomes = model.outcomes(call);
                 outcomes.extend(server.into_iter().flat_map(|server| model.kept_outcomes(call, server)));
                 outcomes
             };
             let again = async || connection.call().await;
-            self.compare(Judge::Connections, subject, &patience, first, again, expected).await?;
-        }
-        Ok(())
-    }
-
-    /// Asks `why` about the first and the last of `calls` that either always work or never work.
-    async fn judge_why(&mut self, calls: &[Call]) -> anyhow::Result<()> {
-        let is_clear = |call: &Call| {
-            let outcomes = self.model.outcomes(*call);
-            // `why` does not follow the listeners and routes of a gateway, and cannot know that an application is slow.
-            call.caller != EDGE && !call.is_slow() && (outcomes.iter().all(Outcome::is_answer) || !outcomes.iter().any(Outcome::is_answer))
-        };
-        let mut clear: Vec<Call> = calls.iter().copied().filter(is_clear).collect();
-        if clear.len() > WHY_CALLS {
-            clear.drain(WHY_CALLS / 2..clear.len() - WHY_CALLS / 2);
-        }
-        for call in clear {
-            // Each call gets the whole time, because `why` may need the proxy's report of just these calls.
-            self.insist(Judge::Why, call, &Patience::new(), async |tester| tester.why_problem(call).await)
+            self.compare(ConsistencyCheck::Connections, subject, &patience, first, again, expected)
                 .await?;
         }
         Ok(())
     }
 
+    /// Asks `why` about the first and the last of `calls` that either always work or never work.
+    async fn judge_why(&mut self, calls: &[ModelCall]) -> anyhow::Result<()> {
+        let is_clear = |call: &ModelCall| {
+            let outcomes = self.model.outcomes(*call);
+            // `why` does not follow the listeners and routes of a gateway, and cannot know that an application is slow.
+            call.caller != EDGE
+                && !call.is_slow()
+                && (outcomes.iter().all(ModelCallOutcome::is_answer) || !outcomes.iter().any(ModelCallOutcome::is_answer))
+        };
+        let mut clear: Vec<ModelCall> = calls.iter().copied().filter(is_clear).collect();
+        if clear.len() > WHY_CALLS {
+            clear.drain(WHY_CALLS / 2..clear.len() - WHY_CALLS / 2);
+        }
+        for call in clear {
+            // Each call gets the whole time, because `why` may need the proxy's report of just these calls.
+            self.insist(ConsistencyCheck::Why, call, &ConvergenceDeadline::new(), async |tester| {
+                tester.why_problem(call).await
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Compares `why` with three real calls. The outcomes `mayFail` and `unknown` promise nothing.
-    async fn why_problem(&mut self, call: Call) -> anyhow::Result<Problem> {
-        let ((host, port), scheme) = (call.authority(), if call.request.port == Port::Tcp { "tcp" } else { "http" });
+    async fn why_problem(&mut self, call: ModelCall) -> anyhow::Result<CheckMismatch> {
+        let ((host, port), scheme) = (call.authority(), if call.request.port == ModelPort::Tcp { "tcp" } else { "http" });
         let address = format!("{scheme}://{host}:{port}{}", call.request.path).replace('/', "%2F");
         let results = futures::future::join_all([call; 3].map(calls::make)).await;
         let answered = results.iter().filter(|seen| seen.outcome.is_answer()).count();
@@ -308,30 +319,33 @@ impl Tester {
             .await?
             .success()?;
         let new: Vec<&str> = events.lines().filter(|event| self.refusals.insert((*event).to_owned())).collect();
-        self.tally
-            .record(Judge::InEffect, "refused configurations", (!new.is_empty()).then(|| new.join("; ")));
+        self.tally.record(
+            ConsistencyCheck::InEffect,
+            "refused configurations",
+            (!new.is_empty()).then(|| new.join("; ")),
+        );
         Ok(())
     }
 
     /// Reads the configurations of `proxies`.
-    pub async fn dumps(&self, proxies: impl IntoIterator<Item = Proxy>) -> anyhow::Result<Dumps> {
-        let dump = async |proxy| anyhow::Ok((proxy, Dump::of(&self.mesh.admin(proxy)).await?));
-        Ok(Dumps {
+    pub async fn dumps(&self, proxies: impl IntoIterator<Item = ModelProxy>) -> anyhow::Result<ConfigDumpsBefore> {
+        let dump = async |proxy| anyhow::Ok((proxy, EnvoyConfigDump::of(&self.mesh.admin(proxy)).await?));
+        Ok(ConfigDumpsBefore {
             reached: self.model.reached.clone(),
             of_proxies: futures::future::try_join_all(proxies.into_iter().map(dump)).await?,
         })
     }
 
     /// Compares the plan of a change with what has changed in the Envoys since the dumps `before`.
-    pub async fn judge_plan(&mut self, plan: &Value, Dumps { reached, of_proxies }: Dumps) -> anyhow::Result<()> {
-        let patience = Patience::new();
+    pub async fn judge_plan(&mut self, plan: &Value, ConfigDumpsBefore { reached, of_proxies }: ConfigDumpsBefore) -> anyhow::Result<()> {
+        let patience = ConvergenceDeadline::new();
         for (proxy, before) in of_proxies {
             let group = planned_for(plan, proxy).unwrap_or(&Value::Null);
             let name = |resource: &Value| (text(&resource["type"]).to_owned(), text(&resource["name"]).to_owned());
             let planned: BTreeSet<_> = list(&group["resources"]).iter().map(name).collect();
             let is_complete = group["resourceCount"].as_u64().unwrap_or(0) == planned.len() as u64;
             let problem = async |tester: &mut Self| {
-                let after = Dump::of(&tester.mesh.admin(proxy)).await?;
+                let after = EnvoyConfigDump::of(&tester.mesh.admin(proxy)).await?;
                 let mut changed = before.changed(&after);
                 changed.retain(|(kind, _)| kind != ENDPOINTS);
                 let unplanned = changed.difference(&planned).next().filter(|_| is_complete);
@@ -341,28 +355,28 @@ impl Tester {
                 let problem = unplanned.or(unchanged.map(|name| format!("in the plan, but unchanged: {name:?}")));
                 Ok(problem.filter(|_| tester.model.reached == reached))
             };
-            self.insist(Judge::Plan, proxy.name, &patience, problem).await?;
+            self.insist(ConsistencyCheck::Plan, proxy.name, &patience, problem).await?;
         }
         Ok(())
     }
 
     /// Compares the Envoys with their dumps from before a restart.
-    pub async fn judge_restart(&mut self, Dumps { reached, of_proxies }: Dumps) -> anyhow::Result<()> {
-        let patience = Patience::new();
+    pub async fn judge_restart(&mut self, ConfigDumpsBefore { reached, of_proxies }: ConfigDumpsBefore) -> anyhow::Result<()> {
+        let patience = ConvergenceDeadline::new();
         for (proxy, before) in of_proxies {
             let problem = async |tester: &mut Self| {
-                let after = Dump::of(&tester.mesh.admin(proxy)).await?;
+                let after = EnvoyConfigDump::of(&tester.mesh.admin(proxy)).await?;
                 let problem = before.changed(&after).first().map(|name| before.difference(&after, name));
                 Ok(problem.filter(|_| tester.model.reached == reached))
             };
-            self.insist(Judge::Restart, proxy.name, &patience, problem).await?;
+            self.insist(ConsistencyCheck::Restart, proxy.name, &patience, problem).await?;
         }
         Ok(())
     }
 }
 
 /// Returns the group of a plan that has the changes of `proxy`.
-pub fn planned_for(plan: &Value, proxy: Proxy) -> Option<&Value> {
+pub fn planned_for(plan: &Value, proxy: ModelProxy) -> Option<&Value> {
     let mut groups = list(&plan["zones"]).iter().flat_map(|zone| list(&zone["groups"]));
     groups.find(|group| list(&group["proxies"]).iter().any(|name| name == proxy.name))
 }

@@ -8,21 +8,21 @@ use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::process::Command;
-use ursa_harness::builder::{ControlPlane, MeshBuilder, Paths, port};
-use ursa_harness::client::{Api, Mode};
+use ursa_harness::builder::{ControlPlaneBuilder, MeshBuilder, TestMeshPaths, port};
+use ursa_harness::client::{ConnectionMode, TestHttpClient};
 use ursa_harness::clouds::proxies::identity;
 use ursa_harness::clouds::until;
 use ursa_harness::envoy_admin::EnvoyAdmin;
-use ursa_harness::faults::proxy::Link;
-use ursa_harness::processes::Fleet;
-use ursa_test_kit::workloads::Server;
+use ursa_harness::faults::proxy::FaultProxy;
+use ursa_harness::processes::ProcessFleet;
+use ursa_test_kit::workloads::WorkloadServer;
 use ursa_test_kit::{patience, redirected};
 
 use super::calls::{self, DNS_PORT};
 use super::policies;
 use super::topology::{
-    self, Call, EDGE, FRONT, GLOBAL, INGRESSES, JOINED, Port, Proxy, ROAM, SERVERS, SERVICES, SHOP, TILL, WEST, WORKLOAD, ZONES,
-    control_plane_address,
+    self, EDGE, FRONT, GLOBAL, INGRESSES, JOINED, ModelCall, ModelPort, ModelProxy, ROAM, SERVERS, SERVICES, SHOP, TILL, WEST, WORKLOAD,
+    ZONES, control_plane_address,
 };
 
 /// The name of the set that has all global policies, for `apply --prune`.
@@ -34,13 +34,13 @@ const ADVERTISED_PORT: u16 = 10_011;
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// The result of a command.
-pub struct Output {
+pub struct UrsactlOutput {
     pub succeeded: bool,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Output {
+impl UrsactlOutput {
     /// Returns the standard output, or the standard error as an error if the command has failed.
     pub fn success(self) -> anyhow::Result<String> {
         ensure!(self.succeeded, "the command failed: {}{}", self.stdout, self.stderr);
@@ -49,24 +49,24 @@ impl Output {
 }
 
 /// The running programs. Dropping the mesh kills them.
-pub struct Mesh {
-    pub fleet: Fleet,
+pub struct RandomTestMesh {
+    pub fleet: ProcessFleet,
     builder: MeshBuilder,
     /// The link from each zone's control plane to the global one.
-    pub sync_links: BTreeMap<&'static str, Link>,
+    pub sync_links: BTreeMap<&'static str, FaultProxy>,
     /// The link from other zones to the ingress of each zone that is not hidden.
-    pub ingress_links: BTreeMap<&'static str, Link>,
+    pub ingress_links: BTreeMap<&'static str, FaultProxy>,
     /// The public key for which backups are encrypted.
     recipient: String,
-    _applications: Vec<Server>,
+    _applications: Vec<WorkloadServer>,
 }
 
-impl Mesh {
+impl RandomTestMesh {
     /// Starts all programs of `bin` in the folder of `fleet`, and waits until every call works.
-    pub async fn start(fleet: Fleet, bin: PathBuf, envoy: PathBuf) -> anyhow::Result<Self> {
+    pub async fn start(fleet: ProcessFleet, bin: PathBuf, envoy: PathBuf) -> anyhow::Result<Self> {
         redirected::redirect_virtual_ips(REDIRECT_PORT);
         let data = fleet.dir().to_owned();
-        let builder = MeshBuilder::new(Paths { bin, envoy, data });
+        let builder = MeshBuilder::new(TestMeshPaths { bin, envoy, data });
         let mut mesh = Self {
             fleet,
             builder: builder.hidden_zone(SHOP, WEST).token_validity("720h"),
@@ -77,10 +77,10 @@ impl Mesh {
         };
         let sync = SocketAddr::from((control_plane_address(GLOBAL), port::KDS));
         for ingress in INGRESSES {
-            let link = Link::new((sync.ip(), 0).into(), sync).await?;
+            let link = FaultProxy::new((sync.ip(), 0).into(), sync).await?;
             mesh.sync_links.insert(ingress.zone, link);
             if ingress.zone != SHOP {
-                let link = Link::new(
+                let link = FaultProxy::new(
                     (ingress.address(), ADVERTISED_PORT).into(),
                     (ingress.address(), port::INGRESS).into(),
                 )
@@ -97,7 +97,7 @@ impl Mesh {
         mesh.recipient = mesh.global_cp("backup keys --out backup.key").await?.trim().to_owned();
         try_join_all(ZONES.map(|zone| mesh.start_zone(zone))).await?;
         try_join_all(topology::proxies().map(|proxy| mesh.start_proxy(proxy))).await?;
-        for call in Call::all().filter(|call| ["", "/"].contains(&call.request.path)) {
+        for call in ModelCall::all().filter(|call| ["", "/"].contains(&call.request.path)) {
             until(&format!("the first call {call} works"), async || {
                 let seen = calls::make(call).await;
                 ensure!(seen.outcome.is_answer(), "{}", seen.description);
@@ -109,10 +109,10 @@ impl Mesh {
     }
 
     /// Returns a client of a control plane's API.
-    pub fn api(&self, control_plane: &str) -> anyhow::Result<Api> {
+    pub fn api(&self, control_plane: &str) -> anyhow::Result<TestHttpClient> {
         let (address, ca_file) = (control_plane_address(control_plane), self.builder.ca_file(control_plane));
         let api = self.builder.api(control_plane, address, &ca_file)?;
-        Ok(api.with_mode(Mode::NewConnection).with_deadline(patience::deadline()))
+        Ok(api.with_mode(ConnectionMode::NewConnection).with_deadline(patience::deadline()))
     }
 
     /// Sends a GET request to the global control plane.
@@ -126,12 +126,12 @@ impl Mesh {
         answer.revision().context("the answer has no revision")
     }
 
-    pub fn admin(&self, proxy: Proxy) -> EnvoyAdmin {
+    pub fn admin(&self, proxy: ModelProxy) -> EnvoyAdmin {
         EnvoyAdmin::in_work_dir(&self.path(proxy.name))
     }
 
     /// Runs `ursactl` against a control plane. Spaces separate the `arguments`. It passes `files` with `-f`, if there are any.
-    pub async fn ursactl(&self, control_plane: &str, arguments: &str, files: &[Value]) -> anyhow::Result<Output> {
+    pub async fn ursactl(&self, control_plane: &str, arguments: &str, files: &[Value]) -> anyhow::Result<UrsactlOutput> {
         let mut command = self.command("ursactl", arguments);
         command.env("URSACTL_ADDRESS", format!("{}:{}", control_plane_address(control_plane), port::API));
         command.env("URSACTL_CA_FILE", format!("{control_plane}/tls/ca.crt"));
@@ -194,7 +194,7 @@ impl Mesh {
         command
     }
 
-    async fn start_control_plane(&self, name: &str, node: ControlPlane<'_>) -> anyhow::Result<()> {
+    async fn start_control_plane(&self, name: &str, node: ControlPlaneBuilder<'_>) -> anyhow::Result<()> {
         let node = node.settings(json!({"tls": {"extra_sans": [control_plane_address(name)]}}));
         self.fleet.start(node.spec()?)?;
         self.fleet.wait_ready(name, patience::deadline()).await?;
@@ -208,8 +208,8 @@ impl Mesh {
         self.start_control_plane(zone, node).await
     }
 
-    async fn start_proxy(&self, proxy: Proxy) -> anyhow::Result<()> {
-        let Proxy { name, zone, .. } = proxy;
+    async fn start_proxy(&self, proxy: ModelProxy) -> anyhow::Result<()> {
+        let ModelProxy { name, zone, .. } = proxy;
         let (address, is_ingress) = (proxy.address(), INGRESSES.contains(&proxy));
         let process = match is_ingress {
             true => self.builder.ingress(zone, name, address, name),
@@ -230,21 +230,21 @@ impl Mesh {
     }
 }
 
-async fn run(mut command: Command) -> anyhow::Result<Output> {
+async fn run(mut command: Command) -> anyhow::Result<UrsactlOutput> {
     let output = tokio::time::timeout(5 * patience::deadline(), command.output()).await;
     let output = output.with_context(|| format!("{:?} does not end", command.as_std()))??;
-    Ok(Output {
+    Ok(UrsactlOutput {
         succeeded: output.status.success(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     })
 }
 
-fn dataplane(proxy: Proxy) -> Value {
+fn dataplane(proxy: ModelProxy) -> Value {
     let address = proxy.address();
     let (mut networking, mut labels) = (json!({"address": address}), json!({WORKLOAD: proxy.workload}));
     if SERVERS.contains(&proxy) {
-        networking["inbound"] = json!(Port::ALL.map(|port| {
+        networking["inbound"] = json!(ModelPort::ALL.map(|port| {
             let (name, application) = (port.name(), port.of_application());
             json!({"port": port.number(), "servicePort": application, "serviceAddress": address, "name": name, "protocol": name})
         }));
@@ -252,7 +252,7 @@ fn dataplane(proxy: Proxy) -> Value {
     match proxy {
         FRONT | TILL => {
             let outbounds = SERVICES.iter().flat_map(|service| {
-                Port::ALL.map(|port| json!({"address": address, "port": service.outbound(port), "backendRef": service.backend(port)}))
+                ModelPort::ALL.map(|port| json!({"address": address, "port": service.outbound(port), "backendRef": service.backend(port)}))
             });
             networking["outbound"] = outbounds.collect();
         }

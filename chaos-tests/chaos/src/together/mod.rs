@@ -27,25 +27,25 @@ use rand::rngs::StdRng;
 use tokio::time::Instant;
 use ursa_harness::at_rest;
 use ursa_harness::mesh::programs::fresh_folder;
-use ursa_harness::mesh::{Stop, data_folder};
-use ursa_harness::processes::{Fleet, logs};
+use ursa_harness::mesh::{StopSignals, data_folder};
+use ursa_harness::processes::{ProcessFleet, logs};
 
-use self::mesh::Mesh;
-use self::model::{Model, Policies};
+use self::mesh::RandomTestMesh;
+use self::model::{MeshModel, ModelPolicies};
 use self::steps::OpenRollout;
-pub use self::steps::Step;
-use self::tally::{Judge, Tally};
+pub use self::steps::RandomStepKind;
+use self::tally::{CheckCounts, ConsistencyCheck};
 use self::topology::{GLOBAL, ZONES};
 
 /// The settings of a run.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RandomTestOptions {
     /// The seed of the steps.
     pub seed: u64,
     /// Maximum number of steps.
     pub steps: usize,
     /// The kinds of the steps that come before the random ones.
-    pub begin_with: Vec<Step>,
+    pub begin_with: Vec<RandomStepKind>,
     /// No step begins after this time.
     pub duration: Option<Duration>,
     /// Whether the run ends by waiting, for minutes, until `ursactl check` has no warning.
@@ -62,18 +62,18 @@ pub struct Options {
 ///
 /// # Errors
 /// If the mesh does not start, a program ends unasked, or a step cannot be taken.
-pub fn run(options: &Options) -> anyhow::Result<bool> {
+pub fn run(options: &RandomTestOptions) -> anyhow::Result<bool> {
     crate::isolated(async || Box::pin(run_isolated(options)).await)
 }
 
-async fn run_isolated(options: &Options) -> anyhow::Result<bool> {
+async fn run_isolated(options: &RandomTestOptions) -> anyhow::Result<bool> {
     let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
     let (bin, envoy, data) = (absolute(&options.bin)?, absolute(&options.envoy)?, data_folder(&options.out)?);
     let _lock = fresh_folder(&data)?;
     println!("seed {}; data and logs are in {}", options.seed, data.display());
-    let (fleet, mut stop) = (Fleet::new(&data)?, Stop::listen()?);
+    let (fleet, mut stop) = (ProcessFleet::new(&data)?, StopSignals::listen()?);
     let mesh = tokio::select! {
-        mesh = Box::pin(Mesh::start(fleet.clone(), bin, envoy)) => mesh?,
+        mesh = Box::pin(RandomTestMesh::start(fleet.clone(), bin, envoy)) => mesh?,
         signal = stop.asked() => anyhow::bail!("stopped by {signal}"),
     };
     let mut tester = Tester::new(mesh, options.seed);
@@ -92,19 +92,19 @@ async fn run_isolated(options: &Options) -> anyhow::Result<bool> {
 
 /// The real mesh, its model, and what the steps remember.
 struct Tester {
-    mesh: Mesh,
-    model: Model,
+    mesh: RandomTestMesh,
+    model: MeshModel,
     /// Chooses the steps.
     rng: StdRng,
     /// Chooses the calls and proxies that the judges look at. It is apart from `rng`, so that their results do not change the steps.
     samples: StdRng,
-    tally: Tally,
+    tally: CheckCounts,
     /// The number of the current step.
     number: usize,
     /// The revision and the policies of the global control plane after each of the last steps.
-    history: Vec<(u64, Policies)>,
+    history: Vec<(u64, ModelPolicies)>,
     /// The global policies in the last backup.
-    backup: Policies,
+    backup: ModelPolicies,
     rollout: Option<OpenRollout>,
     /// The zone whose link to the global control plane is cut.
     cut_off: Option<&'static str>,
@@ -113,30 +113,30 @@ struct Tester {
 }
 
 impl Tester {
-    fn new(mesh: Mesh, seed: u64) -> Self {
+    fn new(mesh: RandomTestMesh, seed: u64) -> Self {
         Self {
             mesh,
-            model: Model {
+            model: MeshModel {
                 policies: policies::base(),
-                ..Model::default()
+                ..MeshModel::default()
             },
             rng: StdRng::seed_from_u64(seed),
             samples: StdRng::seed_from_u64(!seed),
-            tally: Tally::default(),
+            tally: CheckCounts::default(),
             number: 0,
             history: Vec::new(),
-            backup: Policies::new(),
+            backup: ModelPolicies::new(),
             rollout: None,
             cut_off: None,
             refusals: BTreeSet::new(),
         }
     }
 
-    async fn walk(&mut self, options: &Options) -> anyhow::Result<()> {
+    async fn walk(&mut self, options: &RandomTestOptions) -> anyhow::Result<()> {
         self.settle().await?;
         self.back_up().await?;
         // The first step writes many policies.
-        let mut first = [Step::Prune].into_iter().chain(options.begin_with.iter().copied());
+        let mut first = [RandomStepKind::Prune].into_iter().chain(options.begin_with.iter().copied());
         let began = Instant::now();
         while self.number < options.steps && options.duration.is_none_or(|duration| began.elapsed() < duration) {
             self.number += 1;
@@ -175,14 +175,14 @@ impl Tester {
         let (global, zones) = ([self.mesh.api(GLOBAL)?], ZONES.map(|zone| self.mesh.api(zone)));
         let zones = zones.into_iter().collect::<Result<Vec<_>, _>>()?;
         let at_rest = at_rest::check(&global, &zones, &self.mesh.fleet.admin_sockets()).await;
-        self.tally.record(Judge::Programs, "the end", at_rest.err());
+        self.tally.record(ConsistencyCheck::Programs, "the end", at_rest.err());
         let mut crashes = logs::scan_until(&self.mesh.path("logs"), &self.mesh.fleet.log_lengths(), &[]).crashes;
         crashes.extend(
             self.running()
                 .flat_map(|proxy| logs::crashes_in(proxy.name, &self.mesh.path(proxy.name).join("envoy.log"))),
         );
         self.tally
-            .record(Judge::Programs, "the logs", crashes.first().map(ToString::to_string));
+            .record(ConsistencyCheck::Programs, "the logs", crashes.first().map(ToString::to_string));
         Ok(())
     }
 }

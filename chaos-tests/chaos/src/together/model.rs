@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::topology::{
-    API, CHECK_PREFIX, Call, EDGE, FORBIDDEN_PATHS, GLOBAL, JOINED, Outcome, Port, Proxy, Request, SERVERS, SERVICES, SHOP, SLOW_PATH,
-    Service, WEST, ZONES,
+    API, CHECK_PREFIX, EDGE, FORBIDDEN_PATHS, GLOBAL, JOINED, ModelCall, ModelCallOutcome, ModelPort, ModelProxy, ModelRequest,
+    ModelService, SERVERS, SERVICES, SHOP, SLOW_PATH, WEST, ZONES,
 };
 
 /// The request timeout that ends a request for [`SLOW_PATH`].
@@ -19,40 +19,40 @@ const FAILOVER_PERCENT: usize = 71;
 
 /// Identifies a policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
+pub struct ModelPolicyKey {
     /// The control plane at which the policy was written: a zone, or [`GLOBAL`].
     pub owner: &'static str,
     pub kind: &'static str,
     pub name: String,
 }
 
-pub type Policies = BTreeMap<Key, Value>;
+pub type ModelPolicies = BTreeMap<ModelPolicyKey, Value>;
 /// Policies to write. `None` deletes.
-pub type Changes = BTreeMap<Key, Option<Value>>;
-pub type Outcomes = BTreeSet<Outcome>;
+pub type ModelPolicyChanges = BTreeMap<ModelPolicyKey, Option<Value>>;
+pub type ExpectedCallOutcomes = BTreeSet<ModelCallOutcome>;
 /// The precedence of a policy: how specific its `targetRef` is, whether a zone owns it, and its name. The higher rank wins.
 type Rank<'a> = (usize, bool, Reverse<&'a str>);
 
 /// All that decides what happens to a call.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Model {
+pub struct MeshModel {
     /// The stored policies of all control planes.
-    pub policies: Policies,
+    pub policies: ModelPolicies,
     /// The changes of the running rollout.
-    pub rolling: Changes,
+    pub rolling: ModelPolicyChanges,
     /// The zones that the running rollout has reached.
     pub reached: Vec<&'static str>,
     /// The global policies of each zone that differs from the global control plane, because of a cut link or a restore.
-    pub outdated: BTreeMap<&'static str, Policies>,
-    pub stopped: BTreeSet<Proxy>,
+    pub outdated: BTreeMap<&'static str, ModelPolicies>,
+    pub stopped: BTreeSet<ModelProxy>,
     pub drained: BTreeSet<&'static str>,
     /// The zone whose ingress no other zone reaches.
     pub unreachable: Option<&'static str>,
 }
 
-impl Model {
+impl MeshModel {
     /// Applies `changes` to the stored policies.
-    pub fn store(&mut self, changes: &Changes) {
+    pub fn store(&mut self, changes: &ModelPolicyChanges) {
         for (key, policy) in changes {
             match policy {
                 Some(policy) => self.policies.insert(key.clone(), policy.clone()),
@@ -62,16 +62,16 @@ impl Model {
     }
 
     /// Returns the stored policies of the global control plane.
-    pub fn global_policies(&self) -> Policies {
+    pub fn global_policies(&self) -> ModelPolicies {
         let global = self.policies.iter().filter(|(key, _)| key.owner == GLOBAL);
         global.map(|(key, policy)| (key.clone(), policy.clone())).collect()
     }
 
     /// Returns the policies that a zone has: its own, and its copies of the global ones.
-    pub fn in_zone(&self, zone: &'static str) -> impl Iterator<Item = (&Key, &Value)> {
+    pub fn in_zone(&self, zone: &'static str) -> impl Iterator<Item = (&ModelPolicyKey, &Value)> {
         let outdated = self.outdated.get(zone);
         let rolling = (outdated.is_none() && self.reached.contains(&zone)).then_some(&self.rolling);
-        let is_current = move |key: &Key| outdated.is_none() && rolling.is_none_or(|changes| !changes.contains_key(key));
+        let is_current = move |key: &ModelPolicyKey| outdated.is_none() && rolling.is_none_or(|changes| !changes.contains_key(key));
         let stored = self.policies.iter();
         let stored = stored.filter(move |(key, _)| key.owner == zone || (key.owner == GLOBAL && is_current(key)));
         let rolled_out = rolling
@@ -82,41 +82,41 @@ impl Model {
     }
 
     /// Returns everything that may happen to a call.
-    pub fn outcomes(&self, call: Call) -> Outcomes {
+    pub fn outcomes(&self, call: ModelCall) -> ExpectedCallOutcomes {
         let (services, path) = self.route(call);
-        let (Request { port, method, .. }, caller) = (call.request, call.caller.spiffe_id());
+        let (ModelRequest { port, method, .. }, caller) = (call.request, call.caller.spiffe_id());
         let times_out = path == SLOW_PATH && self.has_short_timeout(call);
-        let mut outcomes = Outcomes::new();
+        let mut outcomes = ExpectedCallOutcomes::new();
         for service in &services {
-            let serve = |server: Proxy| self.serve(server, &caller, port, method, &path);
+            let serve = |server: ModelProxy| self.serve(server, &caller, port, method, &path);
             // An instance that answers 503 does not count as healthy, because the caller retries elsewhere.
             let instances = self.instances(call, *service, |server| {
-                port == Port::Tcp || !serve(server).contains(&Outcome::Down)
+                port == ModelPort::Tcp || !serve(server).contains(&ModelCallOutcome::Down)
             });
-            outcomes.extend(instances.is_empty().then_some(Outcome::Down));
+            outcomes.extend(instances.is_empty().then_some(ModelCallOutcome::Down));
             let served = instances.into_iter().flat_map(serve);
             outcomes.extend(served.map(|outcome| {
                 if times_out && outcome.is_answer() {
-                    Outcome::Timeout
+                    ModelCallOutcome::Timeout
                 } else {
                     outcome
                 }
             }));
         }
-        outcomes.extend(services.is_empty().then_some(Outcome::Down));
+        outcomes.extend(services.is_empty().then_some(ModelCallOutcome::Down));
         outcomes
     }
 
     /// Returns whether an application answers the call, wherever it goes.
-    pub fn works(&self, call: Call) -> bool {
-        self.outcomes(call).iter().all(Outcome::is_answer)
+    pub fn works(&self, call: ModelCall) -> bool {
+        self.outcomes(call).iter().all(ModelCallOutcome::is_answer)
     }
 
     /// Returns what may happen to an HTTP request from a caller without a proxy.
-    pub fn plain_text_outcomes(&self, server: Proxy, request: Request) -> Outcomes {
+    pub fn plain_text_outcomes(&self, server: ModelProxy, request: ModelRequest) -> ExpectedCallOutcomes {
         let modes = self.inbound("MeshTLS", server, request.port, "");
         if modes.last().is_none_or(|tls| tls["mode"] != "Permissive") || self.stopped.contains(&server) {
-            return [Outcome::Down].into();
+            return [ModelCallOutcome::Down].into();
         }
         self.serve(server, "", request.port, request.method, request.path)
     }
@@ -128,33 +128,35 @@ impl Model {
     }
 
     /// Returns whether a TCP connection that is open from `caller` to `server` may stay open.
-    pub fn keeps_connection(&self, caller: Proxy, server: Proxy) -> bool {
-        let outcomes = self.serve(server, &caller.spiffe_id(), Port::Tcp, "", "");
-        self.reaches(caller, server) && outcomes.iter().all(Outcome::is_answer)
+    pub fn keeps_connection(&self, caller: ModelProxy, server: ModelProxy) -> bool {
+        let outcomes = self.serve(server, &caller.spiffe_id(), ModelPort::Tcp, "", "");
+        self.reaches(caller, server) && outcomes.iter().all(ModelCallOutcome::is_answer)
     }
 
     /// Returns what may happen to a call on a connection that is open to `server`, if the connection stays there although new ones go
     /// elsewhere. Only a connection whose requests the caller's proxy does not read stays with its instance.
-    pub fn kept_outcomes(&self, call: Call, server: Proxy) -> Outcomes {
-        let Request { port, method, path } = call.request;
+    pub fn kept_outcomes(&self, call: ModelCall, server: ModelProxy) -> ExpectedCallOutcomes {
+        let ModelRequest { port, method, path } = call.request;
         match port {
-            Port::Tcp if self.keeps_connection(call.caller, server) => [Outcome::Answer(server.name.to_owned(), String::new())].into(),
-            Port::Tcp => Outcomes::new(),
+            ModelPort::Tcp if self.keeps_connection(call.caller, server) => {
+                [ModelCallOutcome::Answer(server.name.to_owned(), String::new())].into()
+            }
+            ModelPort::Tcp => ExpectedCallOutcomes::new(),
             _ if self.forwards_bytes(call) && self.reaches(call.caller, server) => {
                 self.serve(server, &call.caller.spiffe_id(), port, method, path)
             }
-            _ => Outcomes::new(),
+            _ => ExpectedCallOutcomes::new(),
         }
     }
 
     /// Returns whether a MeshTCPRoute keeps the caller's proxy from reading the requests of a call.
-    fn forwards_bytes(&self, call: Call) -> bool {
+    fn forwards_bytes(&self, call: ModelCall) -> bool {
         let has = |kind| !self.outbound(kind, call, call.service).is_empty();
         call.caller != EDGE && has("MeshTCPRoute") && !has("MeshHTTPRoute")
     }
 
     /// Returns whether the call has the request timeout [`SHORT_TIMEOUT`].
-    pub fn has_short_timeout(&self, call: Call) -> bool {
+    pub fn has_short_timeout(&self, call: ModelCall) -> bool {
         if self.forwards_bytes(call) {
             return false;
         }
@@ -167,10 +169,10 @@ impl Model {
     }
 
     /// Returns the services that may get a call, and the path that they see.
-    pub fn route(&self, call: Call) -> (Vec<Service>, String) {
-        let Request { port, method, path } = call.request;
+    pub fn route(&self, call: ModelCall) -> (Vec<ModelService>, String) {
+        let ModelRequest { port, method, path } = call.request;
         let items = match port {
-            Port::Tcp => Vec::new(),
+            ModelPort::Tcp => Vec::new(),
             _ if call.caller == EDGE => self.items("MeshHTTPRoute", EDGE, |target| target["sectionName"] == call.service.listener(port)),
             _ => self.outbound("MeshHTTPRoute", call, call.service),
         };
@@ -200,7 +202,7 @@ impl Model {
         let Some(backends) = rule["backendRefs"].as_array() else {
             return (vec![call.service], path);
         };
-        let is_backend = |service: &Service| {
+        let is_backend = |service: &ModelService| {
             backends
                 .iter()
                 .any(|to| to["weight"] != 0 && to["labels"] == service.reference()["labels"])
@@ -209,9 +211,9 @@ impl Model {
     }
 
     /// Returns the instances that may get a call that is routed to `service`.
-    fn instances(&self, call: Call, service: Service, is_healthy: impl Fn(Proxy) -> bool) -> Vec<Proxy> {
+    fn instances(&self, call: ModelCall, service: ModelService, is_healthy: impl Fn(ModelProxy) -> bool) -> Vec<ModelProxy> {
         let all = SERVERS.into_iter().filter(|server| server.workload == service.name);
-        let is_up = |server: &Proxy| self.reaches(call.caller, *server);
+        let is_up = |server: &ModelProxy| self.reaches(call.caller, *server);
         if service.name != JOINED.name || service.zone.is_some_and(|zone| zone != call.caller.zone) {
             return all.filter(|server| Some(server.zone) == service.zone).filter(is_up).collect();
         }
@@ -220,7 +222,7 @@ impl Model {
         let mut found = Vec::new();
         // A drained zone is the last resort.
         for zones in tiers.iter().map(undrained).chain(tiers.iter().cloned()) {
-            let members: Vec<Proxy> = all.clone().filter(|server| zones.contains(&server.zone)).collect();
+            let members: Vec<ModelProxy> = all.clone().filter(|server| zones.contains(&server.zone)).collect();
             found.extend(members.iter().copied().filter(is_up));
             if !members.is_empty()
                 && found.iter().all(|server| is_healthy(*server))
@@ -233,7 +235,7 @@ impl Model {
     }
 
     /// Returns the groups of zones that a call to the joined service tries, in order.
-    fn failover_order(&self, call: Call, service: Service) -> Vec<Vec<&'static str>> {
+    fn failover_order(&self, call: ModelCall, service: ModelService) -> Vec<Vec<&'static str>> {
         let strategies = self.outbound("MeshLoadBalancingStrategy", call, JOINED);
         let setting = |name: &str| {
             let mut values = strategies.iter().rev().map(|item| &item["default"]["localityAwareness"][name]);
@@ -256,25 +258,25 @@ impl Model {
         tiers
     }
 
-    fn reaches(&self, caller: Proxy, server: Proxy) -> bool {
+    fn reaches(&self, caller: ModelProxy, server: ModelProxy) -> bool {
         let ingress = if server.zone == SHOP { WEST } else { server.zone };
         !self.stopped.contains(&server) && (caller.zone == server.zone || self.unreachable != Some(ingress))
     }
 
     /// Returns what the sidecar of `server` may do with a request. `caller` is a SPIFFE ID, or empty for a caller without a certificate.
-    fn serve(&self, server: Proxy, caller: &str, port: Port, method: &str, path: &str) -> Outcomes {
+    fn serve(&self, server: ModelProxy, caller: &str, port: ModelPort, method: &str, path: &str) -> ExpectedCallOutcomes {
         let permissions = self.inbound("MeshTrafficPermission", server, port, caller);
         let is_allowed = is_allowed(&permissions, caller, port, method, path);
         let asks = permissions.iter().any(|rule| rule["externalAuth"].is_object());
-        let answer = Outcome::Answer(server.name.to_owned(), path.to_owned());
-        if port == Port::Tcp {
-            return [if is_allowed && !asks { answer } else { Outcome::Down }].into();
+        let answer = ModelCallOutcome::Answer(server.name.to_owned(), path.to_owned());
+        if port == ModelPort::Tcp {
+            return [if is_allowed && !asks { answer } else { ModelCallOutcome::Down }].into();
         }
         let faults = self.inbound("MeshFaultInjection", server, port, caller);
         let aborts = faults.last().is_some_and(|fault| !list(&fault["http"]).is_empty());
-        let passed = if aborts { Outcome::Fault } else { answer };
-        let mut outcomes: Outcomes = match (is_allowed, asks) {
-            (false, _) => [Outcome::Denied].into(),
+        let passed = if aborts { ModelCallOutcome::Fault } else { answer };
+        let mut outcomes: ExpectedCallOutcomes = match (is_allowed, asks) {
+            (false, _) => [ModelCallOutcome::Denied].into(),
             (true, false) => [passed].into(),
             (true, true) => {
                 let verdicts = self.authorize(server, port, method, path);
@@ -283,29 +285,29 @@ impl Model {
         };
         let limits = self.inbound("MeshRateLimit", server, port, caller);
         let is_limited = limits.last().is_some_and(|limit| limit["local"]["http"]["requestRate"]["num"] == 1);
-        outcomes.extend(is_limited.then_some(Outcome::Limited));
+        outcomes.extend(is_limited.then_some(ModelCallOutcome::Limited));
         outcomes
     }
 
     /// Returns what the authorization service may decide about a request at `server`: a refusal, or `None` if the request passes.
-    fn authorize(&self, server: Proxy, port: Port, method: &str, path: &str) -> impl Iterator<Item = Option<Outcome>> {
+    fn authorize(&self, server: ModelProxy, port: ModelPort, method: &str, path: &str) -> impl Iterator<Item = Option<ModelCallOutcome>> {
         let path = format!("{CHECK_PREFIX}{path}");
         let responses = if self.reaches(server, API) {
-            self.serve(API, &server.spiffe_id(), Port::Http, method, &path)
+            self.serve(API, &server.spiffe_id(), ModelPort::Http, method, &path)
         } else {
-            [Outcome::Down].into()
+            [ModelCallOutcome::Down].into()
         };
         let is_forbidden = FORBIDDEN_PATHS.iter().any(|forbidden| path.starts_with(forbidden));
         responses.into_iter().map(move |response| match response {
-            Outcome::Answer(..) => is_forbidden.then_some(Outcome::Denied),
+            ModelCallOutcome::Answer(..) => is_forbidden.then_some(ModelCallOutcome::Denied),
             // gRPC has the same status for 429 and 503.
-            Outcome::Limited if port == Port::Grpc => Some(Outcome::Down),
+            ModelCallOutcome::Limited if port == ModelPort::Grpc => Some(ModelCallOutcome::Down),
             other => Some(other),
         })
     }
 
     /// Returns the rank and the spec of each policy of a kind that configures a proxy, or one of its ports.
-    fn selecting(&self, kind: &str, proxy: Proxy, section: &str) -> Vec<(Rank<'_>, &Value)> {
+    fn selecting(&self, kind: &str, proxy: ModelProxy, section: &str) -> Vec<(Rank<'_>, &Value)> {
         let (labels, mut found) = (proxy.labels(), Vec::new());
         for (key, policy) in self.in_zone(proxy.zone).filter(|(key, _)| key.kind == kind) {
             let target = &policy["spec"]["targetRef"];
@@ -318,7 +320,7 @@ impl Model {
     }
 
     /// Returns the `default` of each rule for a caller, the weakest first.
-    fn inbound(&self, kind: &str, server: Proxy, port: Port, caller: &str) -> Vec<&Value> {
+    fn inbound(&self, kind: &str, server: ModelProxy, port: ModelPort, caller: &str) -> Vec<&Value> {
         let mut found = Vec::new();
         for (rank, spec) in self.selecting(kind, server, port.name()) {
             for rule in list(&spec["rules"]) {
@@ -332,7 +334,7 @@ impl Model {
     }
 
     /// Returns the items of `to` that select the called port of a service, the weakest first.
-    fn outbound(&self, kind: &str, call: Call, service: Service) -> Vec<&Value> {
+    fn outbound(&self, kind: &str, call: ModelCall, service: ModelService) -> Vec<&Value> {
         let (reference, port) = (service.reference(), call.request.port);
         self.items(kind, call.caller, |target| {
             let is_port = ["", port.name(), &port.number().to_string()].contains(&text(&target["sectionName"]));
@@ -341,7 +343,7 @@ impl Model {
         })
     }
 
-    fn items(&self, kind: &str, caller: Proxy, selects: impl Fn(&Value) -> bool) -> Vec<&Value> {
+    fn items(&self, kind: &str, caller: ModelProxy, selects: impl Fn(&Value) -> bool) -> Vec<&Value> {
         let mut found = Vec::new();
         for ((specificity, is_of_zone, name), spec) in self.selecting(kind, caller, "") {
             let items = list(&spec["to"]).iter().filter(|item| selects(&item["targetRef"]));
@@ -351,9 +353,9 @@ impl Model {
     }
 }
 
-fn is_allowed(rules: &[&Value], caller: &str, port: Port, method: &str, path: &str) -> bool {
+fn is_allowed(rules: &[&Value], caller: &str, port: ModelPort, method: &str, path: &str) -> bool {
     let matches = |entry: &Value, denies: bool| {
-        if port == Port::Tcp {
+        if port == ModelPort::Tcp {
             // A TCP port cannot check requests: such an entry denies every connection of its callers, and allows none.
             return is_caller(entry, caller) && (denies || (fields(entry) == 1 && entry["spiffeID"].is_object()));
         }

@@ -5,9 +5,10 @@ use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 use ursa_harness::clouds::proxies::resource;
 
-use super::model::{Changes, Key, Model, Policies, SHORT_TIMEOUT};
+use super::model::{MeshModel, ModelPolicies, ModelPolicyChanges, ModelPolicyKey, SHORT_TIMEOUT};
 use super::topology::{
-    API, AUTHORIZER, CALLERS, CHECK_PREFIX, EDGE, GLOBAL, JOINED, NAME, Port, Proxy, SERVERS, SERVICES, Service, WORKLOAD, ZONE, ZONES,
+    API, AUTHORIZER, CALLERS, CHECK_PREFIX, EDGE, GLOBAL, JOINED, ModelPort, ModelProxy, ModelService, NAME, SERVERS, SERVICES, WORKLOAD,
+    ZONE, ZONES,
 };
 
 pub const PERMISSION: &str = "MeshTrafficPermission";
@@ -26,7 +27,7 @@ const KINDS: [(&str, u32); 9] = [
 ];
 /// With this many random policies, every change is a deletion.
 const MAX_POLICIES: usize = 40;
-const GATEWAY_PORTS: [Port; 2] = [Port::Http, Port::Grpc];
+const GATEWAY_PORTS: [ModelPort; 2] = [ModelPort::Http, ModelPort::Grpc];
 
 /// Picks one of `options`. Repeat an option to make it more likely.
 pub fn pick<T: Clone>(rng: &mut StdRng, options: &[T]) -> T {
@@ -40,7 +41,8 @@ pub fn pick_weighted<T: Copy>(rng: &mut StdRng, options: &[(T, u32)]) -> (T, u32
 
 /// Returns the MeshGateway. It has one listener for the HTTP port of each service, and one for the gRPC port.
 pub fn gateway() -> Value {
-    let listener = |service: Service, port| json!({"name": service.listener(port), "port": service.outbound(port), "protocol": "HTTP"});
+    let listener =
+        |service: ModelService, port| json!({"name": service.listener(port), "port": service.outbound(port), "protocol": "HTTP"});
     let listeners: Vec<Value> = SERVICES
         .iter()
         .flat_map(|to| GATEWAY_PORTS.map(|port| listener(*to, port)))
@@ -50,12 +52,12 @@ pub fn gateway() -> Value {
 }
 
 /// Returns the policies with which every call works. They are never deleted.
-pub fn base() -> Policies {
+pub fn base() -> ModelPolicies {
     let permission = |(number, workload): (usize, &str)| {
         let spec = json!({"targetRef": dataplanes(json!({WORKLOAD: workload})), "rules": [{"default": {"allow": [everybody()]}}]});
         global_policy(PERMISSION, &format!("p{number}"), spec)
     };
-    let route = |service: Service, port| {
+    let route = |service: ModelService, port| {
         let rule = json!({"matches": [path("PathPrefix", "/")], "default": {"backendRefs": [service.backend(port)]}});
         json!({"targetRef": listener(service, port), "rules": [rule]})
     };
@@ -68,7 +70,7 @@ pub fn base() -> Policies {
 
 /// Returns a permission for the workload of `server` in its zone. A harmful one denies every caller, and a harmless one a caller that
 /// does not exist.
-pub fn denial(server: Proxy, is_harmful: bool) -> Changes {
+pub fn denial(server: ModelProxy, is_harmful: bool) -> ModelPolicyChanges {
     let nobody = spiffe_id("Exact", "spiffe://default.east.mesh.local/workload/nobody");
     let target = dataplanes(json!({WORKLOAD: server.workload, ZONE: server.zone}));
     let spec = json!({"targetRef": target, "rules": [{"default": {"deny": [if is_harmful { everybody() } else { nobody }]}}]});
@@ -77,17 +79,17 @@ pub fn denial(server: Proxy, is_harmful: bool) -> Changes {
 }
 
 /// Returns a random write or deletion of one policy at one of the control planes `owners`. It avoids the policies of the running rollout.
-pub fn random_change(rng: &mut StdRng, model: &Model, owners: &[&'static str]) -> (Key, Option<Value>) {
+pub fn random_change(rng: &mut StdRng, model: &MeshModel, owners: &[&'static str]) -> (ModelPolicyKey, Option<Value>) {
     let base = base();
-    let is_deletable = |key: &&Key| owners.contains(&key.owner) && !base.contains_key(key) && !model.rolling.contains_key(key);
-    let deletable: Vec<&Key> = model.policies.keys().filter(is_deletable).collect();
+    let is_deletable = |key: &&ModelPolicyKey| owners.contains(&key.owner) && !base.contains_key(key) && !model.rolling.contains_key(key);
+    let deletable: Vec<&ModelPolicyKey> = model.policies.keys().filter(is_deletable).collect();
     if rng.random_range(0..MAX_POLICIES) < deletable.len() {
         return (pick(rng, &deletable).clone(), None);
     }
     loop {
         let (owner, (kind, weight)) = (pick(rng, owners), pick_weighted(rng, &KINDS));
         let name = format!("{}{}", if owner == GLOBAL { "p" } else { owner }, rng.random_range(0..weight + 2));
-        let key = Key { owner, kind, name };
+        let key = ModelPolicyKey { owner, kind, name };
         if model.rolling.contains_key(&key) {
             continue;
         }
@@ -110,7 +112,10 @@ fn random_spec(rng: &mut StdRng, kind: &str) -> Value {
     match kind {
         PERMISSION if rng.random_bool(0.25) => external_authorization(rng),
         PERMISSION => {
-            let (server, port) = (pick(rng, &SERVERS), pick(rng, &[None, None, Some(Port::Http), Some(Port::Grpc)]));
+            let (server, port) = (
+                pick(rng, &SERVERS),
+                pick(rng, &[None, None, Some(ModelPort::Http), Some(ModelPort::Grpc)]),
+            );
             let list = pick(rng, &["allow", "deny", "deny", "allowWithShadowDeny"]);
             json!({"targetRef": servers(rng, server, port), "rules": [{"default": {list: [entry(rng)]}}]})
         }
@@ -119,7 +124,7 @@ fn random_spec(rng: &mut StdRng, kind: &str) -> Value {
             outbound(rng, item)
         }
         "MeshTCPRoute" => {
-            let port = pick(rng, &[Port::Tcp, Port::Tcp, Port::Http]);
+            let port = pick(rng, &[ModelPort::Tcp, ModelPort::Tcp, ModelPort::Http]);
             let item = json!({"targetRef": service_port(service, port), "rules": [{"default": backends(rng, port)}]});
             outbound(rng, item)
         }
@@ -153,41 +158,42 @@ fn inbound(rng: &mut StdRng, kind: &str) -> Value {
         rule["matches"] = json!([one_caller(rng)]);
     }
     let server = pick(rng, &SERVERS);
-    json!({"targetRef": servers(rng, server, (kind == "MeshRateLimit").then_some(Port::Http)), "rules": [rule]})
+    json!({"targetRef": servers(rng, server, (kind == "MeshRateLimit").then_some(ModelPort::Http)), "rules": [rule]})
 }
 
 fn external_authorization(rng: &mut StdRng) -> Value {
-    let others: Vec<Proxy> = SERVERS.into_iter().filter(|server| *server != API).collect();
+    let others: Vec<ModelProxy> = SERVERS.into_iter().filter(|server| *server != API).collect();
     let (server, port) = (
         pick(rng, &others),
-        pick(rng, &[None, Some(Port::Http), Some(Port::Http), Some(Port::Grpc)]),
+        pick(rng, &[None, Some(ModelPort::Http), Some(ModelPort::Http), Some(ModelPort::Grpc)]),
     );
-    let check = json!({"protocol": "HTTP", "backendRef": AUTHORIZER.backend(Port::Http), "pathPrefix": CHECK_PREFIX, "timeout": "30s"});
+    let check =
+        json!({"protocol": "HTTP", "backendRef": AUTHORIZER.backend(ModelPort::Http), "pathPrefix": CHECK_PREFIX, "timeout": "30s"});
     json!({"targetRef": servers(rng, server, port), "rules": [{"default": {"externalAuth": check}}]})
 }
 
 /// Returns an item of a MeshHTTPRoute's `to`: for the gateway's listener, or for the HTTP or gRPC port of `service`.
-fn http_route(rng: &mut StdRng, service: Service) -> Value {
+fn http_route(rng: &mut StdRng, service: ModelService) -> Value {
     match rng.random_range(0..5) {
         0 => {
             let mut default = if rng.random() { rewrite(rng) } else { json!({}) };
-            default["backendRefs"] = json!([pick(rng, &SERVICES).backend(Port::Http)]);
-            json!({"targetRef": listener(service, Port::Http), "rules": [{"matches": [prefix_match(rng)], "default": default}]})
+            default["backendRefs"] = json!([pick(rng, &SERVICES).backend(ModelPort::Http)]);
+            json!({"targetRef": listener(service, ModelPort::Http), "rules": [{"matches": [prefix_match(rng)], "default": default}]})
         }
         1 => {
-            let rule = json!({"matches": [path("Exact", "/shop.Cart/List")], "default": backends(rng, Port::Grpc)});
-            json!({"targetRef": service_port(service, Port::Grpc), "rules": [rule]})
+            let rule = json!({"matches": [path("Exact", "/shop.Cart/List")], "default": backends(rng, ModelPort::Grpc)});
+            json!({"targetRef": service_port(service, ModelPort::Grpc), "rules": [rule]})
         }
         _ => {
             let mut rules = vec![http_rule(rng), http_rule(rng)];
             rules.dedup_by_key(|rule| rule["matches"].clone());
-            json!({"targetRef": service_port(service, Port::Http), "rules": rules})
+            json!({"targetRef": service_port(service, ModelPort::Http), "rules": rules})
         }
     }
 }
 
 fn http_rule(rng: &mut StdRng) -> Value {
-    let (backends, rewrite) = (backends(rng, Port::Http), rewrite(rng));
+    let (backends, rewrite) = (backends(rng, ModelPort::Http), rewrite(rng));
     if rng.random() {
         return json!({"matches": [pick(rng, &[path("PathPrefix", "/"), path("Exact", "/admin")])], "default": backends});
     }
@@ -209,9 +215,9 @@ fn rewrite(rng: &mut StdRng) -> Value {
     json!({"filters": [{"type": "URLRewrite", "urlRewrite": {"path": path}}]})
 }
 
-fn backends(rng: &mut StdRng, port: Port) -> Value {
+fn backends(rng: &mut StdRng, port: ModelPort) -> Value {
     let weights = [3, pick(rng, &[0, 1])];
-    let weighted = |(service, weight): (&Service, u32)| {
+    let weighted = |(service, weight): (&ModelService, u32)| {
         let mut backend = service.backend(port);
         backend["weight"] = json!(weight);
         backend
@@ -253,7 +259,7 @@ fn outbound(rng: &mut StdRng, item: Value) -> Value {
 }
 
 /// Returns a `targetRef` that selects `server`: with its whole workload, with its workload in its zone, or alone.
-fn servers(rng: &mut StdRng, server: Proxy, port: Option<Port>) -> Value {
+fn servers(rng: &mut StdRng, server: ModelProxy, port: Option<ModelPort>) -> Value {
     let in_zone = json!({WORKLOAD: server.workload, ZONE: server.zone});
     let mut target = dataplanes(pick(
         rng,
@@ -265,21 +271,21 @@ fn servers(rng: &mut StdRng, server: Proxy, port: Option<Port>) -> Value {
     target
 }
 
-fn service_port(service: Service, port: Port) -> Value {
+fn service_port(service: ModelService, port: ModelPort) -> Value {
     let mut target = service.reference();
     // The ports of a generated MeshMultiZoneService are named by their numbers.
     target["sectionName"] = json!(service.zone.map_or_else(|| port.number().to_string(), |_| port.name().to_owned()));
     target
 }
 
-fn listener(service: Service, port: Port) -> Value {
+fn listener(service: ModelService, port: ModelPort) -> Value {
     json!({"kind": "MeshGateway", "labels": {NAME: EDGE.workload}, "sectionName": service.listener(port)})
 }
 
-fn global_policy(kind: &'static str, name: &str, spec: Value) -> (Key, Value) {
+fn global_policy(kind: &'static str, name: &str, spec: Value) -> (ModelPolicyKey, Value) {
     let (owner, policy) = (GLOBAL, resource(kind, name, spec));
     let name = name.to_owned();
-    (Key { owner, kind, name }, policy)
+    (ModelPolicyKey { owner, kind, name }, policy)
 }
 
 fn dataplanes(labels: Value) -> Value {

@@ -10,21 +10,21 @@ use tokio::time::Instant;
 use ursa_harness::clouds::until;
 use ursa_harness::faults::proxy::LinkFaults;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::rollout::{self, ROLLOUTS};
 use ursa_test_kit::patience;
 
 use super::Tester;
-use super::judges::{Promise, planned_for};
+use super::judges::{TrafficGuarantee, planned_for};
 use super::mesh::SET;
-use super::model::{Changes, Key, Model, Policies, list, text};
+use super::model::{MeshModel, ModelPolicies, ModelPolicyChanges, ModelPolicyKey, list, text};
 use super::policies::{self, pick, pick_weighted, random_change};
-use super::tally::{Judge, Patience};
-use super::topology::{Call, EAST, EDGE, FRONT, GLOBAL, Outcome, Proxy, ROAM, SERVERS, SHOP, TILL, WEST, ZONES};
+use super::tally::{ConsistencyCheck, ConvergenceDeadline};
+use super::topology::{EAST, EDGE, FRONT, GLOBAL, ModelCall, ModelCallOutcome, ModelProxy, ROAM, SERVERS, SHOP, TILL, WEST, ZONES};
 
 /// A kind of step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RandomStepKind {
     /// Writes or deletes one policy, at the global control plane or in a zone.
     Write,
     /// Applies the whole set with `--prune`, with several changes.
@@ -51,19 +51,19 @@ pub enum Step {
     Restore,
 }
 
-const WEIGHTS: [(Step, u32); 12] = [
-    (Step::Write, 76),
-    (Step::Prune, 10),
-    (Step::Rollback, 8),
-    (Step::Rollout, 26),
-    (Step::Gates, 4),
-    (Step::Drain, 22),
-    (Step::Instance, 22),
-    (Step::Restart, 18),
-    (Step::Rotate, 3),
-    (Step::CutSync, 4),
-    (Step::CutIngress, 4),
-    (Step::Restore, 3),
+const WEIGHTS: [(RandomStepKind, u32); 12] = [
+    (RandomStepKind::Write, 76),
+    (RandomStepKind::Prune, 10),
+    (RandomStepKind::Rollback, 8),
+    (RandomStepKind::Rollout, 26),
+    (RandomStepKind::Gates, 4),
+    (RandomStepKind::Drain, 22),
+    (RandomStepKind::Instance, 22),
+    (RandomStepKind::Restart, 18),
+    (RandomStepKind::Rotate, 3),
+    (RandomStepKind::CutSync, 4),
+    (RandomStepKind::CutIngress, 4),
+    (RandomStepKind::Restore, 3),
 ];
 /// A rollback goes back by at most this many steps.
 const ROLLBACK_STEPS: usize = 12;
@@ -79,7 +79,7 @@ const BASELINE: Duration = Duration::from_secs(5);
 const RECOVERY: Duration = Duration::from_secs(240);
 const POLL: Duration = Duration::from_millis(100);
 
-impl std::str::FromStr for Step {
+impl std::str::FromStr for RandomStepKind {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
@@ -98,28 +98,28 @@ pub struct OpenRollout {
 
 impl Tester {
     /// Returns `wanted`, or else a random step. While a rollout is open, it takes the place of the steps that would conflict with it.
-    pub fn next_step(&mut self, wanted: Option<Step>) -> Step {
+    pub fn next_step(&mut self, wanted: Option<RandomStepKind>) -> RandomStepKind {
         match wanted.unwrap_or_else(|| pick_weighted(&mut self.rng, &WEIGHTS).0) {
-            Step::Prune | Step::Rollback | Step::Gates if self.rollout.is_some() => Step::Rollout,
+            RandomStepKind::Prune | RandomStepKind::Rollback | RandomStepKind::Gates if self.rollout.is_some() => RandomStepKind::Rollout,
             step => step,
         }
     }
 
     /// Takes a step, and asks the judges.
-    pub async fn take(&mut self, step: Step) -> anyhow::Result<()> {
+    pub async fn take(&mut self, step: RandomStepKind) -> anyhow::Result<()> {
         match step {
-            Step::Write => Box::pin(self.write()).await?,
-            Step::Prune => Box::pin(self.prune()).await?,
-            Step::Rollback => Box::pin(self.rollback()).await?,
-            Step::Rollout => Box::pin(self.move_rollout()).await?,
-            Step::Gates => Box::pin(self.gates()).await?,
-            Step::Drain => Box::pin(self.drain()).await?,
-            Step::Instance => Box::pin(self.instance()).await?,
-            Step::Restart => Box::pin(self.restart()).await?,
-            Step::Rotate => Box::pin(self.rotate()).await?,
-            Step::CutSync => Box::pin(self.cut_sync()).await?,
-            Step::CutIngress => Box::pin(self.cut_ingress()).await?,
-            Step::Restore => Box::pin(self.restore()).await?,
+            RandomStepKind::Write => Box::pin(self.write()).await?,
+            RandomStepKind::Prune => Box::pin(self.prune()).await?,
+            RandomStepKind::Rollback => Box::pin(self.rollback()).await?,
+            RandomStepKind::Rollout => Box::pin(self.move_rollout()).await?,
+            RandomStepKind::Gates => Box::pin(self.gates()).await?,
+            RandomStepKind::Drain => Box::pin(self.drain()).await?,
+            RandomStepKind::Instance => Box::pin(self.instance()).await?,
+            RandomStepKind::Restart => Box::pin(self.restart()).await?,
+            RandomStepKind::Rotate => Box::pin(self.rotate()).await?,
+            RandomStepKind::CutSync => Box::pin(self.cut_sync()).await?,
+            RandomStepKind::CutIngress => Box::pin(self.cut_ingress()).await?,
+            RandomStepKind::Restore => Box::pin(self.restore()).await?,
         }
         self.history.push((self.mesh.revision(GLOBAL).await?, self.model.global_policies()));
         self.history.drain(..self.history.len().saturating_sub(ROLLBACK_STEPS));
@@ -172,17 +172,17 @@ impl Tester {
         }
         self.model.policies = policies::base();
         self.apply_set(self.model.global_policies()).await?;
-        self.judge(watch, Promise::Nothing).await?;
+        self.judge(watch, TrafficGuarantee::Nothing).await?;
         if recover {
             let watch = self.watch(|_| true).await;
             let is_green = async || {
                 let findings = self.findings(&["failed", "warning"]).await?;
-                Ok(Poll::when(findings.is_empty(), (), || findings.join("; ")))
+                Ok(PollOutcome::when(findings.is_empty(), (), || findings.join("; ")))
             };
             let waited = wait_through("no warning", patience::scaled(RECOVERY), 20 * POLL, is_green).await;
             self.tally
-                .record(Judge::Check, "the recovery", waited.err().map(|error| error.to_string()));
-            self.judge(watch, Promise::KeepsConnections).await?;
+                .record(ConsistencyCheck::Check, "the recovery", waited.err().map(|error| error.to_string()));
+            self.judge(watch, TrafficGuarantee::KeepsConnections).await?;
         }
         Ok(())
     }
@@ -209,12 +209,13 @@ impl Tester {
     async fn run(&mut self, control_plane: &str, arguments: &str, files: &[Value]) -> anyhow::Result<bool> {
         let problem = self.attempt(control_plane, arguments, files).await?;
         let succeeded = problem.is_none();
-        self.tally.record(Judge::Programs, format!("`ursactl {arguments}`"), problem);
+        self.tally
+            .record(ConsistencyCheck::Programs, format!("`ursactl {arguments}`"), problem);
         Ok(succeeded)
     }
 
     /// Writes or deletes one policy with these further flags. Returns whether the command has succeeded.
-    async fn send(&mut self, key: &Key, policy: Option<Value>, flags: &str) -> anyhow::Result<bool> {
+    async fn send(&mut self, key: &ModelPolicyKey, policy: Option<Value>, flags: &str) -> anyhow::Result<bool> {
         let set = if key.owner == GLOBAL {
             format!("--set {SET} ")
         } else {
@@ -230,7 +231,7 @@ impl Tester {
         self.run(key.owner, &arguments, policy.as_slice()).await
     }
 
-    async fn apply_set(&mut self, policies: Policies) -> anyhow::Result<bool> {
+    async fn apply_set(&mut self, policies: ModelPolicies) -> anyhow::Result<bool> {
         let files: Vec<Value> = policies.into_values().collect();
         self.run(GLOBAL, &format!("apply --prune --set {SET} -q --wait"), &files).await
     }
@@ -238,8 +239,8 @@ impl Tester {
     /// Makes `changes` with `write`, and compares their plan with what happens.
     async fn planned(
         &mut self,
-        changes: &Changes,
-        promise: Promise,
+        changes: &ModelPolicyChanges,
+        promise: TrafficGuarantee,
         write: impl AsyncFnOnce(&mut Self) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
         let watch = self.watch(|_| true).await;
@@ -251,7 +252,7 @@ impl Tester {
         let body = json!({"put": changes.values().flatten().collect::<Vec<_>>(), "delete": delete});
         let answer = self.mesh.api(owner)?.post("/changesets?plan=true", &body).await?.success();
         let plan = answer.with_context(|| format!("no plan for {body}"))?.json::<Value>()?["plan"].take();
-        let (named, others): (Vec<Proxy>, Vec<Proxy>) = self.running().partition(|proxy| planned_for(&plan, *proxy).is_some());
+        let (named, others): (Vec<ModelProxy>, Vec<ModelProxy>) = self.running().partition(|proxy| planned_for(&plan, *proxy).is_some());
         let sample = [named, others].map(|all| all.sample(&mut self.samples, PLAN_PROXIES).copied().collect::<Vec<_>>());
         let before = self.dumps(sample.concat()).await?;
         ensure!(write(self).await?, "the model cannot follow a write that has failed");
@@ -268,8 +269,10 @@ impl Tester {
         );
         let changes = [(key.clone(), policy.clone())].into();
         let flags = if key.owner == GLOBAL { "--wait" } else { "" };
-        self.planned(&changes, Promise::KeepsCalls, async |tester| tester.send(&key, policy, flags).await)
-            .await
+        self.planned(&changes, TrafficGuarantee::KeepsCalls, async |tester| {
+            tester.send(&key, policy, flags).await
+        })
+        .await
     }
 
     async fn prune(&mut self) -> anyhow::Result<()> {
@@ -279,7 +282,7 @@ impl Tester {
         } else {
             14
         };
-        let changes: Changes = (0..count).map(|_| random_change(&mut self.rng, &self.model, &[GLOBAL])).collect();
+        let changes: ModelPolicyChanges = (0..count).map(|_| random_change(&mut self.rng, &self.model, &[GLOBAL])).collect();
         for (key, policy) in &changes {
             println!(
                 "    {}",
@@ -291,7 +294,7 @@ impl Tester {
         let mut after = self.model.clone();
         after.store(&changes);
         // Callers and servers get their parts of several policies at different moments.
-        self.planned(&changes, Promise::Nothing, async |tester| {
+        self.planned(&changes, TrafficGuarantee::Nothing, async |tester| {
             tester.apply_set(after.global_policies()).await
         })
         .await
@@ -302,10 +305,10 @@ impl Tester {
         if self.run(GLOBAL, &format!("rollback {revision} --yes --wait"), &[]).await? {
             self.replace_global_policies(policies);
         }
-        self.judge(watch, Promise::Nothing).await
+        self.judge(watch, TrafficGuarantee::Nothing).await
     }
 
-    fn replace_global_policies(&mut self, policies: Policies) {
+    fn replace_global_policies(&mut self, policies: ModelPolicies) {
         self.model.policies.retain(|key, _| key.owner != GLOBAL);
         self.model.policies.extend(policies);
     }
@@ -322,7 +325,7 @@ impl Tester {
             self.start_rollout(changes, waves, &flags).await?;
         }
         self.let_wave_bake(1).await?;
-        self.judge(watch, Promise::KeepsCalls).await
+        self.judge(watch, TrafficGuarantee::KeepsCalls).await
     }
 
     /// Runs `ursactl rollout VERB` for the open rollout, if there is one.
@@ -334,7 +337,8 @@ impl Tester {
         // A rollout ends by itself once an earlier step has left its remaining waves nothing to change.
         let problem = self.attempt(GLOBAL, &command, &[]).await?;
         let problem = problem.filter(|problem| !problem.contains("changes no proxy"));
-        self.tally.record(Judge::Programs, format!("`ursactl {command}`"), problem);
+        self.tally
+            .record(ConsistencyCheck::Programs, format!("`ursactl {command}`"), problem);
         Ok(())
     }
 
@@ -348,7 +352,9 @@ impl Tester {
             let bakes = progress["secondsLeft"]
                 .as_u64()
                 .is_some_and(|left| left < LONG_BAKE_SECONDS - seconds);
-            Ok(Poll::when(bakes || progress["phase"] != "Running", (), || progress.to_string()))
+            Ok(PollOutcome::when(bakes || progress["phase"] != "Running", (), || {
+                progress.to_string()
+            }))
         };
         wait_through("a wave of the rollout bakes", patience::deadline(), POLL, has_baked).await?;
         Ok(())
@@ -367,7 +373,7 @@ impl Tester {
     }
 
     /// Starts the rollout of one change. A policy that is stored already starts none.
-    async fn start_rollout(&mut self, changes: Changes, waves: Vec<&'static str>, flags: &str) -> anyhow::Result<()> {
+    async fn start_rollout(&mut self, changes: ModelPolicyChanges, waves: Vec<&'static str>, flags: &str) -> anyhow::Result<()> {
         let (name, (key, policy)) = (format!("step-{}", self.number), changes.first_key_value().context("no change")?);
         let flags = format!("--rollout {} --rollout-name {name} {flags}", waves.join(";"));
         let is_new = self.model.policies.get(key) != policy.as_ref();
@@ -378,11 +384,11 @@ impl Tester {
     }
 
     async fn gates(&mut self) -> anyhow::Result<()> {
-        let running: Vec<Proxy> = self.running().filter(|proxy| SERVERS.contains(proxy)).collect();
+        let running: Vec<ModelProxy> = self.running().filter(|proxy| SERVERS.contains(proxy)).collect();
         let (server, is_harmful) = (pick(&mut self.rng, &running), self.rng.random());
         let model = self.model.clone();
-        let is_served = |outcome: &Outcome| matches!(outcome, Outcome::Answer(instance, _) if instance == server.name);
-        let watch = self.watch(|call: Call| model.outcomes(call).iter().any(is_served)).await;
+        let is_served = |outcome: &ModelCallOutcome| matches!(outcome, ModelCallOutcome::Answer(instance, _) if instance == server.name);
+        let watch = self.watch(|call: ModelCall| model.outcomes(call).iter().any(is_served)).await;
         pause_until(Instant::now() + BASELINE).await;
         let changes = policies::denial(server, is_harmful);
         // The load is too small for the gate `volume`, and a busy machine would decide the gate `slow`.
@@ -397,8 +403,11 @@ impl Tester {
         );
         self.tally.count(format!("{kind} rollouts: {phase}"));
         let is_wrong = phase == if is_harmful { "Succeeded" } else { "TakenBack" };
-        self.tally
-            .record(Judge::Gates, format!("a {kind} rollout"), is_wrong.then(|| status.to_string()));
+        self.tally.record(
+            ConsistencyCheck::Gates,
+            format!("a {kind} rollout"),
+            is_wrong.then(|| status.to_string()),
+        );
         if phase == "Paused" {
             self.attempt(GLOBAL, &format!("rollout abort {name}"), &[]).await?;
         }
@@ -408,8 +417,15 @@ impl Tester {
                 self.send(&key, None, "--wait").await?;
             }
         }
-        self.judge(watch, if is_harmful { Promise::Nothing } else { Promise::KeepsCalls })
-            .await
+        self.judge(
+            watch,
+            if is_harmful {
+                TrafficGuarantee::Nothing
+            } else {
+                TrafficGuarantee::KeepsCalls
+            },
+        )
+        .await
     }
 
     async fn drain(&mut self) -> anyhow::Result<()> {
@@ -428,14 +444,15 @@ impl Tester {
         self.follow().await?;
         let is_done = self.model.drained.contains(zone) == (verb == "drain");
         let problem = (!is_done).then(|| "`GET /zones/_drains` does not show it".to_owned());
-        self.tally.record(Judge::Programs, format!("the {verb} of {zone}"), problem);
-        self.judge(watch, Promise::KeepsConnections).await
+        self.tally
+            .record(ConsistencyCheck::Programs, format!("the {verb} of {zone}"), problem);
+        self.judge(watch, TrafficGuarantee::KeepsConnections).await
     }
 
     async fn instance(&mut self) -> anyhow::Result<()> {
         // Prefer stopped instances, so that most are running.
         let stopped = self.model.stopped.iter().flat_map(|server| [*server; 4]);
-        let servers: Vec<Proxy> = SERVERS.into_iter().filter(|server| *server != TILL).chain(stopped).collect();
+        let servers: Vec<ModelProxy> = SERVERS.into_iter().filter(|server| *server != TILL).chain(stopped).collect();
         let (watch, server) = (self.watch(|_| true).await, pick(&mut self.rng, &servers));
         if self.model.stopped.remove(&server) {
             println!("  start {}", server.name);
@@ -445,7 +462,7 @@ impl Tester {
             self.mesh.stop(server.name).await?;
             self.model.stopped.insert(server);
         }
-        self.judge(watch, Promise::KeepsCalls).await
+        self.judge(watch, TrafficGuarantee::KeepsCalls).await
     }
 
     async fn restart(&mut self) -> anyhow::Result<()> {
@@ -454,12 +471,12 @@ impl Tester {
             &[EAST, EAST, WEST, WEST, SHOP, SHOP, GLOBAL, FRONT.name, ROAM.name, EDGE.name],
         );
         let watch = self.watch(|call| call.caller.name != name).await;
-        let is_affected = |proxy: &Proxy| [proxy.name, proxy.zone, GLOBAL].contains(&name);
+        let is_affected = |proxy: &ModelProxy| [proxy.name, proxy.zone, GLOBAL].contains(&name);
         let before = self.dumps(self.running().filter(is_affected)).await?;
         println!("  restart {name}");
         self.mesh.stop(name).await?;
         self.mesh.start_again(name).await?;
-        self.judge(watch, Promise::KeepsConnections).await?;
+        self.judge(watch, TrafficGuarantee::KeepsConnections).await?;
         self.judge_restart(before).await
     }
 
@@ -467,11 +484,11 @@ impl Tester {
         let watch = self.watch(|_| true).await;
         self.run(GLOBAL, "ca rotate identity --follow --ignore-offline-proxies", &[])
             .await?;
-        self.judge(watch, Promise::KeepsConnections).await
+        self.judge(watch, TrafficGuarantee::KeepsConnections).await
     }
 
     /// Returns the copies of global policies that a zone has.
-    fn copies(model: &Model, zone: &'static str) -> Policies {
+    fn copies(model: &MeshModel, zone: &'static str) -> ModelPolicies {
         let copies = model.in_zone(zone).filter(|(key, _)| key.owner == GLOBAL);
         copies.map(|(key, policy)| (key.clone(), policy.clone())).collect()
     }
@@ -492,15 +509,16 @@ impl Tester {
         let answer = self.mesh.get("/_in-effect").await?;
         let is_unknown = list(&answer["unknown"]).iter().any(|unknown| unknown["zone"] == zone);
         let problem = (!is_unknown).then(|| format!("it does not say that the zone is not known: {answer}"));
-        self.tally.record(Judge::InEffect, format!("the disconnected zone {zone}"), problem);
-        self.judge(watch, Promise::KeepsCalls).await?;
+        self.tally
+            .record(ConsistencyCheck::InEffect, format!("the disconnected zone {zone}"), problem);
+        self.judge(watch, TrafficGuarantee::KeepsCalls).await?;
 
         let watch = self.watch(|_| true).await;
         println!("  mend the link");
         self.mesh.sync_links[zone].set(LinkFaults::HEALTHY);
         self.model.outdated.clear();
         self.cut_off = None;
-        self.judge(watch, Promise::KeepsCalls).await
+        self.judge(watch, TrafficGuarantee::KeepsCalls).await
     }
 
     async fn cut_ingress(&mut self) -> anyhow::Result<()> {
@@ -508,13 +526,13 @@ impl Tester {
         println!("  cut the link to the ingress of {zone}");
         self.mesh.ingress_links[zone].set(LinkFaults::CUT);
         self.model.unreachable = Some(zone);
-        self.judge(watch, Promise::Nothing).await?;
+        self.judge(watch, TrafficGuarantee::Nothing).await?;
 
         let watch = self.watch(|_| true).await;
         println!("  mend the link");
         self.mesh.ingress_links[zone].set(LinkFaults::HEALTHY);
         self.model.unreachable = None;
-        self.judge(watch, Promise::Nothing).await
+        self.judge(watch, TrafficGuarantee::Nothing).await
     }
 
     async fn restore(&mut self) -> anyhow::Result<()> {
@@ -528,7 +546,7 @@ impl Tester {
             keeping.extend((copies != self.backup).then_some(zone));
             self.model.outdated.insert(zone, copies);
         }
-        (self.rollout, self.model.rolling, self.model.reached) = (None, Changes::new(), Vec::new());
+        (self.rollout, self.model.rolling, self.model.reached) = (None, ModelPolicyChanges::new(), Vec::new());
         self.replace_global_policies(self.backup.clone());
         self.history.clear();
         self.mesh.restore().await?;
@@ -538,8 +556,8 @@ impl Tester {
             Ok(())
         })
         .await?;
-        self.judge(watch, Promise::Nothing).await?;
-        let patience = Patience::new();
+        self.judge(watch, TrafficGuarantee::Nothing).await?;
+        let patience = ConvergenceDeadline::new();
         for &zone in &keeping {
             let is_silent = async |tester: &mut Self| {
                 let findings = tester.findings(&["failed", "warning"]).await?;
@@ -548,8 +566,13 @@ impl Tester {
                     .any(|finding| finding.contains("still apply") && finding.contains(zone));
                 Ok((!names_them).then(|| format!("`ursactl check` does not name them: {findings:?}")))
             };
-            self.insist(Judge::Check, format!("the pending deletions of {zone}"), &patience, is_silent)
-                .await?;
+            self.insist(
+                ConsistencyCheck::Check,
+                format!("the pending deletions of {zone}"),
+                &patience,
+                is_silent,
+            )
+            .await?;
         }
 
         let watch = self.watch(|_| true).await;
@@ -560,7 +583,7 @@ impl Tester {
             }
         }
         self.model.outdated.clear();
-        self.judge(watch, Promise::Nothing).await?;
+        self.judge(watch, TrafficGuarantee::Nothing).await?;
         // The next restore goes back to other policies than this one.
         self.prune().await?;
         self.back_up().await

@@ -14,7 +14,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// A comparison of two things that must agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Judge {
+pub enum ConsistencyCheck {
     /// Each call ends in a way that the model allows.
     Model,
     /// The verdict of `why` fits real calls.
@@ -38,7 +38,7 @@ pub enum Judge {
 }
 
 /// A judge's description of a disagreement, or `None` if both sides agree.
-pub type Problem = Option<String>;
+pub type CheckMismatch = Option<String>;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
@@ -49,14 +49,14 @@ struct Counts {
 
 /// The counts of a run.
 #[derive(Debug, Default)]
-pub struct Tally {
-    judges: BTreeMap<Judge, Counts>,
+pub struct CheckCounts {
+    judges: BTreeMap<ConsistencyCheck, Counts>,
     events: BTreeMap<String, usize>,
 }
 
-impl Tally {
+impl CheckCounts {
     /// Counts one comparison, and prints it if it is a disagreement.
-    pub fn record(&mut self, judge: Judge, subject: impl Display, problem: Problem) {
+    pub fn record(&mut self, judge: ConsistencyCheck, subject: impl Display, problem: CheckMismatch) {
         let counts = self.judges.entry(judge).or_default();
         counts.compared += 1;
         if let Some(problem) = problem {
@@ -66,7 +66,7 @@ impl Tally {
     }
 
     /// Counts one comparison that has agreed only after a while.
-    pub fn record_late(&mut self, judge: Judge, subject: impl Display, problem: &str, after: Duration) {
+    pub fn record_late(&mut self, judge: ConsistencyCheck, subject: impl Display, problem: &str, after: Duration) {
         println!("  judge {judge:?} agreed after {after:.1?} about {subject}; at first: {problem}");
         self.judges.entry(judge).or_default().late += 1;
         self.record(judge, subject, None);
@@ -83,7 +83,7 @@ impl Tally {
     }
 }
 
-impl Display for Tally {
+impl Display for CheckCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (event, count) in &self.events {
             writeln!(f, "{count:>7} {event}")?;
@@ -101,11 +101,11 @@ impl Display for Tally {
 }
 
 /// The time that the comparisons of one judge have, after one step, to come to agree.
-pub struct Patience {
+pub struct ConvergenceDeadline {
     pub began: Instant,
 }
 
-impl Patience {
+impl ConvergenceDeadline {
     pub fn new() -> Self {
         Self { began: Instant::now() }
     }

@@ -41,15 +41,15 @@ fn address(zone: &str, host: u8) -> Ipv4Addr {
 
 /// A sidecar, a gateway or a zone ingress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Proxy {
+pub struct ModelProxy {
     pub name: &'static str,
     pub workload: &'static str,
     pub zone: &'static str,
     host: u8,
 }
 
-const fn proxy(name: &'static str, workload: &'static str, zone: &'static str, host: u8) -> Proxy {
-    Proxy {
+const fn proxy(name: &'static str, workload: &'static str, zone: &'static str, host: u8) -> ModelProxy {
+    ModelProxy {
         name,
         workload,
         zone,
@@ -57,13 +57,13 @@ const fn proxy(name: &'static str, workload: &'static str, zone: &'static str, h
     }
 }
 
-pub const FRONT: Proxy = proxy("front-1", "front", EAST, 10);
-pub const EDGE: Proxy = proxy("edge-1", "edge", EAST, 40);
-pub const ROAM: Proxy = proxy("roam-1", "roam", WEST, 10);
-pub const TILL: Proxy = proxy("till-1", "till", SHOP, 10);
-pub const API: Proxy = proxy("api-1", "api", WEST, 30);
-pub const CALLERS: [Proxy; 4] = [FRONT, ROAM, TILL, EDGE];
-pub const SERVERS: [Proxy; 6] = [
+pub const FRONT: ModelProxy = proxy("front-1", "front", EAST, 10);
+pub const EDGE: ModelProxy = proxy("edge-1", "edge", EAST, 40);
+pub const ROAM: ModelProxy = proxy("roam-1", "roam", WEST, 10);
+pub const TILL: ModelProxy = proxy("till-1", "till", SHOP, 10);
+pub const API: ModelProxy = proxy("api-1", "api", WEST, 30);
+pub const CALLERS: [ModelProxy; 4] = [FRONT, ROAM, TILL, EDGE];
+pub const SERVERS: [ModelProxy; 6] = [
     proxy("web-e1", "web", EAST, 21),
     proxy("web-e2", "web", EAST, 22),
     proxy("web-w1", "web", WEST, 21),
@@ -71,18 +71,18 @@ pub const SERVERS: [Proxy; 6] = [
     API,
     TILL,
 ];
-pub const INGRESSES: [Proxy; 3] = [
+pub const INGRESSES: [ModelProxy; 3] = [
     proxy("ingress-east", "zone-ingress", EAST, 2),
     proxy("ingress-west", "zone-ingress", WEST, 2),
     proxy("ingress-shop", "zone-ingress", SHOP, 2),
 ];
 
 /// Returns all proxies of the mesh.
-pub fn proxies() -> impl Iterator<Item = Proxy> {
+pub fn proxies() -> impl Iterator<Item = ModelProxy> {
     INGRESSES.into_iter().chain(SERVERS).chain([FRONT, ROAM, EDGE])
 }
 
-impl Proxy {
+impl ModelProxy {
     pub fn address(self) -> Ipv4Addr {
         address(self.zone, self.host)
     }
@@ -99,13 +99,13 @@ impl Proxy {
 
 /// A port that every service has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Port {
+pub enum ModelPort {
     Http,
     Grpc,
     Tcp,
 }
 
-impl Port {
+impl ModelPort {
     pub const ALL: [Self; 3] = [Self::Http, Self::Grpc, Self::Tcp];
 
     /// Returns the port's name, which is also its protocol.
@@ -133,23 +133,23 @@ impl Port {
 
 /// The MeshService of one zone, or without a zone the generated MeshMultiZoneService.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Service {
+pub struct ModelService {
     pub name: &'static str,
     pub zone: Option<&'static str>,
     first_outbound: u16,
 }
 
-const fn service(name: &'static str, zone: Option<&'static str>, first_outbound: u16) -> Service {
-    Service {
+const fn service(name: &'static str, zone: Option<&'static str>, first_outbound: u16) -> ModelService {
+    ModelService {
         name,
         zone,
         first_outbound,
     }
 }
 
-pub const JOINED: Service = service("web", None, 20_000);
-pub const AUTHORIZER: Service = service("api", Some(WEST), 20_040);
-pub const SERVICES: [Service; 6] = [
+pub const JOINED: ModelService = service("web", None, 20_000);
+pub const AUTHORIZER: ModelService = service("api", Some(WEST), 20_040);
+pub const SERVICES: [ModelService; 6] = [
     JOINED,
     service("web", Some(EAST), 20_010),
     service("web", Some(WEST), 20_020),
@@ -158,7 +158,7 @@ pub const SERVICES: [Service; 6] = [
     service("till", Some(SHOP), 20_050),
 ];
 
-impl Service {
+impl ModelService {
     /// Returns the `targetRef` or `backendRef` that selects the service.
     pub fn reference(self) -> Value {
         match self.zone {
@@ -168,7 +168,7 @@ impl Service {
     }
 
     /// Returns the `backendRef` of one of the service's ports.
-    pub fn backend(self, port: Port) -> Value {
+    pub fn backend(self, port: ModelPort) -> Value {
         let mut backend = self.reference();
         backend["port"] = json!(port.number());
         backend
@@ -182,54 +182,54 @@ impl Service {
     }
 
     /// Returns the port of the sidecar's outbound, or of the gateway's listener, that leads to `port` of the service.
-    pub fn outbound(self, port: Port) -> u16 {
+    pub fn outbound(self, port: ModelPort) -> u16 {
         self.first_outbound + port as u16
     }
 
     /// Returns the name of the gateway's listener that leads to `port` of the service.
-    pub fn listener(self, port: Port) -> String {
+    pub fn listener(self, port: ModelPort) -> String {
         format!("port-{}", self.outbound(port))
     }
 }
 
 /// A request. A TCP exchange has an empty method and path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Request {
-    pub port: Port,
+pub struct ModelRequest {
+    pub port: ModelPort,
     pub method: &'static str,
     pub path: &'static str,
 }
 
-const fn request(port: Port, method: &'static str, path: &'static str) -> Request {
-    Request { port, method, path }
+const fn request(port: ModelPort, method: &'static str, path: &'static str) -> ModelRequest {
+    ModelRequest { port, method, path }
 }
 
-pub const REQUESTS: [Request; 9] = [
-    request(Port::Http, "GET", "/"),
-    request(Port::Http, "GET", "/api/x"),
-    request(Port::Http, "POST", "/api/x"),
-    request(Port::Http, "GET", "/admin"),
-    request(Port::Http, "DELETE", "/admin/u"),
-    request(Port::Grpc, "POST", "/shop.Cart/List"),
-    request(Port::Grpc, "POST", "/shop.Cart/Drop"),
-    request(Port::Tcp, "", ""),
-    request(Port::Http, "POST", SLOW_PATH),
+pub const REQUESTS: [ModelRequest; 9] = [
+    request(ModelPort::Http, "GET", "/"),
+    request(ModelPort::Http, "GET", "/api/x"),
+    request(ModelPort::Http, "POST", "/api/x"),
+    request(ModelPort::Http, "GET", "/admin"),
+    request(ModelPort::Http, "DELETE", "/admin/u"),
+    request(ModelPort::Grpc, "POST", "/shop.Cart/List"),
+    request(ModelPort::Grpc, "POST", "/shop.Cart/Drop"),
+    request(ModelPort::Tcp, "", ""),
+    request(ModelPort::Http, "POST", SLOW_PATH),
 ];
 
 /// A request of one caller to one service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Call {
-    pub caller: Proxy,
-    pub service: Service,
-    pub request: Request,
+pub struct ModelCall {
+    pub caller: ModelProxy,
+    pub service: ModelService,
+    pub request: ModelRequest,
 }
 
-impl Call {
+impl ModelCall {
     /// Returns every call that the mesh offers. The gateway has no TCP listeners.
     pub fn all() -> impl Iterator<Item = Self> {
         let pairs = CALLERS.into_iter().flat_map(|caller| SERVICES.map(|service| (caller, service)));
         let calls = pairs.flat_map(|(caller, service)| REQUESTS.map(|request| Self { caller, service, request }));
-        calls.filter(|call| call.caller != EDGE || call.request.port != Port::Tcp)
+        calls.filter(|call| call.caller != EDGE || call.request.port != ModelPort::Tcp)
     }
 
     /// Returns the calls that an application answers without a delay.
@@ -250,9 +250,9 @@ impl Call {
     }
 }
 
-impl fmt::Display for Call {
+impl fmt::Display for ModelCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Request { port, method, path }, (host, number)) = (self.request, self.authority());
+        let (ModelRequest { port, method, path }, (host, number)) = (self.request, self.authority());
         let (caller, service, zone) = (self.caller.name, self.service.name, self.service.zone.unwrap_or("all"));
         write!(f, "{caller} -> {service}@{zone} ({} {method} {host}:{number}{path})", port.name())
     }
@@ -260,7 +260,7 @@ impl fmt::Display for Call {
 
 /// The result of a call, as the model predicts it or a caller sees it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum ModelCallOutcome {
     /// The application of this instance answered, and it saw this path.
     Answer(String, String),
     /// A guard refused the request: status 403.
@@ -275,7 +275,7 @@ pub enum Outcome {
     Down,
 }
 
-impl Outcome {
+impl ModelCallOutcome {
     pub fn is_answer(&self) -> bool {
         matches!(self, Self::Answer(..))
     }

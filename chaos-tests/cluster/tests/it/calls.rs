@@ -1,14 +1,14 @@
 //! Pods call each other through their sidecars, with mutual TLS.
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use ursa_test_kit::cluster::{Cluster, Failure, ZONE, wait, wait_for, wait_for_list};
+use ursa_test_kit::cluster::{CommandFailure, KubeTestCluster, ZONE, wait, wait_for, wait_for_list};
 
 use crate::shop::{self, secure_mesh};
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn rollout_fails_no_call() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = secure_mesh(&cluster, "rollout").await.namespace("rollout").await;
     let old = shop::start(&shop, 2).await;
     let table = shop.kubectl("get meshservice web --no-headers");
@@ -16,7 +16,7 @@ async fn rollout_fails_no_call() {
         let row = table.output().await?.stdout;
         let cells = Vec::from_iter(row.split_whitespace());
         let is_right = cells.contains(&ZONE) && cells.windows(2).any(|pair| pair == ["Available", "2"]);
-        if is_right { Ok(()) } else { Err(Failure(row.clone())) }
+        if is_right { Ok(()) } else { Err(CommandFailure(row.clone())) }
     };
     wait("kubectl shows the zone, the state and both Pods of the service")
         .until(shows_both)
@@ -33,7 +33,7 @@ async fn rollout_fails_no_call() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn pods_of_a_headless_service_are_called_by_address_and_by_one_name() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = secure_mesh(&cluster, "headless").await.namespace("headless").await;
     let pods = shop::start(&shop, 1).await;
     let before_the_service = format!("wget -q -O- http://{}/", shop::socket(shop::address(&pods[0]), 8080));
@@ -54,7 +54,7 @@ spec: { clusterIP: None, selector: { app: web }, ports: [{ port: 80, targetPort:
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn job_calls_a_service_ends_and_leaves_no_dataplane() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = secure_mesh(&cluster, "job").await.namespace("job").await;
     let job = r#"
 apiVersion: batch/v1

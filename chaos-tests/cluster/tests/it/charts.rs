@@ -1,10 +1,14 @@
 //! The objects that the charts render, without installing them.
-use ursa_test_kit::cluster::{Cluster, Command};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand};
 
 use crate::installation::deploy;
 
 async fn template(chart: &str, arguments: &str) -> String {
-    Command::new("helm template ursa").arg(deploy(chart)).args(arguments).run().await
+    TestCommand::new("helm template ursa")
+        .arg(deploy(chart))
+        .args(arguments)
+        .run()
+        .await
 }
 
 /// The cluster lacks the CRDs of the Prometheus operator, so these objects are only rendered.
@@ -36,13 +40,13 @@ async fn zone_takes_one_address_of_the_global_or_several() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn charts_name_the_namespace_of_each_object() {
-    let _cluster = Cluster::shared().await;
+    let _cluster = KubeTestCluster::shared().await;
     for (chart, values) in [
         ("charts/ursa-zone", "controlPlane.zone=east,cni.enabled=true,crds.install=false"),
         ("charts/ursa-global", "backup.schedule="),
     ] {
         let objects = template(chart, &format!("-n chosen --set {values}")).await;
-        let apply = Command::new("kubectl apply --dry-run=client -f - -o jsonpath={.items[*].metadata.namespace}");
+        let apply = TestCommand::new("kubectl apply --dry-run=client -f - -o jsonpath={.items[*].metadata.namespace}");
         let namespaces = apply.stdin(objects).run().await;
         let mut others = namespaces
             .split(' ')
@@ -63,6 +67,6 @@ async fn production_turns_anonymous_reads_off_and_needs_keys() {
             assert_eq!(objects.contains("kind: CronJob"), is_on && values == keys, "{chart}");
         }
     }
-    let without_keys = Command::new("helm template ursa --set production=true").arg(deploy("charts/ursa-global"));
+    let without_keys = TestCommand::new("helm template ursa --set production=true").arg(deploy("charts/ursa-global"));
     without_keys.refused("backup.recipients").await;
 }

@@ -1,16 +1,16 @@
 //! Routes of the Gateway API whose parent is a Service.
 use kube::api::DynamicObject;
-use ursa_test_kit::cluster::{Cluster, Command, Namespace, wait_for};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand, TestNamespace, wait_for};
 
 use crate::installation::deploy;
 use crate::shop::{self, response, secure_mesh};
 
 /// Installs the CRDs, unless the cluster has them. The zone runs already, so it must notice them.
 pub async fn install_crds() {
-    let find = Command::new("kubectl get crd httproutes.gateway.networking.k8s.io --ignore-not-found");
+    let find = TestCommand::new("kubectl get crd httproutes.gateway.networking.k8s.io --ignore-not-found");
     if find.run().await.is_empty() {
         // Unlike a client-side apply, this succeeds when two tests do it at once.
-        Command::new("kubectl apply --server-side -f")
+        TestCommand::new("kubectl apply --server-side -f")
             .arg(deploy("kubernetes/gateway-api.yaml"))
             .run()
             .await;
@@ -18,7 +18,7 @@ pub async fn install_crds() {
 }
 
 /// Waits until the route has the condition `kind` for its parent, and that condition's `field` begins with `text`.
-async fn wait_for_condition(shop: &Namespace<'_>, (route_kind, name): (&str, &str), kind: &str, field: &str, text: &str) {
+async fn wait_for_condition(shop: &TestNamespace<'_>, (route_kind, name): (&str, &str), kind: &str, field: &str, text: &str) {
     let accept = |route: &DynamicObject| {
         let mut conditions = route.data["status"]["parents"][0]["conditions"].as_array().into_iter().flatten();
         conditions.any(|condition| condition["type"] == kind && condition[field].as_str().is_some_and(|value| value.starts_with(text)))
@@ -30,7 +30,7 @@ async fn wait_for_condition(shop: &Namespace<'_>, (route_kind, name): (&str, &st
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn route_is_followed_and_its_status_tells_of_a_missing_backend() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     install_crds().await;
     let shop = secure_mesh(&cluster, "route").await.namespace("route").await;
     shop::start(&shop, 1).await;
@@ -58,7 +58,7 @@ spec:
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn rule_with_an_unsupported_filter_answers_500_and_the_other_rule_works() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     install_crds().await;
     let shop = secure_mesh(&cluster, "filter").await.namespace("filter").await;
     shop::start(&shop, 1).await;

@@ -1,10 +1,10 @@
 //! Pods that meet other parts of Kubernetes when they get their sidecar: quotas, `kubectl debug`, and a control plane that is down.
-use ursa_test_kit::cluster::{Cluster, Command, Namespace};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand, TestNamespace};
 
 use crate::shop::{CLIENT, has_sidecar};
 
 /// Returns the dry run of a Pod of the class `Guaranteed`. It prints the CPU limits of the injected containers.
-fn limited_pod(shop: &Namespace<'_>) -> Command {
+fn limited_pod(shop: &TestNamespace<'_>) -> TestCommand {
     let pod = "{ apiVersion: v1, kind: Pod, metadata: { name: limited },
   spec: { containers: [{ name: app, image: $SHELL_IMAGE, resources: { limits: { cpu: 200m, memory: 64Mi } } }] } }";
     let limits = "--dry-run=server -o jsonpath=cpu=({.spec.initContainers[*].resources.limits.cpu})";
@@ -14,7 +14,7 @@ fn limited_pod(shop: &Namespace<'_>) -> Command {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn sidecar_gets_a_cpu_limit_only_where_a_quota_needs_one() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = cluster.mesh("quota").await.namespace("quota").await;
     assert_eq!(limited_pod(&shop).run().await, "cpu=()");
 
@@ -36,7 +36,7 @@ spec: { limits: [{ type: Container, min: { memory: 32Mi }, max: { cpu: 500m } }]
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn kubectl_debug_copy_of_an_injected_pod_starts() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("debug").await;
     let (shop, plain) = (mesh.namespace("debug").await, cluster.namespace("debug").await);
     let opts_in = format!("app: client, kuma.io/sidecar-injection: enabled, kuma.io/mesh: {}", mesh.name);
@@ -51,16 +51,16 @@ async fn kubectl_debug_copy_of_an_injected_pod_starts() {
 }
 
 mod nightly {
-    use ursa_test_kit::cluster::{Cluster, Command, setting};
+    use ursa_test_kit::cluster::{KubeTestCluster, TestCommand, setting};
 
     use crate::shop::{self, CLIENT, secure_mesh};
 
     #[tokio::test]
     #[ignore = "needs a cluster: make test-kubernetes"]
     async fn injected_pod_respects_user_range_resolver_and_resources() {
-        let cluster = Cluster::shared().await;
+        let cluster = KubeTestCluster::shared().await;
         let shop = secure_mesh(&cluster, "fit").await.namespace("fit").await;
-        let namespace = |verb: &str| Command::new(&format!("kubectl {verb} namespace {} --overwrite", shop.name));
+        let namespace = |verb: &str| TestCommand::new(&format!("kubectl {verb} namespace {} --overwrite", shop.name));
         namespace("annotate")
             .arg("openshift.io/sa.scc.uid-range=1000650000/10000")
             .run()
@@ -90,7 +90,7 @@ mod nightly {
     #[tokio::test]
     #[ignore = "needs a cluster: make test-kubernetes"]
     async fn access_logs_reach_kubectl_and_do_not_fill_the_volume_of_a_sidecar() {
-        let cluster = Cluster::shared().await;
+        let cluster = KubeTestCluster::shared().await;
         let mesh = secure_mesh(&cluster, "logs").await;
         let shop = mesh.namespace("logs").await;
         // Each line has 600 kB.
@@ -125,14 +125,14 @@ mod nightly {
     }
 
     mod disruptive {
-        use ursa_test_kit::cluster::{Cluster, wait};
+        use ursa_test_kit::cluster::{KubeTestCluster, wait};
 
         use crate::installation::zone_release;
 
         #[tokio::test]
         #[ignore = "needs a cluster: make test-kubernetes"]
         async fn pod_that_opts_out_is_created_while_the_control_plane_is_down() {
-            let cluster = Cluster::exclusive().await;
+            let cluster = KubeTestCluster::exclusive().await;
             let shop = cluster.mesh("down").await.namespace("down").await;
             let (system, deployment) = (cluster.system(), format!("{}-zone-cp", zone_release(&cluster).await));
             let replicas = format!("get deployment {deployment} -o jsonpath={{.spec.replicas}}");

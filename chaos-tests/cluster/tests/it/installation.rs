@@ -2,7 +2,7 @@
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt};
-use ursa_test_kit::cluster::{Cluster, Command, ZONE, setting, wait_for};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand, ZONE, setting, wait_for};
 
 /// The annotation of the zone's namespace that holds the `BUILD_ID` of a complete installation.
 const BUILD: &str = "ursa.io/check-build";
@@ -20,13 +20,13 @@ fn image(value: &str, variable: &str, default_repository: &str) -> String {
     format!("--set-string {value}.repository={repository},{value}.tag={tag}")
 }
 
-fn helm_install(release: &str, chart: &str, namespace: &str) -> Command {
-    let helm = Command::new(&format!("helm upgrade --install {release} -n {namespace}"));
+fn helm_install(release: &str, chart: &str, namespace: &str) -> TestCommand {
+    let helm = TestCommand::new(&format!("helm upgrade --install {release} -n {namespace}"));
     helm.arg(deploy(chart)).args(&image("image", "IMAGE", "localhost/ursa"))
 }
 
 /// Installs or upgrades the zone's chart with more arguments of helm, and waits until the zone serves.
-pub async fn install_zone(cluster: &Cluster, release: &str, arguments: &str) {
+pub async fn install_zone(cluster: &KubeTestCluster, release: &str, arguments: &str) {
     helm_install(release, "charts/ursa-zone", &cluster.zone_namespace)
         .args(&format!("--set controlPlane.zone={ZONE},join.existingSecret=ursa-join-{ZONE}"))
         .args(&image("dataPlane.image", "SIDECAR", "localhost/ursa-proxy"))
@@ -39,23 +39,23 @@ pub async fn install_zone(cluster: &Cluster, release: &str, arguments: &str) {
 }
 
 /// Uninstalls the zone's chart, and returns the name that its release had.
-pub async fn uninstall_zone(cluster: &Cluster) -> String {
+pub async fn uninstall_zone(cluster: &KubeTestCluster) -> String {
     let release = zone_release(cluster).await;
     let uninstall = format!("helm uninstall {release} -n {} --wait", cluster.zone_namespace);
-    Command::new(&uninstall).run().await;
+    TestCommand::new(&uninstall).run().await;
     release
 }
 
 /// Returns the name of the zone's release: `ursa`, or `other` after a test has installed it anew.
-pub async fn zone_release(cluster: &Cluster) -> String {
+pub async fn zone_release(cluster: &KubeTestCluster) -> String {
     let service = cluster.system().api::<Service>().get("ursa-zone-cp").await.unwrap();
     service.labels()["app.kubernetes.io/instance"].clone()
 }
 
 /// Returns the CRDs of a mesh that the cluster has: those that these tests installed, and the others.
-async fn mesh_crds(cluster: &Cluster) -> (Vec<String>, Vec<String>) {
+async fn mesh_crds(cluster: &KubeTestCluster) -> (Vec<String>, Vec<String>) {
     let columns = r"custom-columns=:.metadata.name,:.metadata.annotations.meta\.helm\.sh/release-namespace";
-    let table = Command::new("kubectl get crd --no-headers -o").arg(columns).run().await;
+    let table = TestCommand::new("kubectl get crd --no-headers -o").arg(columns).run().await;
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for (name, namespace) in table.lines().filter_map(|line| line.split_once(' ')) {
         let list = if namespace.trim() == cluster.zone_namespace {
@@ -68,9 +68,9 @@ async fn mesh_crds(cluster: &Cluster) -> (Vec<String>, Vec<String>) {
     (ours, others)
 }
 
-async fn remove_all(cluster: &Cluster) {
+async fn remove_all(cluster: &KubeTestCluster) {
     let (global, zone) = (&cluster.global_namespace, &cluster.zone_namespace);
-    let run = async |line: String| Command::new(&line).arg("--ignore-not-found").run().await;
+    let run = async |line: String| TestCommand::new(&line).arg("--ignore-not-found").run().await;
     run(format!("kubectl delete namespace -l ursa.io/check={global} --wait=false")).await;
     for (release, namespace) in [("ursa", zone), ("other", zone), ("ursa", global)] {
         run(format!("helm uninstall {release} -n {namespace}")).await;
@@ -92,7 +92,7 @@ async fn remove_all(cluster: &Cluster) {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn refuse_another_mesh() {
-    let (_, others) = mesh_crds(&Cluster::bare().await).await;
+    let (_, others) = mesh_crds(&KubeTestCluster::bare().await).await;
     assert!(
         others.is_empty(),
         "this cluster has a mesh already (kubectl get kuma --all-namespaces): take another one"
@@ -102,7 +102,7 @@ async fn refuse_another_mesh() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn install() {
-    let cluster = Cluster::bare().await;
+    let cluster = KubeTestCluster::bare().await;
     let (global, zone) = (&cluster.global_namespace, &cluster.zone_namespace);
     let namespaces = Api::<Namespace>::all(cluster.client.clone());
     let build = setting("BUILD_ID", "");
@@ -119,7 +119,7 @@ async fn install() {
         .args(&setting("VALUES", ""))
         .run()
         .await;
-    Command::new("kubectl create namespace").arg(zone).run().await;
+    TestCommand::new("kubectl create namespace").arg(zone).run().await;
     let secrets = Api::<Secret>::namespaced(cluster.client.clone(), global);
     let mut join = wait_for(&secrets, &format!("ursa-join-{ZONE}"), "the global has made it", |_| true).await;
     join.metadata = ObjectMeta {
@@ -139,12 +139,12 @@ async fn install() {
         .await
         .wait_for("/zones", "the zone is there", |zones| zones["total"] == 1)
         .await;
-    let annotate = Command::new("kubectl annotate namespace").arg(zone);
+    let annotate = TestCommand::new("kubectl annotate namespace").arg(zone);
     annotate.arg(format!("{BUILD}={build}")).run().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn remove() {
-    remove_all(&Cluster::bare().await).await;
+    remove_all(&KubeTestCluster::bare().await).await;
 }

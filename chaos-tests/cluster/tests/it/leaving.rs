@@ -1,7 +1,7 @@
 //! A Deployment or a namespace enters the mesh and leaves it, as `docs/guides/enter-and-leave-the-mesh.md` says.
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use ursa_test_kit::cluster::{Cluster, Namespace, wait_for_list};
+use ursa_test_kit::cluster::{KubeTestCluster, TestNamespace, wait_for_list};
 
 use crate::shop::{CLIENT, all_answer, has_sidecar, response, secure_mesh, web};
 
@@ -14,7 +14,7 @@ spec: { selector: { app: web }, ports: [{ port: 80, targetPort: http }] }
 ";
 
 /// Sets the mode of mutual TLS for the Pods of a namespace.
-pub async fn set_tls_mode(shop: &Namespace<'_>, mode: &str) {
+pub async fn set_tls_mode(shop: &TestNamespace<'_>, mode: &str) {
     let policy = "
 apiVersion: kuma.io/v1alpha1
 kind: MeshTLS
@@ -27,7 +27,7 @@ spec: { rules: [{ default: { mode: $MODE } }] }";
 }
 
 /// Waits until the new Pod of `web` has replaced the old one, which may still be stopping. Asserts whether the new Pod has a sidecar.
-async fn rolled_out(shop: &Namespace<'_>, is_in_mesh: bool) {
+async fn rolled_out(shop: &TestNamespace<'_>, is_in_mesh: bool) {
     shop.kubectl("rollout status deployment/web --timeout 30s")
         .prints("successfully")
         .await;
@@ -36,13 +36,13 @@ async fn rolled_out(shop: &Namespace<'_>, is_in_mesh: bool) {
     assert_eq!(pods.iter().find(stays).map(has_sidecar), Some(is_in_mesh));
 }
 
-async fn set_label(shop: &Namespace<'_>, injection: &str) {
+async fn set_label(shop: &TestNamespace<'_>, injection: &str) {
     let patch = format!(r#"{{"spec":{{"template":{{"metadata":{{"labels":{{"kuma.io/sidecar-injection":"{injection}"}}}}}}}}}}"#);
     shop.kubectl("patch deployment web -p").arg(patch).run().await;
 }
 
 /// Changes the namespace's label, and waits until the webhook follows it.
-async fn set_namespace_label(shop: &Namespace<'_>, injection: &str) {
+async fn set_namespace_label(shop: &TestNamespace<'_>, injection: &str) {
     shop.kubectl(&format!(
         "label --overwrite namespace $NAMESPACE kuma.io/sidecar-injection={injection}"
     ))
@@ -56,7 +56,7 @@ async fn set_namespace_label(shop: &Namespace<'_>, injection: &str) {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn leaving_the_mesh_fails_no_call_and_never_falls_back_to_plain_text() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = secure_mesh(&cluster, "leave").await;
     let (shop, callers) = tokio::join!(mesh.namespace("leave"), mesh.namespace("callers"));
     let (http, tcp) = (shop.expand("http://web.$NAMESPACE/"), shop.expand("http://tcp.$NAMESPACE/"));

@@ -1,6 +1,6 @@
 //! Identities and permissions decide who may call a Pod.
 use serde_json::Value;
-use ursa_test_kit::cluster::Cluster;
+use ursa_test_kit::cluster::KubeTestCluster;
 
 use crate::shop::{self, response};
 
@@ -22,7 +22,7 @@ pub fn permission_to(app: &str) -> String {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn mtls_call_needs_a_permission_in_the_pods_namespace() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("permit").await;
     let (other, shop) = (mesh.namespace("other").await, mesh.namespace("permit").await);
     let pods = shop::start(&shop, 1).await;

@@ -2,7 +2,7 @@
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use serde_json::Value;
-use ursa_test_kit::cluster::{Cluster, condition, wait_for};
+use ursa_test_kit::cluster::{KubeTestCluster, condition, wait_for};
 
 use crate::permissions::permission_to;
 use crate::{shop, timeouts};
@@ -37,7 +37,7 @@ spec:
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn native_sidecar_gets_calls_only_after_the_pods_readiness_gate_opens() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("gate").await;
     mesh.enable_identities().await;
     let shop = mesh.namespace("gate").await;
@@ -76,7 +76,7 @@ async fn native_sidecar_gets_calls_only_after_the_pods_readiness_gate_opens() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn pod_with_http_lifecycle_hooks_starts_without_a_restart() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("hooks").await;
     mesh.enable_identities().await;
     let shop = mesh.namespace("hooks").await;
@@ -99,7 +99,7 @@ spec:
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn policy_and_pod_can_be_created_before_their_mesh() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let (mesh, zone) = (cluster.planned_mesh("later"), cluster.zone().await);
     let shop = mesh.namespace("early").await;
     let has = |name: String| move |list: &Value| list["items"].as_array().unwrap().iter().any(|item| item["name"] == name);

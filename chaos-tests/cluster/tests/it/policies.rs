@@ -2,14 +2,14 @@
 use k8s_openapi::api::core::v1::Event;
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Cluster, wait, wait_for_list};
+use ursa_test_kit::cluster::{KubeTestCluster, wait, wait_for_list};
 
 use crate::timeouts;
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn default_policies_appear_as_kubernetes_objects() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let api = cluster.system().custom("kuma.io/v1alpha1", "MeshTimeout");
     wait_for_list(&api, "kuma.io/mesh=default", "the mesh's timeouts are objects", |all| {
         all.iter().any(|policy| policy.name_any().starts_with("mesh-timeout-all-default"))
@@ -20,7 +20,7 @@ async fn default_policies_appear_as_kubernetes_objects() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn object_reaches_the_global_and_so_does_its_deletion() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let (mesh, global) = (cluster.mesh("up").await, cluster.global().await);
     let shop = mesh.namespace("up").await;
     timeouts::apply(&shop, "default", "20s").run().await;
@@ -32,7 +32,7 @@ async fn object_reaches_the_global_and_so_does_its_deletion() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn policy_of_the_global_becomes_an_object_that_cannot_be_deleted() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("down").await;
     timeouts::put(&cluster.global().await, &mesh, "all", "33s").await;
     let names = timeouts::wait_in_cluster(&mesh, "all-", 1, "33s").await;
@@ -46,7 +46,7 @@ async fn policy_of_the_global_becomes_an_object_that_cannot_be_deleted() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let (mesh, global, zone) = (cluster.mesh("big").await, cluster.global().await, cluster.zone().await);
     // etcd takes 1.5 MiB.
     let backend = json!({"type": "File", "file": {"path": "/dev/null", "format": {"type": "Plain", "plain": "x".repeat(1_800_000)}}});
@@ -84,7 +84,7 @@ async fn policy_too_large_for_the_cluster_has_an_event_and_blocks_no_other() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn administrator_of_a_namespace_reads_its_policies_and_writes_none() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = cluster.mesh("roles").await.namespace("roles").await;
     timeouts::apply(&shop, "default", "20s").run().await;
     shop.kubectl("create rolebinding team --clusterrole admin --user team").run().await;

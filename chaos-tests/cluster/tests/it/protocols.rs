@@ -1,14 +1,14 @@
 //! A port's name gives its protocol, and `ursactl check` lists the ports that have none.
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::Cluster;
+use ursa_test_kit::cluster::KubeTestCluster;
 
 use crate::shop::{self, response, secure_mesh};
 
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn port_names_set_protocols_and_advised_command_declares_a_port() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let (mesh, global) = (secure_mesh(&cluster, "ports").await, cluster.global().await);
     let shop = mesh.namespace("ports").await;
     shop::start(&shop, 1).await;
@@ -45,7 +45,7 @@ spec:
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn last_pod_still_gets_calls_while_it_terminates() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = secure_mesh(&cluster, "last").await.namespace("last").await;
     let until_told = "busybox httpd -p 8080 -h /tmp; until [ -e /tmp/end ]; do sleep 1; done";
     let web = shop::web(1).replace("exec busybox httpd -f -p 8080 -h /tmp", until_told);

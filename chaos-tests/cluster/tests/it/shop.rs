@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use ursa_test_kit::cluster::{Cluster, Command, Mesh, Namespace};
+use ursa_test_kit::cluster::{KubeTestCluster, KubeTestMesh, TestCommand, TestNamespace};
 use ursa_test_kit::patience;
 
 /// The Service `web` at port 80, and its Deployment, whose Pods answer `hello`.
@@ -50,14 +50,14 @@ pub fn web(replicas: u32) -> String {
 }
 
 /// Creates a mesh with mutual TLS, in which every proxy may call every other.
-pub async fn secure_mesh<'a>(cluster: &'a Cluster, name: &str) -> Mesh<'a> {
+pub async fn secure_mesh<'a>(cluster: &'a KubeTestCluster, name: &str) -> KubeTestMesh<'a> {
     let mesh = cluster.mesh(name).await;
     tokio::join!(mesh.enable_identities(), mesh.allow_all());
     mesh
 }
 
 /// Starts `web` and `client`, and waits until all Pods of `web` answer. Returns those Pods.
-pub async fn start(shop: &Namespace<'_>, replicas: u32) -> Vec<Pod> {
+pub async fn start(shop: &TestNamespace<'_>, replicas: u32) -> Vec<Pod> {
     shop.apply(&format!("{}---{CLIENT}", web(replicas))).run().await;
     let (pods, client) = (shop.rolled_out("web").await, shop.ready("client").await);
     assert!(pods.iter().chain([&client]).all(has_sidecar), "a Pod has no sidecar");
@@ -66,13 +66,13 @@ pub async fn start(shop: &Namespace<'_>, replicas: u32) -> Vec<Pod> {
 }
 
 /// Waits until 20 calls in a row succeed. They go to the Pods of `web` in turn.
-pub async fn all_answer(shop: &Namespace<'_>) {
+pub async fn all_answer(shop: &TestNamespace<'_>) {
     let calls = "for i in $(busybox seq 20); do wget -q -O- http://web/ || exit; done";
     shop.exec("client", calls).prints(&"hello\n".repeat(20)).await;
 }
 
 /// Returns the command that prints the status line, the headers and the body with which `url` answers the client.
-pub fn response(shop: &Namespace<'_>, url: &str) -> Command {
+pub fn response(shop: &TestNamespace<'_>, url: &str) -> TestCommand {
     shop.exec("client", &format!("wget -S -O- {url} 2>&1 || true"))
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use kube::ResourceExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use ursa_test_kit::cluster::{Cluster, Namespace, wait};
+use ursa_test_kit::cluster::{KubeTestCluster, TestNamespace, wait};
 
 use crate::leaving::set_tls_mode;
 use crate::shop::{address, has_sidecar, secure_mesh, socket};
@@ -36,7 +36,7 @@ spec:
           readinessProbe: { httpGet: { path: /, port: 8080 }, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 10 }
 "#;
 
-async fn start(shop: &Namespace<'_>, stop: &str, grace: u32) -> Vec<k8s_openapi::api::core::v1::Pod> {
+async fn start(shop: &TestNamespace<'_>, stop: &str, grace: u32) -> Vec<k8s_openapi::api::core::v1::Pod> {
     set_tls_mode(shop, "Permissive").await;
     shop.apply(&WEB.replace("$STOP", stop).replace("$GRACE", &grace.to_string()))
         .run()
@@ -105,7 +105,7 @@ impl Kept {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn terminating_pod_drains_callers_and_serves_until_its_application_exits() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = secure_mesh(&cluster, "ending").await;
     let shop = mesh.namespace("ending").await;
     // The grace period and the drain time outlast every wait of the test.
@@ -155,7 +155,7 @@ mod nightly {
     #[tokio::test]
     #[ignore = "needs a cluster: make test-kubernetes"]
     async fn rolling_updates_fail_no_call_on_kept_connections() {
-        let cluster = Cluster::shared().await;
+        let cluster = KubeTestCluster::shared().await;
         let mesh = secure_mesh(&cluster, "rolling").await;
         let shop = mesh.namespace("rolling").await;
         start(&shop, "sleep 6", 60).await;

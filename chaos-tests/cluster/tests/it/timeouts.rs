@@ -2,10 +2,10 @@
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Command, Mesh, Namespace, Rest, wait_for_list};
+use ursa_test_kit::cluster::{AdminRestClient, KubeTestMesh, TestCommand, TestNamespace, wait_for_list};
 
 /// Returns the `kubectl apply` of the policy `slow`. `field` is `default`, unless the test wants a typo.
-pub fn apply(shop: &Namespace<'_>, field: &str, idle: &str) -> Command {
+pub fn apply(shop: &TestNamespace<'_>, field: &str, idle: &str) -> TestCommand {
     let policy = "
 apiVersion: kuma.io/v1alpha1
 kind: MeshTimeout
@@ -15,14 +15,14 @@ spec: { to: [{ targetRef: { kind: Mesh }, $FIELD: { idleTimeout: $IDLE } }] }";
 }
 
 /// Writes a policy through the REST API.
-pub async fn put(rest: &Rest, mesh: &Mesh<'_>, name: &str, idle: &str) {
+pub async fn put(rest: &AdminRestClient, mesh: &KubeTestMesh<'_>, name: &str, idle: &str) {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": idle}}]});
     let policy = json!({"type": "MeshTimeout", "mesh": mesh.name, "name": name, "spec": spec});
     rest.put(&mesh.path(&format!("/meshtimeouts/{name}")), &policy).await;
 }
 
 /// Waits until a control plane has `count` policies whose names begin with `prefix`, and all of them have this idle timeout.
-pub async fn wait_at(rest: &Rest, mesh: &Mesh<'_>, prefix: &str, count: usize, idle: &str) {
+pub async fn wait_at(rest: &AdminRestClient, mesh: &KubeTestMesh<'_>, prefix: &str, count: usize, idle: &str) {
     let accept = |list: &Value| {
         let policies = list["items"].as_array().unwrap().iter();
         let named = policies.filter(|policy| policy["name"].as_str().unwrap().starts_with(prefix));
@@ -33,7 +33,7 @@ pub async fn wait_at(rest: &Rest, mesh: &Mesh<'_>, prefix: &str, count: usize, i
 }
 
 /// Waits as [`wait_at`] does for the objects in the zone's namespace, and returns their names.
-pub async fn wait_in_cluster(mesh: &Mesh<'_>, prefix: &str, count: usize, idle: &str) -> Vec<String> {
+pub async fn wait_in_cluster(mesh: &KubeTestMesh<'_>, prefix: &str, count: usize, idle: &str) -> Vec<String> {
     let api = mesh.system().custom("kuma.io/v1alpha1", "MeshTimeout");
     let is_named = |policy: &&DynamicObject| policy.name_any().starts_with(prefix);
     let accept =

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api, Mode};
-use ursa_harness::mesh::{Demo, SOON, answered, echo_reply};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
+use ursa_harness::mesh::{DemoMesh, SOON, answered, echo_reply};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::load::{Load, Outcome, Plan};
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan, LoadStats};
 
 /// Number of calls for each measurement of the traffic split. With a 10 % route to zone east, 100 calls are expected there, with a standard
 /// deviation of 9.5.
@@ -25,16 +25,16 @@ const IN_A_ROW: u32 = 20;
 ///
 /// # Errors
 /// If a change does not take effect in time.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step("3. A canary: backend in west and in east");
-    let background = Plan {
+    let background = LoadPlan {
         name: "background".into(),
         template: demo.call(),
         rate: BACKGROUND,
-        mode: Mode::KeptAlive,
+        mode: ConnectionMode::KeptAlive,
         judge: answered(),
     };
-    let background = Load::with_backlog(background, BACKGROUND as usize);
+    let background = LoadGenerator::with_backlog(background, BACKGROUND as usize);
     let steps = changes(demo).await;
     let outcome = background.stop().await;
     steps?;
@@ -43,7 +43,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn changes(demo: &mut Demo) -> anyhow::Result<()> {
+async fn changes(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let call = demo.call();
     switch(demo, "mesh-http-route-90-10.yaml", &call, "east", 1).await?;
     let east = count(demo, "90/10", &call).await.get("east").copied().unwrap_or_default();
@@ -75,38 +75,38 @@ async fn changes(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Applies the route in `file`, and waits until `in_a_row` consecutive responses come from `zone`.
-async fn switch(demo: &mut Demo, file: &str, template: &RequestTemplate, zone: &str, in_a_row: u32) -> anyhow::Result<()> {
+async fn switch(demo: &mut DemoMesh, file: &str, template: &RequestTemplate, zone: &str, in_a_row: u32) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.apply(file).await?;
-    let (api, mut row) = (Api::new(template.target.clone()), 0);
+    let (api, mut row) = (TestHttpClient::new(template.target.clone()), 0);
     wait_through(&format!("{file} takes effect"), SOON, POLL, async || {
         while row < in_a_row {
-            let answer: Answer = api.get("/").await?;
+            let answer: TimedResponse = api.get("/").await?;
             match echo_reply(&answer) {
                 Ok(said) if said.zone == zone => row += 1,
                 other => {
                     row = 0;
-                    return Ok(Poll::NotYet(format!("{other:?}")));
+                    return Ok(PollOutcome::NotYet(format!("{other:?}")));
                 }
             }
         }
-        Ok(Poll::Ready(()))
+        Ok(PollOutcome::Ready(()))
     })
     .await?;
     demo.report.did(&format!("{file} has taken effect"), start.elapsed());
     Ok(())
 }
 
-async fn count(demo: &mut Demo, name: &str, template: &RequestTemplate) -> BTreeMap<String, u64> {
-    let plan = Plan {
+async fn count(demo: &mut DemoMesh, name: &str, template: &RequestTemplate) -> BTreeMap<String, u64> {
+    let plan = LoadPlan {
         name: name.into(),
         template: template.clone(),
         rate: RATE,
-        mode: Mode::KeptAlive,
+        mode: ConnectionMode::KeptAlive,
         judge: answered(),
     };
     let start = Instant::now();
-    let outcome: Outcome = Load::exactly(plan, CALLS).await;
+    let outcome: LoadStats = LoadGenerator::exactly(plan, CALLS).await;
     let counts = outcome
         .counts
         .iter()

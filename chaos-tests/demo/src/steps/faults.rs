@@ -1,17 +1,17 @@
 //! Between steps 3 and 4: fault injection. While the policy exists, the sidecar of the backend in west answers the frontend's calls with an
 //! error. The application behind that sidecar and the backend in east are not affected.
 use http::StatusCode;
-use ursa_harness::client::Api;
-use ursa_harness::mesh::{Demo, SOON, describe};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::mesh::{DemoMesh, SOON, describe};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 /// Applies the fault injection, checks that calls fail, and deletes it.
 ///
 /// # Errors
 /// If applying or deleting the policy has no effect.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step("Fault injection: calls to the backend in west fail");
-    let api = Api::new(demo.call().target);
+    let api = TestHttpClient::new(demo.call().target);
     demo.apply("mesh-fault-injection.yaml").await?;
     let (_, took) = wait_for(&api, StatusCode::IM_A_TEAPOT).await?;
     demo.report.did("the first call has failed", took);
@@ -29,10 +29,10 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn wait_for(api: &Api, status: StatusCode) -> anyhow::Result<((), std::time::Duration)> {
+async fn wait_for(api: &TestHttpClient, status: StatusCode) -> anyhow::Result<((), std::time::Duration)> {
     wait_through(&format!("{status} from the backend"), SOON, POLL, async || {
         let answer = api.get("/").await?;
-        Ok(Poll::when(answer.status == status, (), || describe(&answer)))
+        Ok(PollOutcome::when(answer.status == status, (), || describe(&answer)))
     })
     .await
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures::future::join;
 use http::StatusCode;
-use ursa_harness::client::{Answer, Api, Mode};
-use ursa_harness::mesh::{Demo, SOON, describe, echo_reply};
-use ursa_harness::processes::metrics::Metrics;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
+use ursa_harness::mesh::{DemoMesh, SOON, describe, echo_reply};
+use ursa_harness::processes::metrics::ScrapedMetrics;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::load::{Load, Plan};
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
 
 /// Number of requests per hour that the rate limit for one caller allows.
 const SHARE: u32 = 5;
@@ -21,15 +21,15 @@ const TOGETHER: u64 = 100;
 ///
 /// # Errors
 /// If applying or deleting a policy has no effect.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     of_a_caller(demo).await?;
     of_all_zones(demo).await
 }
 
-async fn of_a_caller(demo: &mut Demo) -> anyhow::Result<()> {
+async fn of_a_caller(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report
         .step("A rate limit: the backend in west accepts 5 requests an hour from the frontend");
-    let api = Api::new(demo.call().target);
+    let api = TestHttpClient::new(demo.call().target);
     let mut passed = 0_u32;
     demo.apply("mesh-rate-limit.yaml").await?;
     let (limited, took) = wait_through("429 for the frontend", SOON, POLL, async || {
@@ -38,8 +38,8 @@ async fn of_a_caller(demo: &mut Demo) -> anyhow::Result<()> {
             let answer = api.get("/").await?;
             match answer.status {
                 StatusCode::OK => passed += 1,
-                StatusCode::TOO_MANY_REQUESTS => return Ok(Poll::Ready(answer)),
-                _ => return Ok(Poll::NotYet(describe(&answer))),
+                StatusCode::TOO_MANY_REQUESTS => return Ok(PollOutcome::Ready(answer)),
+                _ => return Ok(PollOutcome::NotYet(describe(&answer))),
             }
         }
     })
@@ -58,10 +58,10 @@ async fn of_a_caller(demo: &mut Demo) -> anyhow::Result<()> {
     passes_again(&api).await
 }
 
-async fn passes_again(api: &Api) -> anyhow::Result<()> {
+async fn passes_again(api: &TestHttpClient) -> anyhow::Result<()> {
     wait_through("200 again without the policy", SOON, POLL, async || {
         let answer = api.get("/").await?;
-        Ok(Poll::when(answer.status == StatusCode::OK, (), || describe(&answer)))
+        Ok(PollOutcome::when(answer.status == StatusCode::OK, (), || describe(&answer)))
     })
     .await?;
     Ok(())
@@ -69,7 +69,7 @@ async fn passes_again(api: &Api) -> anyhow::Result<()> {
 
 /// Tests the global rate limit. Calls the backends of both zones concurrently until both answer 429. The total number of allowed calls must
 /// equal the policy's limit.
-async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
+async fn of_all_zones(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report
         .step("A global rate limit without Redis: both zones together accept 100 requests a day");
     demo.apply("mesh-global-rate-limit.yaml").await?;
@@ -82,14 +82,14 @@ async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
         }
         refused += of_west.1 + of_east.1;
         let still = of_west.0 + of_east.0;
-        Ok(Poll::when(still == 0, (), || format!("{still} calls passed")))
+        Ok(PollOutcome::when(still == 0, (), || format!("{still} calls passed")))
     })
     .await?;
     demo.report.did("both zones refuse", took);
     let mut counted = 0.0;
     for zone in &demo.topology.zones {
         let scraped = demo.diagnostics(zone.ip).get("/metrics").await?;
-        counted += Metrics::parse(&scraped.text())
+        counted += ScrapedMetrics::parse(&scraped.text())
             .sum("global_rate_limit_requests_total")
             .context("the zone control plane counts no requests")?;
     }
@@ -109,23 +109,23 @@ async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
         .delete("/meshes/default/meshglobalratelimits/backend-everywhere")
         .await?
         .success()?;
-    passes_again(&Api::new(west.target)).await
+    passes_again(&TestHttpClient::new(west.target)).await
 }
 
 /// Sends 40 calls. Returns how many passed and how many were refused.
 async fn calls(template: &RequestTemplate) -> (u64, u64) {
-    let judge = |answer: &Answer| match answer.status {
+    let judge = |answer: &TimedResponse| match answer.status {
         StatusCode::TOO_MANY_REQUESTS => Ok("refused".to_owned()),
         _ => echo_reply(answer).map(|_| "passed".to_owned()),
     };
-    let plan = Plan {
+    let plan = LoadPlan {
         name: "both zones".into(),
         template: template.clone(),
         rate: 200,
-        mode: Mode::KeptAlive,
+        mode: ConnectionMode::KeptAlive,
         judge: Arc::new(judge),
     };
-    let outcome = Load::exactly(plan, 40).await;
+    let outcome = LoadGenerator::exactly(plan, 40).await;
     let of = |label: &str| outcome.counts.get(label).copied().unwrap_or_default();
     (of("passed"), of("refused"))
 }

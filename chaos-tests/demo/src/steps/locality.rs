@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ursa_harness::client::{Api, Target};
-use ursa_harness::mesh::{Demo, SOON, echo_reply};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::client::{HttpTarget, TestHttpClient};
+use ursa_harness::mesh::{DemoMesh, SOON, echo_reply};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 use crate::resolve::resolve;
 
@@ -18,10 +18,10 @@ const IN_A_ROW: u32 = 10;
 ///
 /// # Errors
 /// If applying or deleting the policy has no effect.
-pub async fn run(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
     demo.report
         .step(&format!("3. Round robin across zones: a MeshLoadBalancingStrategy for {name}"));
-    let api = Api::new(Target::Tcp(resolve(name).await?));
+    let api = TestHttpClient::new(HttpTarget::Tcp(resolve(name).await?));
     demo.apply("names/mesh-load-balancing-strategy.yaml").await?;
     let took = wait_for(&api, "west", 1).await?;
     demo.report.did("the first answer from zone west", took);
@@ -46,7 +46,7 @@ pub async fn run(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
         let has_all = zones
             .iter()
             .all(|(zone, calls)| counted[zone]["calls"].as_u64() >= Some((*calls).into()));
-        Ok(Poll::when(has_all, counted.to_string(), || traffic.to_string()))
+        Ok(PollOutcome::when(has_all, counted.to_string(), || traffic.to_string()))
     })
     .await?;
     demo.report.fact("the traffic shows the zones that the calls went to", counted);
@@ -60,15 +60,15 @@ pub async fn run(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until `in_a_row` answers in a row come from `zone`. Returns how long that took.
-async fn wait_for(api: &Api, zone: &str, in_a_row: u32) -> anyhow::Result<Duration> {
+async fn wait_for(api: &TestHttpClient, zone: &str, in_a_row: u32) -> anyhow::Result<Duration> {
     let ((), took) = wait_through(&format!("{in_a_row} answers from {zone}"), SOON, POLL, async || {
         for _ in 0..in_a_row {
             let answered = echo_reply(&api.get("/").await?).map_err(anyhow::Error::msg)?;
             if answered.zone != zone {
-                return Ok(Poll::NotYet(format!("{} answered", answered.instance)));
+                return Ok(PollOutcome::NotYet(format!("{} answered", answered.instance)));
             }
         }
-        Ok(Poll::Ready(()))
+        Ok(PollOutcome::Ready(()))
     })
     .await?;
     Ok(took)

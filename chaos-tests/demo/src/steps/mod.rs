@@ -1,4 +1,4 @@
-//! The steps of the demo, one file each. Each step gets the [`ursa_harness::mesh::Demo`] as the previous one left it, and adds its actions and checks to
+//! The steps of the demo, one file each. Each step gets the [`ursa_harness::mesh::DemoMesh`] as the previous one left it, and adds its actions and checks to
 //! the report.
 pub mod canary;
 pub mod faults;

@@ -11,15 +11,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use serde_json::Value;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api, Mode};
+use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::programs::path_of;
-use ursa_harness::mesh::topology::{Proxy, Zone};
-use ursa_harness::mesh::{Demo, SOON, describe, echo_reply};
-use ursa_harness::processes::stages::Stages;
-use ursa_harness::report::Row;
-use ursa_harness::times::Times;
+use ursa_harness::mesh::topology::{DemoProxy, DemoZone};
+use ursa_harness::mesh::{DemoMesh, SOON, describe, echo_reply};
+use ursa_harness::processes::stages::StageLogReader;
+use ursa_harness::report::TimingRow;
+use ursa_harness::times::DurationHistogram;
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::switch::{Probe, Side, SwitchOutcome};
+use ursa_harness::traffic::switch::{PolicySwitchOutcome, PolicySwitchProbe, PolicyVersionSeen};
 
 /// A change without an effect after this time counts as lost.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ enum From {
     WestDenied,
 }
 
-fn origin(answer: &Answer) -> Result<From, String> {
+fn origin(answer: &TimedResponse) -> Result<From, String> {
     if answer.status == http::StatusCode::FORBIDDEN {
         return Ok(From::WestDenied);
     }
@@ -52,19 +52,19 @@ struct Toggle {
     /// Maps the source of a response to the index of the policy version that produced it, or to `None` if neither did.
     form_of: fn(From) -> Option<usize>,
     template: RequestTemplate,
-    zone: Zone,
-    proxy: Proxy,
+    zone: DemoZone,
+    proxy: DemoProxy,
     times: Measured,
 }
 
 #[derive(Default)]
 struct Measured {
-    answered: Times,
-    committed: Times,
-    stored: Times,
-    acked: Times,
-    new: Times,
-    kept: Times,
+    answered: DurationHistogram,
+    committed: DurationHistogram,
+    stored: DurationHistogram,
+    acked: DurationHistogram,
+    new: DurationHistogram,
+    kept: DurationHistogram,
 }
 
 /// The probes' totals over all changes: stale responses, failed requests, and the latencies of single requests.
@@ -72,15 +72,15 @@ struct Measured {
 struct Totals {
     old_after_new: u64,
     wrong: Vec<String>,
-    one_new: Times,
-    one_kept: Times,
+    one_new: DurationHistogram,
+    one_kept: DurationHistogram,
 }
 
 /// Makes the changes, and reports their propagation times.
 ///
 /// # Errors
 /// If a change is refused, or does not take effect at all.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step(&format!(
         "4. Propagation: {} changes, from PUT to the first request under the new rule",
         demo.changes
@@ -88,14 +88,23 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     let mut toggles = prepare(demo).await?;
     // The PUTs go to the nodes in turn. The receiving node's `/stages` endpoint shows when a change was committed.
     let nodes = demo.nodes()?;
-    let mut committed: Vec<Stages> = demo.topology.globals.iter().map(|g| Stages::new(demo.diagnostics(g.ip))).collect();
-    let mut zones: Vec<(String, Stages)> = demo
+    let mut committed: Vec<StageLogReader> = demo
+        .topology
+        .globals
+        .iter()
+        .map(|g| StageLogReader::new(demo.diagnostics(g.ip)))
+        .collect();
+    let mut zones: Vec<(String, StageLogReader)> = demo
         .topology
         .zones
         .iter()
-        .map(|z| (z.name.clone(), Stages::new(demo.diagnostics(z.ip))))
+        .map(|z| (z.name.clone(), StageLogReader::new(demo.diagnostics(z.ip))))
         .collect();
-    let (mut new, mut kept, mut totals) = (Probe::new(Mode::NewConnection), Probe::new(Mode::KeptAlive), Totals::default());
+    let (mut new, mut kept, mut totals) = (
+        PolicySwitchProbe::new(ConnectionMode::NewConnection),
+        PolicySwitchProbe::new(ConnectionMode::KeptAlive),
+        Totals::default(),
+    );
     let start = Instant::now();
     for change in 0..demo.changes {
         let (which, form) = ((change % 2) as usize, (change / 2 % 2) as usize);
@@ -123,7 +132,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Creates a separate permission for each zone, so that west can be denied while east is allowed.
-async fn prepare(demo: &mut Demo) -> anyhow::Result<[Toggle; 2]> {
+async fn prepare(demo: &mut DemoMesh) -> anyhow::Result<[Toggle; 2]> {
     demo.apply("propagation/permission-east.yaml").await?;
     demo.apply("propagation/permission-west-allow.yaml").await?;
     let resource = |file: &str| demo.places.resource(file);
@@ -168,11 +177,11 @@ async fn prepare(demo: &mut Demo) -> anyhow::Result<[Toggle; 2]> {
         .delete("/meshes/default/meshtrafficpermissions/allow-frontend")
         .await?
         .success()?;
-    let side = |answer: &Answer| match origin(answer) {
-        Ok(From::West) => Side::New,
-        _ => Side::Old,
+    let side = |answer: &TimedResponse| match origin(answer) {
+        Ok(From::West) => PolicyVersionSeen::New,
+        _ => PolicyVersionSeen::Old,
     };
-    Probe::new(Mode::NewConnection)
+    PolicySwitchProbe::new(ConnectionMode::NewConnection)
         .watch(&toggles[1].template, Instant::now(), SOON, side)
         .await
         .context("the initial rules take effect")?;
@@ -181,22 +190,22 @@ async fn prepare(demo: &mut Demo) -> anyhow::Result<[Toggle; 2]> {
 
 /// Makes one change and measures its times.
 async fn one(
-    global: &Api,
+    global: &TestHttpClient,
     toggle: &mut Toggle,
     form: usize,
-    [committed, zone]: [&mut Stages; 2],
-    [new, kept]: [&mut Probe; 2],
+    [committed, zone]: [&mut StageLogReader; 2],
+    [new, kept]: [&mut PolicySwitchProbe; 2],
     totals: &mut Totals,
 ) -> anyhow::Result<()> {
     committed.skip().await?;
     zone.skip().await?;
     let form_of = toggle.form_of;
-    let side = |answer: &Answer| match origin(answer) {
-        Err(why) => Side::Wrong(why),
+    let side = |answer: &TimedResponse| match origin(answer) {
+        Err(why) => PolicyVersionSeen::Wrong(why),
         Ok(from) => match form_of(from) {
-            Some(seen) if seen == form => Side::New,
-            Some(_) => Side::Old,
-            None => Side::Wrong(format!("an answer from {from:?}")),
+            Some(seen) if seen == form => PolicyVersionSeen::New,
+            Some(_) => PolicyVersionSeen::Old,
+            None => PolicyVersionSeen::Wrong(format!("an answer from {from:?}")),
         },
     };
     let sent_unix = SystemTime::now().duration_since(UNIX_EPOCH)?;
@@ -238,7 +247,7 @@ async fn one(
 }
 
 impl Totals {
-    fn add(&mut self, new: SwitchOutcome, kept: SwitchOutcome) {
+    fn add(&mut self, new: PolicySwitchOutcome, kept: PolicySwitchOutcome) {
         self.old_after_new += new.old_after_new + kept.old_after_new;
         new.requests.iter().for_each(|time| self.one_new.record(*time));
         kept.requests.iter().for_each(|time| self.one_kept.record(*time));
@@ -247,8 +256,8 @@ impl Totals {
     }
 }
 
-fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connections: u64) {
-    let row = |group: &str, name: &str, times: &Times| Row {
+fn conclude(demo: &mut DemoMesh, toggles: &[Toggle], totals: &Totals, kept_connections: u64) {
+    let row = |group: &str, name: &str, times: &DurationHistogram| TimingRow {
         group: group.into(),
         name: name.into(),
         times: times.clone(),
@@ -264,7 +273,7 @@ fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connectio
             row(name, "(d) first request, kept connection", &times.kept),
         ]);
     }
-    let (mut all_new, mut all_kept) = (Times::default(), Times::default());
+    let (mut all_new, mut all_kept) = (DurationHistogram::default(), DurationHistogram::default());
     for toggle in toggles {
         all_new.add(&toggle.times.new);
         all_kept.add(&toggle.times.kept);
@@ -297,7 +306,7 @@ fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connectio
 }
 
 /// Restores the permission and the route that earlier steps of the demo applied, for users who try the demo afterwards.
-async fn restore(demo: &mut Demo, global: &Api) -> anyhow::Result<()> {
+async fn restore(demo: &mut DemoMesh, global: &TestHttpClient) -> anyhow::Result<()> {
     demo.apply("allow-frontend.yaml").await?;
     for name in ["allow-frontend-east", "allow-frontend-west"] {
         global
@@ -306,8 +315,14 @@ async fn restore(demo: &mut Demo, global: &Api) -> anyhow::Result<()> {
             .success()?;
     }
     demo.apply("mesh-http-route-90-10.yaml").await?;
-    let side = |answer: &Answer| if origin(answer) == Ok(From::West) { Side::New } else { Side::Old };
-    Probe::new(Mode::NewConnection)
+    let side = |answer: &TimedResponse| {
+        if origin(answer) == Ok(From::West) {
+            PolicyVersionSeen::New
+        } else {
+            PolicyVersionSeen::Old
+        }
+    };
+    PolicySwitchProbe::new(ConnectionMode::NewConnection)
         .watch(&demo.call(), Instant::now(), SOON, side)
         .await
         .context("the rules of step 3 are back")?;

@@ -2,15 +2,15 @@
 //! automatically.
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::mesh::{Demo, SOON};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::mesh::{DemoMesh, SOON};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 
 /// Starts the rollout and checks its rollback. The caller must keep sending frontend calls that take 30 ms.
 ///
 /// # Errors
 /// If the rollout is refused or does not end.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step("A rollout of the wrong timeout is rolled back automatically");
     let (global, timeout) = (demo.global()?, demo.places.resource("mesh-timeout.yaml")?);
     let began = Instant::now();
@@ -27,7 +27,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     );
     let stored = global.get(&ursa_harness::mesh::programs::path_of(&timeout)?).await?.status;
     demo.report.check("the timeout was never stored", stored == 404, stored.to_string());
-    let frontend = ursa_harness::client::Api::new(demo.call().target);
+    let frontend = ursa_harness::client::TestHttpClient::new(demo.call().target);
     wait_through(
         "an event says why, and slow calls are answered again",
         SOON * demo.slack,
@@ -35,9 +35,11 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         async || {
             let events: Value = global.get_json("/events?reason=RolloutTakenBack").await?;
             let status = frontend.get("/?takes=30").await?.status;
-            Ok(Poll::when(events["items"][0]["message"] == message && status == 200, (), || {
-                format!("{status}, {events}")
-            }))
+            Ok(PollOutcome::when(
+                events["items"][0]["message"] == message && status == 200,
+                (),
+                || format!("{status}, {events}"),
+            ))
         },
     )
     .await?;

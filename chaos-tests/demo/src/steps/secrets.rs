@@ -2,23 +2,23 @@
 //! control planes for them.
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ursa_harness::mesh::Demo;
-use ursa_harness::mesh::topology::{Global, Zone};
+use ursa_harness::mesh::DemoMesh;
+use ursa_harness::mesh::topology::{DemoGlobalNode, DemoZone};
 
 /// Number of characters of a secret to search for. They come from its middle, because keys share a prefix.
 const SEARCHED: usize = 40;
 
 /// The secrets to search for, as pairs of description and text.
 #[derive(Debug)]
-pub struct Secrets(Vec<(String, String)>);
+pub struct SecretsToScan(Vec<(String, String)>);
 
-impl Secrets {
+impl SecretsToScan {
     /// Writes a Secret (which the zones receive) and a GlobalSecret, and requests a token. Also collects the token signing keys, which are
     /// GlobalSecrets.
     ///
     /// # Errors
     /// If a write or the token request is refused.
-    pub async fn write(demo: &Demo) -> anyhow::Result<Self> {
+    pub async fn write(demo: &DemoMesh) -> anyhow::Result<Self> {
         let global = demo.global()?;
         let mut written = Self(Vec::new());
         for (path, mut resource) in [
@@ -57,13 +57,13 @@ impl Secrets {
     ///
     /// # Errors
     /// If there is no `grep`.
-    pub async fn search(&self, demo: &mut Demo) -> anyhow::Result<()> {
+    pub async fn search(&self, demo: &mut DemoMesh) -> anyhow::Result<()> {
         demo.report.step("Secrets on the disks of the control planes");
         let (globals, zones) = (&demo.topology.globals, &demo.topology.zones);
         let names: Vec<String> = globals
             .iter()
-            .map(Global::name)
-            .chain(zones.iter().map(Zone::control_plane))
+            .map(DemoGlobalNode::name)
+            .chain(zones.iter().map(DemoZone::control_plane))
             .collect();
         let places = names.iter().flat_map(|name| [demo.places.data.join(name), demo.fleet.log(name)]);
         let places: Vec<_> = places.collect();

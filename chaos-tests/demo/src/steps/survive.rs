@@ -3,10 +3,10 @@
 //!
 //! The faults themselves are in [`ursa_chaos::scenarios`], whose scenarios repeat them longer and harder.
 use anyhow::Context as _;
-use ursa_chaos::scenarios::background::{Background, open_the_way};
+use ursa_chaos::scenarios::background::{BackgroundTraffic, open_the_way};
 use ursa_chaos::scenarios::outage::{self, StopMethod};
 use ursa_chaos::scenarios::{graceful, leader};
-use ursa_harness::mesh::Demo;
+use ursa_harness::mesh::DemoMesh;
 
 /// Pause after a fault, so that delayed effects become visible. It is measured in requests of each background traffic flow, and this many
 /// requests take 2 s.
@@ -16,7 +16,7 @@ const CALM: u32 = 400;
 ///
 /// # Errors
 /// If a wait times out.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     if demo.topology.is_cluster() {
         kills(demo).await.context("step 5")?;
     }
@@ -26,23 +26,23 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn kills(demo: &mut Demo) -> anyhow::Result<()> {
+async fn kills(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let rounds = demo.kills;
     demo.report.step(&format!(
         "5. kill -9 of the leader, {rounds} times, under constant writes and traffic"
     ));
     open_the_way(demo).await?;
-    let background = Background::start(demo, Some("kills")).await?;
+    let background = BackgroundTraffic::start(demo, Some("kills")).await?;
     let done = leader::kill(demo, &background, rounds).await;
     background.finish(demo, "leaders die").await;
     done
 }
 
-async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
+async fn outage(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report
         .step("6. The global control plane is down: zone west restarts, and a new sidecar joins it");
     open_the_way(demo).await?;
-    let background = Background::start(demo, None).await?;
+    let background = BackgroundTraffic::start(demo, None).await?;
     let done = async {
         outage::kill_globals(demo).await?;
         background.pass(CALM).await;
@@ -57,10 +57,10 @@ async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
     done
 }
 
-async fn ends(demo: &mut Demo) -> anyhow::Result<()> {
+async fn ends(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step("8. Graceful shutdowns");
     let cluster = demo.topology.is_cluster();
-    let background = Background::start(demo, cluster.then_some("ends")).await?;
+    let background = BackgroundTraffic::start(demo, cluster.then_some("ends")).await?;
     let done = async {
         if cluster {
             graceful::leader(demo, &background).await?;

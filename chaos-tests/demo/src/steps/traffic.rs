@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::browser::{self, Tab};
-use ursa_harness::client::{Api, Mode};
+use ursa_harness::browser::{self, BrowserTab};
+use ursa_harness::client::{ConnectionMode, TestHttpClient};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::mesh::{Demo, SOON};
-use ursa_harness::processes::{Fleet, Poll, wait_through};
-use ursa_harness::traffic::load::{Load, Plan};
+use ursa_harness::mesh::{DemoMesh, SOON};
+use ursa_harness::processes::{PollOutcome, ProcessFleet, wait_through};
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
 
 /// Calls per second.
 const RATE: u32 = 25;
@@ -33,15 +33,15 @@ const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
 ///
 /// # Errors
 /// If calls are not counted, or the alarm does not fire or clear.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.step("Traffic: a wrong timeout, and an alarm that names it");
     let mut template = demo.call();
     template.path = PATH.into();
-    let load = Load::start(Plan {
+    let load = LoadGenerator::start(LoadPlan {
         name: "calls that take 30 ms".into(),
         template,
         rate: RATE,
-        mode: Mode::KeptAlive,
+        mode: ConnectionMode::KeptAlive,
         // Accept every response, because the short timeout makes most of these calls fail on purpose.
         judge: Arc::new(|_| Ok("answered".to_owned())),
     });
@@ -54,7 +54,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     found
 }
 
-async fn find(demo: &mut Demo) -> anyhow::Result<()> {
+async fn find(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let global = demo.global()?;
     let (_, took) = wait_through(
         "the global control plane has the calls",
@@ -63,7 +63,7 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
         async || {
             let traffic: Value = global.get("/traffic?service=backend&window=10s").await?.success()?.json()?;
             let rate = traffic["total"]["callsPerSecond"].as_f64().unwrap_or(0.0);
-            Ok(Poll::when(rate > f64::from(RATE) / 2.0, (), || traffic.to_string()))
+            Ok(PollOutcome::when(rate > f64::from(RATE) / 2.0, (), || traffic.to_string()))
         },
     )
     .await?;
@@ -105,7 +105,7 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, POLL_INTERVAL, async || {
         let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
         let told = events["items"][0]["message"].as_str().map(str::to_owned);
-        Ok(told.map_or_else(|| Poll::NotYet(events.to_string()), Poll::Ready))
+        Ok(told.map_or_else(|| PollOutcome::NotYet(events.to_string()), PollOutcome::Ready))
     })
     .await?;
     demo.report.check(
@@ -137,11 +137,11 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Reads the alarm on the Traffic page and rolls the change back, as a user does. Screenshots go to the folder `gui` beside the programs' folder.
-async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
-    // Run the browser in a separate `Fleet` of processes, so that the demo does not check its log, and it stops when this function returns.
+async fn roll_back(demo: &DemoMesh, driver: &Path) -> anyhow::Result<()> {
+    // Run the browser in a separate `ProcessFleet` of processes, so that the demo does not check its log, and it stops when this function returns.
     let dir = demo.places.data.join("browser");
     std::fs::create_dir_all(&dir)?;
-    let fleet = Fleet::new(&dir)?;
+    let fleet = ProcessFleet::new(&dir)?;
     let global = demo.topology.globals.first().context("no global control plane")?;
     let (ca, token) = (demo.places.ca_file(&global.name()), demo.places.admin_token_file(&global.name()));
     let address = browser::serve(
@@ -153,7 +153,7 @@ async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
         &token,
     )
     .await?;
-    let tab = Tab::open(&fleet, driver).await?;
+    let tab = BrowserTab::open(&fleet, driver).await?;
     tab.visit(&address).await?;
     tab.shows("Traffic").await?;
     tab.click("//nav/a[.='Traffic']").await?;
@@ -189,14 +189,14 @@ fn of_backend(answer: &Value) -> Option<&Value> {
     all_of_backend(answer).next()
 }
 
-async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
+async fn alarms(demo: &DemoMesh, global: &TestHttpClient, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
     wait_through(what, WAIT_LIMIT * demo.slack, POLL_INTERVAL, async || {
         let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
         // Wait until the response lists no zone as `missing`. A missing zone has not contributed its alarms or its new caller-to-service
         // pairs to the response.
         Ok(match answer["missing"] == json!([]) && is(&answer) {
-            true => Poll::Ready(answer),
-            false => Poll::NotYet(answer.to_string()),
+            true => PollOutcome::Ready(answer),
+            false => PollOutcome::NotYet(answer.to_string()),
         })
     })
     .await

@@ -1,6 +1,6 @@
 //! Fuzz targets for REST API bodies, and for the resources that control planes send each other.
 use serde_json::Value;
-use ursa_fuzz::{Answer, Checked, Parser};
+use ursa_fuzz::{FuzzCheckResult, FuzzTarget, ParseOutcome};
 use ursa_model::kind::SpecEncoding;
 use ursa_model::{Kind, KindScope, Labels, wire};
 use ursa_runtime::{document, text};
@@ -32,11 +32,11 @@ fn seeds() -> Vec<Value> {
 }
 
 /// The fuzz target for YAML and JSON request bodies.
-pub fn documents() -> Parser {
-    let check = |input: &[u8]| -> Checked {
+pub fn documents() -> FuzzTarget {
+    let check = |input: &[u8]| -> FuzzCheckResult {
         let text = match text::decode(input) {
             Ok(text) => text,
-            Err(why) => return Ok(Answer::refused(why)),
+            Err(why) => return Ok(ParseOutcome::refused(why)),
         };
         if let Ok(value) = document::from_json(&text) {
             same("JSON", &Ok(&value), &document::from_json(&value.to_string()).as_ref())?;
@@ -44,19 +44,19 @@ pub fn documents() -> Parser {
         let all = document::all_from_yaml(&text);
         let value = match document::from_yaml(&text) {
             Ok(value) => value,
-            Err(why) => return Ok(Answer::Refused(why)),
+            Err(why) => return Ok(ParseOutcome::Refused(why)),
         };
         if all.is_err() {
             return Err("it is a document, and no list of documents".to_owned());
         }
         let written = serde_saphyr::to_string(&value).map_err(|error| format!("it cannot be written: {error}"))?;
         same("YAML", &Ok(&value), &document::from_yaml(&written).as_ref())?;
-        Ok(Answer::Accepted)
+        Ok(ParseOutcome::Accepted)
     };
     let mut seeds: Vec<Vec<u8>> = RESOURCES.iter().map(|text| text.as_bytes().to_vec()).collect();
     seeds.push(b"a: &x [1, 'b', \"c\\n\", 1.5e3, true, null]\nb: *x\nc: |\n  d\n  e\nf: >-\n  g\n\n  h\n".to_vec());
     seeds.push(br#"{"a": [1, "b", {"c": null}], "d": -1.5e-3}"#.to_vec());
-    Parser {
+    FuzzTarget {
         seeds,
         words: "--- ... &a *a !!str <<: >- null yes 0x1f 1_000 .inf .nan",
         check: Box::new(check),
@@ -64,21 +64,21 @@ pub fn documents() -> Parser {
 }
 
 /// The fuzz target for a resource, as the API reads it and as another control plane receives it.
-pub fn resources() -> Parser {
-    let check = |text: &str| -> Checked {
+pub fn resources() -> FuzzTarget {
+    let check = |text: &str| -> FuzzCheckResult {
         let document = match document::from_json(text) {
             Ok(document) => document,
-            Err(why) => return Ok(Answer::Refused(why)),
+            Err(why) => return Ok(ParseOutcome::Refused(why)),
         };
         let kind: Kind = match document["type"].as_str().unwrap_or_default().parse() {
             Ok(kind) => kind,
-            Err(why) => return Ok(Answer::refused(why)),
+            Err(why) => return Ok(ParseOutcome::refused(why)),
         };
         let is_json = matches!(kind.descriptor().encoding, SpecEncoding::Json);
         let spec = if is_json { &document["spec"] } else { &document };
         let written = match kind.written(spec) {
             Ok(written) => written.spec,
-            Err(why) => return Ok(Answer::Refused(format!("{why:?}"))),
+            Err(why) => return Ok(ParseOutcome::Refused(format!("{why:?}"))),
         };
         let again = kind
             .written(&written)
@@ -97,9 +97,9 @@ pub fn resources() -> Parser {
         let got = wire::decode(kind, wire::RESOURCE_TYPE_URL, &sent)
             .map_err(|why| format!("another control plane refuses it: {why}\n{written}"))?;
         same("sent to another control plane", &written, &got.spec)?;
-        Ok(Answer::Accepted)
+        Ok(ParseOutcome::Accepted)
     };
-    Parser {
+    FuzzTarget {
         seeds: seeds().iter().map(|value| value.to_string().into_bytes()).collect(),
         words: "Mesh Dataplane MeshService MeshHTTPRoute MeshTCPRoute MeshTimeout MeshRetry MeshAccessLog MeshMetric MeshTLS targetRef kind labels \
             spec default to from rules matches 1s 0s -1s 100% kuma.io/zone Exact Prefix RegularExpression",

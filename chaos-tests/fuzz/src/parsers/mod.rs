@@ -5,8 +5,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
-use ursa_fuzz::search::{self, Plan};
-use ursa_fuzz::{Answer, Check, Checked, Parser, trial};
+use ursa_fuzz::search::{self, FuzzPlan};
+use ursa_fuzz::{FuzzCheck, FuzzCheckResult, FuzzTarget, ParseOutcome, trial};
 
 use crate::Command;
 
@@ -19,7 +19,7 @@ pub mod store;
 mod values;
 
 /// Builds a fuzz target with its seeds, which is slow for some targets.
-type Make = fn() -> anyhow::Result<Parser>;
+type Make = fn() -> anyhow::Result<FuzzTarget>;
 
 /// All fuzz targets, by name.
 const ALL: [(&str, Make); 14] = [
@@ -43,7 +43,7 @@ pub fn names() -> PossibleValuesParser {
     ALL.map(|(name, _)| name).into()
 }
 
-fn named(name: &str) -> anyhow::Result<Parser> {
+fn named(name: &str) -> anyhow::Result<FuzzTarget> {
     let found = ALL.iter().find(|(known, _)| *known == name);
     found.ok_or_else(|| anyhow::anyhow!("there is no parser {name}"))?.1()
 }
@@ -72,7 +72,7 @@ fn try_run(command: Command) -> anyhow::Result<bool> {
             if parsers.is_empty() {
                 parsers = ALL.map(|(name, _)| name.to_owned()).into();
             }
-            search::all(&Plan {
+            search::all(&FuzzPlan {
                 parsers,
                 seed,
                 lasts: duration,
@@ -86,8 +86,8 @@ fn try_run(command: Command) -> anyhow::Result<bool> {
             let answer = trial::examine(&parser, &input).map_err(anyhow::Error::msg)?;
             let took = trial::time(&parser, &input).map_err(anyhow::Error::msg)?;
             match answer {
-                Answer::Accepted => println!("accepted, in {took:?}"),
-                Answer::Refused(why) => println!("refused, in {took:?}: {why}"),
+                ParseOutcome::Accepted => println!("accepted, in {took:?}"),
+                ParseOutcome::Refused(why) => println!("refused, in {took:?}: {why}"),
             }
             Ok(true)
         }
@@ -112,12 +112,12 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
 }
 
 /// Returns the input as text, or a refusal if it is not UTF-8.
-fn text(input: &[u8]) -> Result<&str, Answer> {
-    std::str::from_utf8(input).map_err(|_| Answer::refused("it is not text"))
+fn text(input: &[u8]) -> Result<&str, ParseOutcome> {
+    std::str::from_utf8(input).map_err(|_| ParseOutcome::refused("it is not text"))
 }
 
 /// Wraps a check of text as a check of bytes.
-fn of_text(check: impl Fn(&str) -> Checked + 'static) -> Check {
+fn of_text(check: impl Fn(&str) -> FuzzCheckResult + 'static) -> FuzzCheck {
     Box::new(move |input| match text(input) {
         Ok(text) => check(text),
         Err(refused) => Ok(refused),
@@ -133,17 +133,17 @@ fn same<T: PartialEq + Debug>(what: &str, one: &T, other: &T) -> Result<(), Stri
 }
 
 /// Checks that a parsed value, once displayed, parses to an equal value.
-fn read_and_shown<T>(text: &str) -> Checked
+fn read_and_shown<T>(text: &str) -> FuzzCheckResult
 where
     T: FromStr<Err: Display> + Display + PartialEq + Debug,
 {
     let value: T = match text.parse() {
         Ok(value) => value,
-        Err(error) => return Ok(Answer::refused(error)),
+        Err(error) => return Ok(ParseOutcome::refused(error)),
     };
     let shown = value.to_string();
     match shown.parse::<T>() {
-        Ok(again) => same("what was shown is read as something else", &value, &again).map(|()| Answer::Accepted),
+        Ok(again) => same("what was shown is read as something else", &value, &again).map(|()| ParseOutcome::Accepted),
         Err(error) => Err(format!("{text:?} is shown as {shown:?}, which is refused: {error}")),
     }
 }

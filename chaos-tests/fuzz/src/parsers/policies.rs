@@ -1,5 +1,5 @@
 //! Fuzz targets for policy texts that Envoy receives (regular expressions, log and header formats, templates), and for application metrics.
-use ursa_fuzz::{Answer, Checked, Parser};
+use ursa_fuzz::{FuzzCheckResult, FuzzTarget, ParseOutcome};
 use ursa_model::header_format::{self, HeaderValueSyntax};
 use ursa_model::log_format::{self, LogFormatPart};
 use ursa_model::re2::{self, InvalidRegex};
@@ -12,22 +12,22 @@ use super::{of_text, same, texts};
 #[path = "../../../../shared/proxy/src/mesh_metric/exposition.rs"]
 mod exposition;
 
-pub fn patterns() -> Parser {
-    let check = |pattern: &str| -> Checked {
+pub fn patterns() -> FuzzTarget {
+    let check = |pattern: &str| -> FuzzCheckResult {
         if let Err(why) = re2::check(pattern) {
-            return Ok(Answer::refused(why));
+            return Ok(ParseOutcome::refused(why));
         }
         // If a regular expression is accepted, it must also be accepted inside `(?:…)`, unless it then exceeds a size or nesting limit.
         // Skip this check for an expression with an unclosed `\Q`, which would quote the closing parenthesis.
         if pattern.rfind("\\Q") > pattern.rfind("\\E") {
-            return Ok(Answer::Accepted);
+            return Ok(ParseOutcome::Accepted);
         }
         match re2::check(&format!("(?:{pattern})")) {
-            Ok(()) | Err(InvalidRegex::Size | InvalidRegex::Nesting) => Ok(Answer::Accepted),
+            Ok(()) | Err(InvalidRegex::Size | InvalidRegex::Nesting) => Ok(ParseOutcome::Accepted),
             Err(why) => Err(format!("{pattern:?} is accepted, in a group it is refused: {why}")),
         }
     };
-    Parser {
+    FuzzTarget {
         seeds: texts(&[
             "^/a(b|c)*?$",
             "(?i-s:a.b)",
@@ -41,8 +41,8 @@ pub fn patterns() -> Parser {
     }
 }
 
-pub fn log_formats() -> Parser {
-    let check = |format: &str| -> Checked {
+pub fn log_formats() -> FuzzTarget {
+    let check = |format: &str| -> FuzzCheckResult {
         let texts = log_format::parts(format).into_iter().filter_map(|part| match part {
             LogFormatPart::Text(text) => Some(text.len()),
             LogFormatPart::Placeholder(_) => None,
@@ -58,11 +58,11 @@ pub fn log_formats() -> Parser {
         let mut found = FieldViolations::default();
         log_format::validate("format", format, &mut found);
         Ok(match found.is_empty() {
-            true => Answer::Accepted,
-            false => Answer::Refused(format!("{found:?}")),
+            true => ParseOutcome::Accepted,
+            false => ParseOutcome::Refused(format!("{found:?}")),
         })
     };
-    Parser {
+    FuzzTarget {
         seeds: texts(&[
             "[%START_TIME%] %KUMA_MESH% \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)%\" %RESPONSE_CODE% %BYTES_SENT%",
             "%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%START_TIME(%Y-%m-%dT%H:%M:%S.%3fZ)%)%KUMA_ZONE%",
@@ -73,26 +73,26 @@ pub fn log_formats() -> Parser {
     }
 }
 
-pub fn templates() -> Parser {
-    let check = |text: &str| -> Checked {
+pub fn templates() -> FuzzTarget {
+    let check = |text: &str| -> FuzzCheckResult {
         let value = |name: &str| ["Mesh", "Workload"].contains(&name).then(|| "v".to_owned());
         Ok(match template::render(text, value, |_label| Some("l".to_owned())) {
-            Ok(_rendered) => Answer::Accepted,
-            Err(why) => Answer::refused(why),
+            Ok(_rendered) => ParseOutcome::Accepted,
+            Err(why) => ParseOutcome::refused(why),
         })
     };
-    Parser {
+    FuzzTarget {
         seeds: texts(&["/workload/{{ .Workload }}", "{{ .Mesh }}.{{label \"kuma.io/zone\"}}.mesh.local"]),
         words: "{{ }} .Mesh label \"",
         check: of_text(check),
     }
 }
 
-pub fn metrics() -> Parser {
-    let check = |text: &str| -> Checked {
+pub fn metrics() -> FuzzTarget {
+    let check = |text: &str| -> FuzzCheckResult {
         let families = match exposition::parse(text) {
             Ok(families) => families,
-            Err(why) => return Ok(Answer::refused(why)),
+            Err(why) => return Ok(ParseOutcome::refused(why)),
         };
         let part = |families| exposition::SourceScrape {
             families,
@@ -106,9 +106,9 @@ pub fn metrics() -> Parser {
             lines.sort_unstable();
             lines
         };
-        same("the series", &series(&written), &series(&exposition::write(&[part(again)]))).map(|()| Answer::Accepted)
+        same("the series", &series(&written), &series(&exposition::write(&[part(again)]))).map(|()| ParseOutcome::Accepted)
     };
-    Parser {
+    FuzzTarget {
         seeds: texts(&[
             "# HELP a_total Times\\nof a\n# TYPE a_total counter\na_total{x=\"1\\\"}\",mesh=\"mine\",} 3 1500\na_total 1e3\n",
             "# TYPE b histogram\nb_bucket{le=\"+Inf\"} 3\nb_sum 0.5\nb_count 3\n# TYPE c summary\nc{quantile=\"0.5\"} NaN\nc_sum 1\nc_count 2\n",

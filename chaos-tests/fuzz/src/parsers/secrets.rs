@@ -4,7 +4,7 @@ use std::io::Read as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use time::OffsetDateTime;
-use ursa_fuzz::{Answer, Checked, Parser};
+use ursa_fuzz::{FuzzCheckResult, FuzzTarget, ParseOutcome};
 use ursa_pki::age::{AgeIdentity, AgeRecipient, DecryptingReader};
 use ursa_pki::token::{
     self, DataplaneClaims, KeySet, Revocations, SigningKey, TokenClaims, UnverifiedClaims, UserClaims, ZoneClaims, provider,
@@ -25,7 +25,7 @@ fn claims<C: TokenClaims + std::fmt::Debug>(token: &str, keys: &KeySet, now: Off
     valid.map(|valid| format!("{:?}", valid.claims)).map_err(|why| why.to_string())
 }
 
-pub fn tokens() -> anyhow::Result<Parser> {
+pub fn tokens() -> anyhow::Result<FuzzTarget> {
     let now = OffsetDateTime::from_unix_timestamp(NOW)?;
     let key = SigningKey::parse(KEY)?;
     let keys = KeySet::from_iter([("1", key.verifying_key())]);
@@ -54,7 +54,7 @@ pub fn tokens() -> anyhow::Result<Parser> {
     seeds.extend(signed.iter().map(|token| token.as_bytes().to_vec()));
     let header = signed[0].split('.').next().unwrap_or_default().to_owned();
 
-    let check = move |text: &str| -> Checked {
+    let check = move |text: &str| -> FuzzCheckResult {
         // If the input is JSON, use it as a token's payload. Parse it without checking the signature, as the code that builds token error
         // messages does.
         if text.starts_with('{') {
@@ -67,8 +67,8 @@ pub fn tokens() -> anyhow::Result<Parser> {
                 token::visible_fault::<DataplaneClaims>(&token, now),
             ];
             return Ok(match faults.iter().any(Option::is_none) {
-                true => Answer::Accepted,
-                false => Answer::Refused(format!("{faults:?}")),
+                true => ParseOutcome::Accepted,
+                false => ParseOutcome::Refused(format!("{faults:?}")),
             });
         }
         let _keys = provider::ProviderKeys::read(text.as_bytes());
@@ -81,32 +81,32 @@ pub fn tokens() -> anyhow::Result<Parser> {
         let mut refusals = String::new();
         for read in read {
             match read {
-                Ok(claims) if ours.contains(&claims) => return Ok(Answer::Accepted),
+                Ok(claims) if ours.contains(&claims) => return Ok(ParseOutcome::Accepted),
                 Ok(claims) => return Err(format!("nobody has signed a token for {claims}")),
                 Err(why) => refusals += &why,
             }
         }
-        Ok(Answer::Refused(refusals))
+        Ok(ParseOutcome::Refused(refusals))
     };
-    Ok(Parser {
+    Ok(FuzzTarget {
         seeds,
         words: "eyJ exp nbf jti Name name NAME Groups Zone Mesh Tags Workload iss aud",
         check: of_text(check),
     })
 }
 
-pub fn age() -> anyhow::Result<Parser> {
+pub fn age() -> anyhow::Result<FuzzTarget> {
     let secret = include_str!("../../../../shared/pki/src/age/tests/identity.txt");
     let identities = AgeIdentity::read_all(secret)?;
     let recipient = identities
         .first()
         .map(|identity| identity.recipient().to_string())
         .unwrap_or_default();
-    let check = move |input: &[u8]| -> Checked {
+    let check = move |input: &[u8]| -> FuzzCheckResult {
         let mut content = Vec::new();
         let file = DecryptingReader::new(&identities, input).map_err(std::io::Error::from);
         let mut refusals = match file.and_then(|mut file| file.read_to_end(&mut content)) {
-            Ok(_) if [&b"hello"[..], b""].contains(&&*content) => return Ok(Answer::Accepted),
+            Ok(_) if [&b"hello"[..], b""].contains(&&*content) => return Ok(ParseOutcome::Accepted),
             Ok(_) => {
                 return Err(format!(
                     "a file that was changed is opened: {:?}",
@@ -117,18 +117,18 @@ pub fn age() -> anyhow::Result<Parser> {
         };
         let text = match text(input) {
             Ok(text) => text,
-            Err(_) => return Ok(Answer::Refused(refusals)),
+            Err(_) => return Ok(ParseOutcome::Refused(refusals)),
         };
         match AgeIdentity::read_all(text) {
-            Ok(_) => return Ok(Answer::Accepted),
+            Ok(_) => return Ok(ParseOutcome::Accepted),
             Err(why) => refusals += &why.to_string(),
         }
         match read_and_shown::<AgeRecipient>(text)? {
-            Answer::Accepted => Ok(Answer::Accepted),
-            Answer::Refused(why) => Ok(Answer::Refused(refusals + &why)),
+            ParseOutcome::Accepted => Ok(ParseOutcome::Accepted),
+            ParseOutcome::Refused(why) => Ok(ParseOutcome::Refused(refusals + &why)),
         }
     };
-    Ok(Parser {
+    Ok(FuzzTarget {
         seeds: vec![
             include_bytes!("../../../../shared/pki/src/age/tests/short.age").to_vec(),
             include_bytes!("../../../../shared/pki/src/age/tests/empty.age").to_vec(),

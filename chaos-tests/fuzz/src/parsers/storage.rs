@@ -1,6 +1,6 @@
 //! Fuzz targets for a control plane's files: the log, its entries, and snapshots.
 use serde_json::{Value, json};
-use ursa_fuzz::{Answer, Checked, Parser};
+use ursa_fuzz::{FuzzCheckResult, FuzzTarget, ParseOutcome};
 use ursa_state::{StoreCommand, StoreState};
 use ursa_store::codec::EntryPayload;
 use ursa_store::log::{EntryId, PersistedVote};
@@ -33,14 +33,14 @@ fn records() -> [Content<'static>; 7] {
 }
 
 /// Decodes a log file record by record. Checks that encoding each record again, at the same offset, gives the original bytes.
-fn walk(file: &[u8]) -> Checked {
+fn walk(file: &[u8]) -> FuzzCheckResult {
     let mut at = 0;
     while at < file.len() {
         let found = match record::decode(file, SEGMENT, at) {
             Ok(found) => found,
             Err(why) => {
                 let proof = record::proof_of_durability(file, SEGMENT, at);
-                return Ok(Answer::Refused(format!("{why:?}, {}", proof.is_some())));
+                return Ok(ParseOutcome::Refused(format!("{why:?}, {}", proof.is_some())));
             }
         };
         let mut again = Vec::new();
@@ -49,7 +49,7 @@ fn walk(file: &[u8]) -> Checked {
         same("a record", &found.content, &read.content)?;
         at += found.size;
     }
-    Ok(Answer::Accepted)
+    Ok(ParseOutcome::Accepted)
 }
 
 /// Builds a record with a valid checksum from the kind, version and payload in `input`.
@@ -70,7 +70,7 @@ fn sealed(input: &[u8]) -> Vec<u8> {
 }
 
 /// The fuzz target for log files: damaged files, and records with a valid checksum but wrong content.
-pub fn log() -> Parser {
+pub fn log() -> FuzzTarget {
     let mut file = Vec::new();
     for content in &records() {
         record::encode(&mut file, SEGMENT, 0, 0, content);
@@ -83,16 +83,16 @@ pub fn log() -> Parser {
         let length = usize::from(one[8]);
         seeds.push([&one[12..14], &one[24..24 + length]].concat());
     }
-    let check = |input: &[u8]| -> Checked {
+    let check = |input: &[u8]| -> FuzzCheckResult {
         match walk(input)? {
-            Answer::Accepted => Ok(Answer::Accepted),
-            Answer::Refused(why) => match walk(&sealed(input))? {
-                Answer::Accepted => Ok(Answer::Accepted),
-                Answer::Refused(other) => Ok(Answer::Refused(why + &other)),
+            ParseOutcome::Accepted => Ok(ParseOutcome::Accepted),
+            ParseOutcome::Refused(why) => match walk(&sealed(input))? {
+                ParseOutcome::Accepted => Ok(ParseOutcome::Accepted),
+                ParseOutcome::Refused(other) => Ok(ParseOutcome::Refused(why + &other)),
             },
         }
     };
-    Parser {
+    FuzzTarget {
         seeds,
         words: "\u{1}\0\0\0",
         check: Box::new(check),
@@ -144,9 +144,9 @@ fn is_whole(state: &StoreState) -> Result<(), String> {
 
 /// The fuzz target for log entries. An entry that decodes must never crash a replica, because every replica applies every entry,
 /// and does so again after each restart.
-pub fn entries() -> anyhow::Result<Parser> {
+pub fn entries() -> anyhow::Result<FuzzTarget> {
     let state = state()?;
-    let check = move |input: &[u8]| -> Checked {
+    let check = move |input: &[u8]| -> FuzzCheckResult {
         let mut refusals = String::new();
         // Decode the input in three ways: as a command, as a member list, and as a whole log entry. The first two ways add the two-byte
         // prefix of that entry type.
@@ -171,12 +171,12 @@ pub fn entries() -> anyhow::Result<Parser> {
                 )?;
                 is_whole(&one)?;
             }
-            return Ok(Answer::Accepted);
+            return Ok(ParseOutcome::Accepted);
         }
-        Ok(Answer::Refused(refusals))
+        Ok(ParseOutcome::Refused(refusals))
     };
     let members = json!({"voters": [[1, 2]], "nodes": {"1": {"address": "a:1"}, "2": {"address": "b:1", "moved": true}}});
-    Ok(Parser {
+    Ok(FuzzTarget {
         seeds: commands()
             .iter()
             .chain([&members])
@@ -187,24 +187,24 @@ pub fn entries() -> anyhow::Result<Parser> {
     })
 }
 
-pub fn snapshots() -> anyhow::Result<Parser> {
+pub fn snapshots() -> anyhow::Result<FuzzTarget> {
     let whole = written(&state()?).map_err(anyhow::Error::msg)?;
     // Also build a seed in snapshot format 1, which is only the JSON document, without header and trailer.
     let begin = whole.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let document = serde_json::Deserializer::from_slice(&whole[begin..]).into_iter::<Value>().next();
     let mut document = document.unwrap_or(Ok(Value::Null))?;
     document["format"] = json!(1);
-    let check = |input: &[u8]| -> Checked {
+    let check = |input: &[u8]| -> FuzzCheckResult {
         match StoreState::read_snapshot(input) {
             // A damaged snapshot may give an inconsistent state. So check only that the state can be written and read again, and do not
             // compare the two states.
             Ok(state) => StoreState::read_snapshot(written(&state)?.as_slice())
-                .map(|_again| Answer::Accepted)
+                .map(|_again| ParseOutcome::Accepted)
                 .map_err(|why| format!("a state that was written is refused: {why}")),
-            Err(why) => Ok(Answer::refused(why)),
+            Err(why) => Ok(ParseOutcome::refused(why)),
         }
     };
-    Ok(Parser {
+    Ok(FuzzTarget {
         seeds: vec![whole, document.to_string().into_bytes()],
         words: "URSASTAT \u{1}\0\0\0",
         check: Box::new(check),

@@ -1,5 +1,5 @@
 //! Fuzz targets for short values: durations, names, identities, and the settings of the transparent proxy.
-use ursa_fuzz::{Answer, Checked, Parser};
+use ursa_fuzz::{FuzzCheckResult, FuzzTarget, ParseOutcome};
 use ursa_model::duration::GoDuration;
 use ursa_model::{Kri, ZoneName};
 use ursa_pki::node::ClusterName;
@@ -12,20 +12,24 @@ use super::{of_text, read_and_shown, same, texts};
 
 /// Parses `text` with each parser in `types`. The text is accepted if any parser accepts it. Otherwise the result joins the rejection
 /// reasons of all parsers.
-fn any_of(text: &str, types: &[fn(&str) -> Checked]) -> Checked {
+fn any_of(text: &str, types: &[fn(&str) -> FuzzCheckResult]) -> FuzzCheckResult {
     let mut reasons = String::new();
     let mut is_accepted = false;
     for read in types {
         match read(text)? {
-            Answer::Accepted => is_accepted = true,
-            Answer::Refused(why) => reasons += &why,
+            ParseOutcome::Accepted => is_accepted = true,
+            ParseOutcome::Refused(why) => reasons += &why,
         }
     }
-    Ok(if is_accepted { Answer::Accepted } else { Answer::Refused(reasons) })
+    Ok(if is_accepted {
+        ParseOutcome::Accepted
+    } else {
+        ParseOutcome::Refused(reasons)
+    })
 }
 
-pub fn values() -> Parser {
-    const TYPES: [fn(&str) -> Checked; 6] = [
+pub fn values() -> FuzzTarget {
+    const TYPES: [fn(&str) -> FuzzCheckResult; 6] = [
         read_and_shown::<GoDuration>,
         read_and_shown::<Kri>,
         read_and_shown::<ZoneName>,
@@ -33,7 +37,7 @@ pub fn values() -> Parser {
         read_and_shown::<SpiffeId>,
         read_and_shown::<ClusterName>,
     ];
-    Parser {
+    FuzzTarget {
         seeds: texts(&[
             "1h30m0.5s",
             "250ms",
@@ -55,22 +59,22 @@ fn is_one_element(text: &str, shown: Option<String>) -> Result<(), String> {
     }
 }
 
-fn settings(text: &str) -> Checked {
+fn settings(text: &str) -> FuzzCheckResult {
     let document = match document::from_yaml(text) {
         Ok(document) => document,
-        Err(why) => return Ok(Answer::Refused(why)),
+        Err(why) => return Ok(ParseOutcome::Refused(why)),
     };
     let config: Config = match serde_json::from_value(document) {
         Ok(config) => config,
-        Err(why) => return Ok(Answer::refused(why)),
+        Err(why) => return Ok(ParseOutcome::refused(why)),
     };
     let written = serde_json::to_value(&config).map_err(|error| format!("accepted settings cannot be written: {error}"))?;
     let again = serde_json::from_value(written).map_err(|error| format!("written settings are refused: {error}"))?;
-    same("settings", &config, &again).map(|()| Answer::Accepted)
+    same("settings", &config, &again).map(|()| ParseOutcome::Accepted)
 }
 
-pub fn redirection() -> Parser {
-    const TYPES: [fn(&str) -> Checked; 8] = [
+pub fn redirection() -> FuzzTarget {
+    const TYPES: [fn(&str) -> FuzzCheckResult; 8] = [
         read_and_shown::<PortRange>,
         read_and_shown::<UidRange>,
         read_and_shown::<IpNetwork>,
@@ -80,7 +84,7 @@ pub fn redirection() -> Parser {
         read_and_shown::<UnixUser>,
         settings,
     ];
-    Parser {
+    FuzzTarget {
         seeds: texts(&[
             "3000-3010",
             "10.0.0.0/8",

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use super::{MeshBuilder, Part, port};
-use crate::client::{Api, Target, Trust};
-use crate::processes::Spec;
+use super::{MeshBuilder, MeshComponent, port};
+use crate::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
+use crate::processes::ProcessSpec;
 
 /// The nodes of a control plane that share a store.
 #[derive(Clone, Debug)]
@@ -26,12 +26,12 @@ impl RaftGroup {
     }
 }
 
-/// Describes one node of a global or zone control plane. [`ControlPlane::spec`] returns how to start it.
+/// Describes one node of a global or zone control plane. [`ControlPlaneBuilder::spec`] returns how to start it.
 #[derive(Debug)]
 #[must_use]
-pub struct ControlPlane<'a> {
+pub struct ControlPlaneBuilder<'a> {
     builder: &'a MeshBuilder,
-    part: Part,
+    part: MeshComponent,
     name: String,
     ip: Ipv4Addr,
     has_own_host: bool,
@@ -41,10 +41,10 @@ pub struct ControlPlane<'a> {
 impl MeshBuilder {
     /// Describes the process `name` as a node of the global control plane, or of the control plane of `zone`. It listens on the usual
     /// ports of `ip`.
-    pub fn control_plane(&self, zone: Option<&str>, name: &str, ip: Ipv4Addr) -> ControlPlane<'_> {
-        ControlPlane {
+    pub fn control_plane(&self, zone: Option<&str>, name: &str, ip: Ipv4Addr) -> ControlPlaneBuilder<'_> {
+        ControlPlaneBuilder {
             builder: self,
-            part: zone.map_or(Part::Global, Part::zone),
+            part: zone.map_or(MeshComponent::Global, MeshComponent::zone),
             name: name.to_owned(),
             ip,
             has_own_host: false,
@@ -83,15 +83,15 @@ impl MeshBuilder {
     ///
     /// # Errors
     /// If the CA or the admin token does not exist yet.
-    pub fn api(&self, process: &str, ip: Ipv4Addr, ca_file: &Path) -> anyhow::Result<Api> {
-        let api = Api::new(Target::Tls((ip, port::API).into(), Trust::from_ca_file(ca_file)?));
+    pub fn api(&self, process: &str, ip: Ipv4Addr, ca_file: &Path) -> anyhow::Result<TestHttpClient> {
+        let api = TestHttpClient::new(HttpTarget::Tls((ip, port::API).into(), TlsTrustRoots::from_ca_file(ca_file)?));
         let token = self.admin_token_file(process);
         api.with_token_file(&token)
             .with_context(|| format!("cannot read {}", token.display()))
     }
 }
 
-impl ControlPlane<'_> {
+impl ControlPlaneBuilder<'_> {
     /// Adds settings to the configuration. They override those of the builder.
     pub fn settings(mut self, settings: Value) -> Self {
         merge(&mut self.settings, settings);
@@ -124,12 +124,12 @@ impl ControlPlane<'_> {
     ///
     /// # Errors
     /// If the configuration cannot be written.
-    pub fn spec(self) -> anyhow::Result<Spec> {
+    pub fn spec(self) -> anyhow::Result<ProcessSpec> {
         let at = |port: u16| SocketAddr::from((self.ip, port));
         let mut config = json!({"data_dir": self.builder.path(&self.name)});
         if !self.has_own_host {
             let server = match self.part {
-                Part::Global => ("kds", port::KDS),
+                MeshComponent::Global => ("kds", port::KDS),
                 _ => ("dp_server", port::DP_SERVER),
             };
             for (section, port) in [("api", port::API), ("diagnostics", port::DIAGNOSTICS), server] {
@@ -146,9 +146,13 @@ impl ControlPlane<'_> {
 
     /// Returns how to start the node with the configuration file that it already has.
     #[must_use]
-    pub fn spec_of_restart(self) -> Spec {
-        let program = if self.part == Part::Global { "global-cp" } else { "zone-cp" };
-        Spec::new(&self.name, self.builder.program(&self.part, program))
+    pub fn spec_of_restart(self) -> ProcessSpec {
+        let program = if self.part == MeshComponent::Global {
+            "global-cp"
+        } else {
+            "zone-cp"
+        };
+        ProcessSpec::new(&self.name, self.builder.program(&self.part, program))
             .arg("run")
             .opt("--config", self.builder.config_file(&self.name).display())
             .ready_at((self.ip, port::DIAGNOSTICS).into(), "/ready")

@@ -5,16 +5,16 @@ use std::path::Path;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use super::{Issuer, MeshBuilder, Part, port};
+use super::{MeshBuilder, MeshComponent, TokenIssuer, port};
 use crate::MESH;
-use crate::processes::Spec;
+use crate::processes::ProcessSpec;
 
-/// Describes a sidecar or a zone ingress. [`Proxy::spec`] returns how to start it.
+/// Describes a sidecar or a zone ingress. [`ProxyBuilder::spec`] returns how to start it.
 #[derive(Debug)]
 #[must_use]
-pub struct Proxy<'a> {
+pub struct ProxyBuilder<'a> {
     builder: &'a MeshBuilder,
-    spec: Spec,
+    spec: ProcessSpec,
     claims: Value,
     readiness: SocketAddr,
 }
@@ -24,7 +24,7 @@ impl MeshBuilder {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn sidecar(&self, zone: &str, name: &str, ip: Ipv4Addr, dataplane: &Value) -> anyhow::Result<Proxy<'_>> {
+    pub fn sidecar(&self, zone: &str, name: &str, ip: Ipv4Addr, dataplane: &Value) -> anyhow::Result<ProxyBuilder<'_>> {
         self.sidecar_from_file(zone, name, ip, &self.write(self.config_file(name), &dataplane.to_string())?)
     }
 
@@ -32,11 +32,11 @@ impl MeshBuilder {
     ///
     /// # Errors
     /// If the file cannot be read or is not YAML.
-    pub fn sidecar_from_file(&self, zone: &str, name: &str, ip: Ipv4Addr, file: &Path) -> anyhow::Result<Proxy<'_>> {
+    pub fn sidecar_from_file(&self, zone: &str, name: &str, ip: Ipv4Addr, file: &Path) -> anyhow::Result<ProxyBuilder<'_>> {
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let dataplane: Value = serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", file.display()))?;
-        let spec = Spec::new(name, self.program(&Part::proxies(zone), "dataplane")).arg("run");
-        Ok(Proxy {
+        let spec = ProcessSpec::new(name, self.program(&MeshComponent::proxies(zone), "dataplane")).arg("run");
+        Ok(ProxyBuilder {
             builder: self,
             spec: spec.opt("--dataplane-file", file.display()),
             claims: json!({"mesh": MESH, "name": dataplane["name"], "workload": dataplane["labels"]["kuma.io/workload"]}),
@@ -45,14 +45,14 @@ impl MeshBuilder {
     }
 
     /// Describes the process `name` as a zone ingress at `ip`, whose Dataplane has the name `dataplane`.
-    pub fn ingress(&self, zone: &str, name: &str, ip: Ipv4Addr, dataplane: &str) -> Proxy<'_> {
-        let mut spec = Spec::new(name, self.program(&Part::proxies(zone), "zone-ingress")).arg("run");
+    pub fn ingress(&self, zone: &str, name: &str, ip: Ipv4Addr, dataplane: &str) -> ProxyBuilder<'_> {
+        let mut spec = ProcessSpec::new(name, self.program(&MeshComponent::proxies(zone), "zone-ingress")).arg("run");
         if let Some(relay) = self.options.relays.get(zone) {
             spec = spec.opt("--relay", relay);
         }
         // This tag allows the ingress to publish the zone's address.
         let tags = json!({"kuma.io/listener-zoneingress": ["enabled"]});
-        Proxy {
+        ProxyBuilder {
             builder: self,
             spec: spec.opt("--name", dataplane).opt("--mesh", MESH).opt("--address", ip),
             claims: json!({"mesh": MESH, "name": dataplane, "workload": "zone-ingress", "tags": tags}),
@@ -61,7 +61,7 @@ impl MeshBuilder {
     }
 }
 
-impl Proxy<'_> {
+impl ProxyBuilder<'_> {
     /// Sets the address of the readiness probe, for proxies that share an IP address.
     pub fn readiness(mut self, address: impl Into<SocketAddr>) -> Self {
         self.readiness = address.into();
@@ -84,7 +84,7 @@ impl Proxy<'_> {
     ///
     /// # Errors
     /// If there is no token in time, or it cannot be saved.
-    pub async fn spec(self, issuer: &impl Issuer, nodes: &[Ipv4Addr], ca_file: &Path) -> anyhow::Result<Spec> {
+    pub async fn spec(self, issuer: &impl TokenIssuer, nodes: &[Ipv4Addr], ca_file: &Path) -> anyhow::Result<ProcessSpec> {
         let Self {
             builder,
             spec,

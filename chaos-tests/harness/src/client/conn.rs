@@ -19,22 +19,22 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Instant;
 
-use super::{Answer, BODY_LIMIT, Error, Trust};
+use super::{BODY_LIMIT, Error, TimedResponse, TlsTrustRoots};
 
 /// The server to which a request is sent, and how to connect to it.
 #[derive(Clone, Debug)]
-pub enum Target {
+pub enum HttpTarget {
     /// Plain HTTP: a diagnostics port, a workload, a sidecar's outbound listener.
     Tcp(SocketAddr),
     /// HTTPS to an address. The server needs a certificate for this address from a trusted CA.
-    Tls(SocketAddr, Trust),
+    Tls(SocketAddr, TlsTrustRoots),
     /// HTTPS to a host (name or address) and port. The server needs a certificate for that host. The name is resolved for every connection.
-    Host(String, u16, Trust),
+    Host(String, u16, TlsTrustRoots),
     /// A unix socket: an Envoy's admin interface.
     Unix(PathBuf),
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for HttpTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => write!(f, "http://{address}"),
@@ -45,7 +45,7 @@ impl fmt::Display for Target {
     }
 }
 
-impl Target {
+impl HttpTarget {
     /// The value of the Host header.
     #[must_use]
     pub fn authority(&self) -> String {
@@ -58,50 +58,52 @@ impl Target {
 }
 
 /// An open connection.
-pub struct Conn {
+pub struct TestHttpConnection {
     sender: http1::SendRequest<Full<Bytes>>,
     /// The future that drives the connection's I/O. It completes when the connection ends.
     io: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
 }
 
-impl fmt::Debug for Conn {
+impl fmt::Debug for TestHttpConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Conn").field("ended", &self.ended).finish_non_exhaustive()
+        f.debug_struct("TestHttpConnection")
+            .field("ended", &self.ended)
+            .finish_non_exhaustive()
     }
 }
 
-impl Conn {
+impl TestHttpConnection {
     /// Connects, and does the TLS handshake if the target uses TLS. The caller must set a deadline.
     ///
     /// # Errors
     /// Returns [`Error::Connect`], [`Error::Tls`] or [`Error::Broken`], depending on the step that failed.
-    pub async fn open(target: &Target) -> Result<Self, Error> {
+    pub async fn open(target: &HttpTarget) -> Result<Self, Error> {
         let connect = |source| Error::Connect {
             target: target.to_string(),
             source,
         };
         match target {
-            Target::Tcp(address) => {
+            HttpTarget::Tcp(address) => {
                 let stream = TcpStream::connect(address).await.map_err(connect)?;
                 stream.set_nodelay(true).map_err(connect)?;
                 Self::start(stream).await
             }
-            Target::Tls(address, trust) => {
+            HttpTarget::Tls(address, trust) => {
                 let stream = TcpStream::connect(address).await.map_err(connect)?;
                 Self::secure(target, ServerName::from(address.ip()), trust, stream).await
             }
-            Target::Host(host, port, trust) => {
+            HttpTarget::Host(host, port, trust) => {
                 let bare = host.trim_start_matches('[').trim_end_matches(']');
                 let name = ServerName::try_from(bare.to_owned()).map_err(|wrong| connect(std::io::Error::other(wrong)))?;
                 let stream = TcpStream::connect((bare, *port)).await.map_err(connect)?;
                 Self::secure(target, name, trust, stream).await
             }
-            Target::Unix(path) => Self::start(UnixStream::connect(path).await.map_err(connect)?).await,
+            HttpTarget::Unix(path) => Self::start(UnixStream::connect(path).await.map_err(connect)?).await,
         }
     }
 
-    async fn secure(target: &Target, name: ServerName<'static>, trust: &Trust, stream: TcpStream) -> Result<Self, Error> {
+    async fn secure(target: &HttpTarget, name: ServerName<'static>, trust: &TlsTrustRoots, stream: TcpStream) -> Result<Self, Error> {
         let failed = |source| Error::Tls {
             target: target.to_string(),
             source,
@@ -126,7 +128,7 @@ impl Conn {
         !self.ended && !self.sender.is_closed()
     }
 
-    /// Sends the request, and passes each chunk of the response body to `take` as it arrives. Like [`Conn::send`], it is not cancel-safe.
+    /// Sends the request, and passes each chunk of the response body to `take` as it arrives. Like [`TestHttpConnection::send`], it is not cancel-safe.
     ///
     /// # Errors
     /// Returns [`Error::Broken`] if the connection breaks, or [`Error::Body`] if the body cannot be read.
@@ -157,7 +159,7 @@ impl Conn {
     ///
     /// # Errors
     /// Returns [`Error::Broken`] if the connection breaks, or [`Error::Body`] if the body cannot be read.
-    pub async fn send(&mut self, asked: Instant, request: Request<Full<Bytes>>) -> Result<Answer, Error> {
+    pub async fn send(&mut self, asked: Instant, request: Request<Full<Bytes>>) -> Result<TimedResponse, Error> {
         let Self { sender, io, ended } = self;
         let mut exchange = pin!(async move {
             sender.ready().await.map_err(Error::Broken)?;
@@ -167,7 +169,7 @@ impl Conn {
                 .await
                 .map_err(|e| Error::Body(e.to_string()))?
                 .to_bytes();
-            Ok(Answer {
+            Ok(TimedResponse {
                 status: head.status,
                 headers: head.headers,
                 body,

@@ -1,6 +1,6 @@
 //! An HTTP/1.1 client without hidden behaviour: one request gives one answer, without retries and without a connection pool.
 //!
-//! The result is an [`Answer`], with the times of request and answer, or a typed [`Error`]. A request is written at most once; callers
+//! The result is an [`TimedResponse`], with the times of request and answer, or a typed [`Error`]. A request is written at most once; callers
 //! repeat it themselves if they want to. Load is generated in [`crate::traffic`]. Source: RFC 9112.
 pub mod api;
 pub mod conn;
@@ -8,12 +8,12 @@ pub mod tls;
 
 use std::time::Duration;
 
-pub use api::{Api, Mode};
+pub use api::{ConnectionMode, TestHttpClient};
 use bytes::Bytes;
-pub use conn::{Conn, Target};
+pub use conn::{HttpTarget, TestHttpConnection};
 use http::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
-pub use tls::Trust;
+pub use tls::TlsTrustRoots;
 use tokio::time::Instant;
 
 /// Header in which every answer of a control plane carries its store's revision, in decimal.
@@ -27,7 +27,7 @@ const BODY_LIMIT: usize = 64 * 1024 * 1024;
 
 /// An HTTP response, with the times at which the call began and ended.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct TimedResponse {
     /// HTTP status.
     pub status: StatusCode,
     /// Response headers.
@@ -40,7 +40,7 @@ pub struct Answer {
     pub received: Instant,
 }
 
-impl Answer {
+impl TimedResponse {
     /// Time from the start of the HTTP call until the last byte of the response arrived.
     #[must_use]
     pub fn took(&self) -> Duration {

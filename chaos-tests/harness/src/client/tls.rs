@@ -15,9 +15,9 @@ use super::Error;
 
 /// A set of trusted CAs, cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Trust(Arc<ClientConfig>);
+pub struct TlsTrustRoots(Arc<ClientConfig>);
 
-impl Trust {
+impl TlsTrustRoots {
     /// Trusts the CAs of this PEM file.
     ///
     /// # Errors

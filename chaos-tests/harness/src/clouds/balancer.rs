@@ -4,20 +4,20 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use ursa_test_kit::links::Host;
+use ursa_test_kit::links::NamespacedHost;
 
 /// Forwards each new connection to one port of its own host. Dropping it closes all connections.
-pub struct Balancer {
+pub struct TcpLoadBalancer {
     target: Arc<AtomicU16>,
     _task: JoinSet<()>,
 }
 
-impl Balancer {
+impl TcpLoadBalancer {
     /// Listens on `port` of `host`, and forwards connections to port `target` of the same host.
     ///
     /// # Errors
     /// If the port is taken.
-    pub async fn start(host: &Host, port: u16, target: u16) -> std::io::Result<Self> {
+    pub async fn start(host: &NamespacedHost, port: u16, target: u16) -> std::io::Result<Self> {
         let (address, target) = (host.socket(port), Arc::new(AtomicU16::new(target)));
         let start = async move {
             let mut task = JoinSet::new();

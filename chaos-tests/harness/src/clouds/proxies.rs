@@ -1,19 +1,19 @@
-//! The data plane of [`Clouds`]: a `frontend` in zone east calls the instances of a `backend`, with mutual TLS, in HTTP, gRPC and TCP.
+//! The data plane of [`TestMesh`]: a `frontend` in zone east calls the instances of a `backend`, with mutual TLS, in HTTP, gRPC and TCP.
 use std::net::{Ipv4Addr, SocketAddr};
 
 use http::Method;
 use serde_json::{Value, json};
-use ursa_test_kit::workloads::{Call, Caller, Protocol, Server};
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
-use super::{Clouds, HostApi, until};
-use crate::builder::{Part, Proxy, port};
-use crate::client::{Api, Target};
+use super::{HostApi, TestMesh, until};
+use crate::builder::{MeshComponent, ProxyBuilder, port};
+use crate::client::{HttpTarget, TestHttpClient};
 
 /// The ports of the backend, with their protocols.
-pub const PORTS: [(u16, Protocol, &str); 3] = [
-    (80, Protocol::Http1, "http"),
-    (81, Protocol::Grpc, "grpc"),
-    (82, Protocol::Tcp, "tcp"),
+pub const PORTS: [(u16, WorkloadProtocol, &str); 3] = [
+    (80, WorkloadProtocol::Http1, "http"),
+    (81, WorkloadProtocol::Grpc, "grpc"),
+    (82, WorkloadProtocol::Tcp, "tcp"),
 ];
 /// The backend's application listens on the service port plus this offset.
 const APPLICATION: u16 = 9000;
@@ -22,7 +22,7 @@ const APPLICATION: u16 = 9000;
 /// port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub enum Destination {
+pub enum BackendDestination {
     /// The MeshService of zone west.
     West = 20_000,
     /// The MeshMultiZoneService of all zones.
@@ -45,7 +45,7 @@ pub fn identity() -> Value {
     resource("MeshIdentity", "identity", spec)
 }
 
-impl Clouds {
+impl TestMesh {
     /// Starts the frontend, and the zones `east` and `west` unless they run. Also creates a MeshIdentity, a MeshTrafficPermission that
     /// allows calls from `east`, and the backend's MeshMultiZoneService. The global control plane must be running.
     ///
@@ -68,7 +68,7 @@ impl Clouds {
         let outbounds = PORTS.iter().flat_map(|(port, ..)| {
             let west = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}, "port": port});
             let all = json!({"kind": "MeshMultiZoneService", "name": "backend", "port": port});
-            [(Destination::West, west), (Destination::AllZones, all)]
+            [(BackendDestination::West, west), (BackendDestination::AllZones, all)]
                 .map(|(to, backend)| json!({"port": to as u16 + port, "backendRef": backend}))
         });
         let networking = json!({"inbound": [{"port": 80, "servicePort": APPLICATION}], "outbound": Vec::from_iter(outbounds)});
@@ -80,7 +80,7 @@ impl Clouds {
     ///
     /// # Errors
     /// If the instance's sidecar does not become ready.
-    pub async fn start_backend(&mut self, number: u8) -> anyhow::Result<Vec<Server>> {
+    pub async fn start_backend(&mut self, number: u8) -> anyhow::Result<Vec<WorkloadServer>> {
         self.start_backend_in("west", number).await
     }
 
@@ -88,11 +88,11 @@ impl Clouds {
     ///
     /// # Errors
     /// If its sidecar does not become ready.
-    pub async fn start_backend_in(&mut self, zone: &str, number: u8) -> anyhow::Result<Vec<Server>> {
+    pub async fn start_backend_in(&mut self, zone: &str, number: u8) -> anyhow::Result<Vec<WorkloadServer>> {
         let (name, ip) = (format!("backend-{number}"), Ipv4Addr::new(127, 0, 1, number));
         let mut servers = Vec::new();
         for (port, protocol, _) in PORTS {
-            let server = Server::start(name.clone(), protocol, (ip, APPLICATION + port).into());
+            let server = WorkloadServer::start(name.clone(), protocol, (ip, APPLICATION + port).into());
             servers.push(self.host(zone).run(server).await);
         }
         self.start_backend_sidecar(zone, number).await?;
@@ -133,12 +133,12 @@ impl Clouds {
     ///
     /// # Errors
     /// If no call succeeds in time.
-    pub async fn caller(&self, to: Destination, protocol: Protocol) -> anyhow::Result<Caller> {
+    pub async fn caller(&self, to: BackendDestination, protocol: WorkloadProtocol) -> anyhow::Result<WorkloadClient> {
         let port = PORTS.iter().find(|port| port.1 == protocol).map_or(80, |port| port.0);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, to as u16 + port));
-        let caller = self.east.run(Caller::start(protocol, address)).await;
+        let caller = self.east.run(WorkloadClient::start(protocol, address)).await;
         until(&format!("a call to {to:?} in {protocol:?}"), async || {
-            let outcome = caller.call(Call::default()).await;
+            let outcome = caller.call(CallSpec::default()).await;
             anyhow::ensure!(outcome.is_ok(), "{outcome:?}");
             Ok(())
         })
@@ -167,11 +167,11 @@ impl Clouds {
     }
 
     /// Starts a proxy, and waits until it is ready at `ip`.
-    async fn start_proxy(&mut self, zone: &str, ip: Ipv4Addr, proxy: Proxy<'_>) -> anyhow::Result<()> {
+    async fn start_proxy(&mut self, zone: &str, ip: Ipv4Addr, proxy: ProxyBuilder<'_>) -> anyhow::Result<()> {
         let (host, ca_file) = (self.host(zone).clone(), self.builder().ca_file(zone));
         let proxy = proxy.readiness((ip, port::READINESS));
         // A zone of 0.5 has no key with which it could issue tokens for a new mesh.
-        let is_older = self.builder().options.older.contains_key(&Part::zone(zone));
+        let is_older = self.builder().options.older.contains_key(&MeshComponent::zone(zone));
         let issuer = if is_older { self.node(1)? } else { self.zone(zone)? };
         let spec = proxy.spec(&issuer, &[host.address()], &ca_file).await?;
         let spec = self
@@ -180,7 +180,7 @@ impl Clouds {
             .fold(spec, |spec, (name, value)| spec.env(name, value));
         let name = spec.name.clone();
         self.start(host.clone(), spec).await?;
-        let api = Api::new(Target::Tcp((ip, port::READINESS).into()));
+        let api = TestHttpClient::new(HttpTarget::Tcp((ip, port::READINESS).into()));
         let readiness = HostApi { host, api };
         until(&format!("{name} is ready"), async || {
             readiness.call(Method::GET, "/ready", None).await.map(drop)

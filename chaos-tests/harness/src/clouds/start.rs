@@ -2,11 +2,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ursa_test_kit::at_rest::Ending;
-use ursa_test_kit::links::Network;
+use ursa_test_kit::at_rest::TeardownAssertions;
+use ursa_test_kit::links::VirtualNetwork;
 
 use super::proxies::identity;
-use super::{Clouds, ZONES};
+use super::{TestMesh, ZONES};
 use crate::builder::{MeshBuilder, port};
 
 /// The seed that decides which packets a link loses.
@@ -20,7 +20,7 @@ impl MeshBuilder {
     ///
     /// # Errors
     /// If a control plane does not start.
-    pub async fn start(self) -> anyhow::Result<Clouds> {
+    pub async fn start(self) -> anyhow::Result<TestMesh> {
         let relays = self.options.relays.clone();
         let named = relays.keys().chain(relays.values()).map(String::as_str);
         let mut clouds = self.hosts();
@@ -37,9 +37,9 @@ impl MeshBuilder {
     /// # Panics
     /// If a hidden zone or its relay is not `east`, `west` or `hub`.
     #[must_use]
-    pub fn hosts(self) -> Clouds {
-        let mut network = Network::new(SEED);
-        let clouds = Clouds {
+    pub fn hosts(self) -> TestMesh {
+        let mut network = VirtualNetwork::new(SEED);
+        let clouds = TestMesh {
             programs: BTreeMap::new(),
             nodes: (0..self.options.nodes).map(|_| network.add_host()).collect(),
             east: network.add_host(),
@@ -48,7 +48,7 @@ impl MeshBuilder {
             network,
             paths: self.paths,
             options: self.options,
-            ending: Ending::default(),
+            ending: TeardownAssertions::default(),
             proxy_environment: Vec::new(),
             sidecar_labels: Vec::new(),
             sidecar_flags: Vec::new(),

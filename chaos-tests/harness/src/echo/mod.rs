@@ -38,7 +38,7 @@ const GRACE: Duration = Duration::from_secs(5);
 
 /// The name, zone and listen address of the echo workload.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct EchoConfig {
     /// Address to listen on; port 0 picks a free one.
     pub listen: SocketAddr,
     /// Name of this instance.
@@ -47,7 +47,7 @@ pub struct Config {
     pub zone: String,
 }
 
-impl Config {
+impl EchoConfig {
     /// Returns the configuration of a workload that listens on a free loopback port.
     #[must_use]
     pub fn local(instance: &str, zone: &str) -> Self {
@@ -76,19 +76,19 @@ pub struct EchoReply {
 
 /// A running workload. Dropping it closes the listener and all connections at once.
 #[derive(Debug)]
-pub struct Workload {
+pub struct EchoWorkload {
     address: SocketAddr,
     connections: Arc<AtomicUsize>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
 }
 
-impl Workload {
+impl EchoWorkload {
     /// Binds the address, and serves requests in the background.
     ///
     /// # Errors
     /// If the address cannot be bound.
-    pub async fn start(config: Config) -> std::io::Result<Self> {
+    pub async fn start(config: EchoConfig) -> std::io::Result<Self> {
         let listener = TcpListener::bind(config.listen).await?;
         let address = listener.local_addr()?;
         let connections = Arc::new(AtomicUsize::new(0));
@@ -123,7 +123,7 @@ impl Workload {
     }
 }
 
-async fn accept(listener: TcpListener, config: Arc<Config>, connections: Arc<AtomicUsize>, stop: CancellationToken) {
+async fn accept(listener: TcpListener, config: Arc<EchoConfig>, connections: Arc<AtomicUsize>, stop: CancellationToken) {
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut open = JoinSet::new();
     loop {
@@ -148,7 +148,7 @@ async fn accept(listener: TcpListener, config: Arc<Config>, connections: Arc<Ato
     while open.join_next().await.is_some() {}
 }
 
-async fn serve(stream: TcpStream, config: Arc<Config>, stop: CancellationToken) {
+async fn serve(stream: TcpStream, config: Arc<EchoConfig>, stop: CancellationToken) {
     // Without `TCP_NODELAY`, small answers wait for the peer's delayed ACK.
     let _unsupported = stream.set_nodelay(true);
     let service = service_fn(move |request: Request<Incoming>| {
@@ -180,7 +180,7 @@ fn takes(query: &str) -> Option<Duration> {
     Some(Duration::from_millis(asked.parse().ok()?).min(MOST_TIME))
 }
 
-fn answer(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+fn answer(config: &EchoConfig, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     let said = EchoReply {
         instance: config.instance.clone(),
         zone: config.zone.clone(),
@@ -214,7 +214,7 @@ fn some_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::{Api, Target};
+    use crate::client::{HttpTarget, TestHttpClient};
 
     #[test]
     fn query_parameter_sets_a_bounded_response_delay() {
@@ -225,8 +225,11 @@ mod tests {
 
     #[tokio::test]
     async fn echo_reply_names_instance_zone_path_and_caller() {
-        let workload = Workload::start(Config::local("backend-1", "west")).await.unwrap();
-        let answer = Api::new(Target::Tcp(workload.address())).get("/cart?id=7").await.unwrap();
+        let workload = EchoWorkload::start(EchoConfig::local("backend-1", "west")).await.unwrap();
+        let answer = TestHttpClient::new(HttpTarget::Tcp(workload.address()))
+            .get("/cart?id=7")
+            .await
+            .unwrap();
         assert!(answer.text().ends_with("}\n"), "a shell's prompt would follow on the same line");
         let said: EchoReply = answer.json().unwrap();
         assert_eq!(
@@ -239,9 +242,9 @@ mod tests {
 
     #[tokio::test]
     async fn stop_is_graceful() {
-        let workload = Workload::start(Config::local("a", "east")).await.unwrap();
+        let workload = EchoWorkload::start(EchoConfig::local("a", "east")).await.unwrap();
         let address = workload.address();
-        let api = Api::new(Target::Tcp(address));
+        let api = TestHttpClient::new(HttpTarget::Tcp(address));
         api.get("/").await.unwrap();
         workload.stop().await; // an idle connection must not delay the stop
         assert!(TcpStream::connect(address).await.is_err());

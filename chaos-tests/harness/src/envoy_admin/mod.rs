@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde_json::Value;
 
-use crate::client::{Api, Mode, Target};
+use crate::client::{ConnectionMode, HttpTarget, TestHttpClient};
 
 /// Name of the admin socket in a proxy's work folder, as kuma-dp names it.
 pub const SOCKET: &str = "kuma-envoy-admin.sock";
@@ -16,7 +16,7 @@ pub const SOCKET: &str = "kuma-envoy-admin.sock";
 /// The admin interface of one Envoy.
 #[derive(Clone, Debug)]
 pub struct EnvoyAdmin {
-    api: Api,
+    api: TestHttpClient,
 }
 
 impl EnvoyAdmin {
@@ -30,7 +30,7 @@ impl EnvoyAdmin {
     #[must_use]
     pub fn at(socket: PathBuf) -> Self {
         Self {
-            api: Api::new(Target::Unix(socket)).with_mode(Mode::NewConnection),
+            api: TestHttpClient::new(HttpTarget::Unix(socket)).with_mode(ConnectionMode::NewConnection),
         }
     }
 
@@ -38,13 +38,13 @@ impl EnvoyAdmin {
     ///
     /// # Errors
     /// If the socket does not answer.
-    pub async fn stats(&self) -> anyhow::Result<Stats> {
+    pub async fn stats(&self) -> anyhow::Result<EnvoyStats> {
         let answer = self
             .api
             .get("/stats?usedonly")
             .await
             .with_context(|| format!("stats of {}", self.api.target()))?;
-        Ok(Stats::parse(&answer.success()?.text()))
+        Ok(EnvoyStats::parse(&answer.success()?.text()))
     }
 
     /// Returns the bytes that Envoy has allocated on its heap.
@@ -82,7 +82,7 @@ impl EnvoyAdmin {
     ///
     /// # Errors
     /// If the socket does not answer, or the answer has an unexpected format.
-    pub async fn listeners(&self) -> anyhow::Result<Vec<Listener>> {
+    pub async fn listeners(&self) -> anyhow::Result<Vec<ActiveListener>> {
         let dump = self
             .api
             .get_json("/config_dump")
@@ -95,7 +95,7 @@ impl EnvoyAdmin {
     ///
     /// # Errors
     /// If the socket does not answer, or the answer has an unexpected format.
-    pub async fn endpoints(&self) -> anyhow::Result<Endpoints> {
+    pub async fn endpoints(&self) -> anyhow::Result<EndpointsByCluster> {
         let dump = self
             .api
             .get_json("/config_dump?include_eds&resource=dynamic_endpoint_configs")
@@ -116,11 +116,11 @@ impl EnvoyAdmin {
 }
 
 /// The endpoints, as `ip:port`, of each cluster.
-pub type Endpoints = BTreeMap<String, BTreeSet<String>>;
+pub type EndpointsByCluster = BTreeMap<String, BTreeSet<String>>;
 
 /// Lists the clusters and endpoints that are in `before` but not in `now`.
 #[must_use]
-pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
+pub fn lost(before: &EndpointsByCluster, now: &EndpointsByCluster) -> Vec<String> {
     let mut lost = Vec::new();
     for (cluster, addresses) in before {
         match now.get(cluster) {
@@ -131,7 +131,7 @@ pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
     lost
 }
 
-fn endpoints(dump: &Value) -> Endpoints {
+fn endpoints(dump: &Value) -> EndpointsByCluster {
     // An endpoint in another zone has two addresses. One is a multicast address that serves only as the endpoint's ID. The other is the
     // address of that zone's ingress. Read both from the config dump, because Envoy's `/clusters` omits the ingress address.
     let addresses = |host: &Value| -> Vec<String> {
@@ -153,9 +153,9 @@ fn endpoints(dump: &Value) -> Endpoints {
 
 /// A snapshot of an Envoy's counters and gauges.
 #[derive(Clone, Debug, Default)]
-pub struct Stats(BTreeMap<String, u64>);
+pub struct EnvoyStats(BTreeMap<String, u64>);
 
-impl Stats {
+impl EnvoyStats {
     fn parse(text: &str) -> Self {
         // Skip histograms and text values.
         Self(
@@ -190,7 +190,7 @@ impl Stats {
 
 /// One active listener.
 #[derive(Clone, Debug)]
-pub struct Listener {
+pub struct ActiveListener {
     /// The listener's name.
     pub name: String,
     /// The listener's port.
@@ -203,7 +203,7 @@ pub struct Listener {
     pub server_names: Vec<String>,
 }
 
-fn listeners(dump: &Value) -> Vec<Listener> {
+fn listeners(dump: &Value) -> Vec<ActiveListener> {
     each(&dump["configs"])
         .flat_map(|config| each(&config["dynamic_listeners"]))
         .map(|dynamic| &dynamic["active_state"]["listener"])
@@ -213,7 +213,7 @@ fn listeners(dump: &Value) -> Vec<Listener> {
             let chains: Vec<&Value> = each(&listener["filter_chains"])
                 .chain(default.is_object().then_some(default))
                 .collect();
-            Listener {
+            ActiveListener {
                 name: listener["name"].as_str().unwrap_or_default().to_owned(),
                 port: listener["address"]["socket_address"]["port_value"].as_u64().unwrap_or_default(),
                 chains: chains.len(),
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn stats_are_summed_by_listener() {
-        let stats = Stats::parse(
+        let stats = EnvoyStats::parse(
             "listener.127.0.2.10_8080.ssl.versions.TLSv1.3: 2\nlistener.127.0.2.10_8080.worker_0.ssl.versions.TLSv1.3: 2\n\
              listener.admin.downstream_cx_total: 9\ncluster.system_ads.ssl.versions.TLSv1.3: 1\ncluster.k.ssl.versions.TLSv1.3: 4\n\
              cluster.k.name: \"text\"\nlistener.x.downstream_cx_length_ms: P0(1,1)\n",
@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(two.len(), 1);
         assert_eq!(lost(&two, &one), ["127.0.2.11:8080 of k"]);
         assert_eq!(lost(&one, &two), Vec::<String>::new());
-        assert_eq!(lost(&one, &Endpoints::new()), ["cluster k"]);
+        assert_eq!(lost(&one, &EndpointsByCluster::new()), ["cluster k"]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 /// How a node's files are damaged. The selected files are sorted by name and treated as one byte sequence, so the newest file is at the
 /// end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Harm {
+pub enum FileDamageKind {
     /// Removes the last byte.
     LastByte,
     /// Removes bytes from the end. The first value is a percentage of the length, and the second is the minimum number of bytes.
@@ -25,7 +25,7 @@ pub enum Harm {
 
 /// The expected result of starting a node whose files were damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedDamageOutcome {
     /// The damaged data can be rebuilt from other files, or contains nothing that is needed: the node starts.
     Repaired,
     /// The node refuses to start, because data that it acknowledged is missing or may be missing. Its error message contains this text.
@@ -38,7 +38,7 @@ pub enum Expected {
 
 /// One way to damage a node's data folder. It affects the files in the subfolder `part` whose names end with `suffix`.
 #[derive(Clone, Copy, Debug)]
-pub struct Damage {
+pub struct DamageCase {
     /// The name of this kind of damage.
     pub name: &'static str,
     /// The subfolder of the data folder that holds the files. Empty for the data folder itself.
@@ -46,13 +46,18 @@ pub struct Damage {
     /// The suffix of the files' names.
     pub suffix: &'static str,
     /// How the files are changed: truncated, deleted, or with one bit flipped.
-    pub harm: Harm,
+    pub harm: FileDamageKind,
     /// The expected result of starting the node after this damage.
-    pub expected: Expected,
+    pub expected: ExpectedDamageOutcome,
 }
 
-const fn damage(name: &'static str, (part, suffix): (&'static str, &'static str), harm: Harm, expected: Expected) -> Damage {
-    Damage {
+const fn damage(
+    name: &'static str,
+    (part, suffix): (&'static str, &'static str),
+    harm: FileDamageKind,
+    expected: ExpectedDamageOutcome,
+) -> DamageCase {
+    DamageCase {
         name,
         part,
         suffix,
@@ -68,70 +73,90 @@ const LOCAL: (&str, &str) = ("local", "");
 /// compacted its log up to the older snapshot.
 pub const SNAPSHOTS: (&str, &str) = ("snapshots", ".snap");
 /// The expectation that the node refuses to start, with an error that names its log folder.
-const NAMES_LOG: Expected = Expected::Refused("/log");
+const NAMES_LOG: ExpectedDamageOutcome = ExpectedDamageOutcome::Refused("/log");
 /// A number of bytes that exceeds the size of one unsynced batch of log entries. Removing this many bytes from the end of the log always
 /// removes acknowledged entries.
 const MUCH: u64 = 16 << 10;
 
 /// All kinds of file damage that are tested. The kinds that reveal the most about a node's recovery come first.
-pub const ALL: [Damage; 13] = [
-    damage("the log lacks its last tenth", LOG, Harm::Tail(10, MUCH), NAMES_LOG),
-    damage("the log is gone", LOG, Harm::Gone, NAMES_LOG),
-    damage("the log lacks its last byte", LOG, Harm::LastByte, Expected::Either("/log")),
-    damage("a bit of the log's middle is flipped", LOG, Harm::Flip(50), NAMES_LOG),
-    damage("a bit of the log's end is flipped", LOG, Harm::Flip(100), Expected::Either("/log")),
-    damage("a bit of the log's header is flipped", LOG, Harm::Flip(0), NAMES_LOG),
-    damage("a bit of the local database is flipped", LOCAL, Harm::Flip(50), Expected::Repaired),
-    damage("the local database is cut in half", LOCAL, Harm::Tail(50, 1), Expected::Repaired),
+pub const ALL: [DamageCase; 13] = [
+    damage("the log lacks its last tenth", LOG, FileDamageKind::Tail(10, MUCH), NAMES_LOG),
+    damage("the log is gone", LOG, FileDamageKind::Gone, NAMES_LOG),
+    damage(
+        "the log lacks its last byte",
+        LOG,
+        FileDamageKind::LastByte,
+        ExpectedDamageOutcome::Either("/log"),
+    ),
+    damage("a bit of the log's middle is flipped", LOG, FileDamageKind::Flip(50), NAMES_LOG),
+    damage(
+        "a bit of the log's end is flipped",
+        LOG,
+        FileDamageKind::Flip(100),
+        ExpectedDamageOutcome::Either("/log"),
+    ),
+    damage("a bit of the log's header is flipped", LOG, FileDamageKind::Flip(0), NAMES_LOG),
+    damage(
+        "a bit of the local database is flipped",
+        LOCAL,
+        FileDamageKind::Flip(50),
+        ExpectedDamageOutcome::Repaired,
+    ),
+    damage(
+        "the local database is cut in half",
+        LOCAL,
+        FileDamageKind::Tail(50, 1),
+        ExpectedDamageOutcome::Repaired,
+    ),
     damage(
         "node.json is cut in half",
         ("", "node.json"),
-        Harm::Tail(50, 1),
-        Expected::Refused("/node.json"),
+        FileDamageKind::Tail(50, 1),
+        ExpectedDamageOutcome::Refused("/node.json"),
     ),
     damage(
         "peers.json is gone",
         ("", "peers.json"),
-        Harm::Gone,
-        Expected::Refused("/peers.json"),
+        FileDamageKind::Gone,
+        ExpectedDamageOutcome::Refused("/peers.json"),
     ),
     // While the log is intact, the node does not need the `confirmed` file.
     damage(
         "the note of what was confirmed is gone",
         ("", "confirmed"),
-        Harm::Gone,
-        Expected::Repaired,
+        FileDamageKind::Gone,
+        ExpectedDamageOutcome::Repaired,
     ),
     // The node can recover from the previous snapshot and the log after it.
     damage(
         "a bit of the newest snapshot is flipped",
         SNAPSHOTS,
-        Harm::Flip(100),
-        Expected::Repaired,
+        FileDamageKind::Flip(100),
+        ExpectedDamageOutcome::Repaired,
     ),
     damage(
         "the snapshots are gone",
         SNAPSHOTS,
-        Harm::Gone,
-        Expected::Refused("no snapshot that can be read"),
+        FileDamageKind::Gone,
+        ExpectedDamageOutcome::Refused("no snapshot that can be read"),
     ),
 ];
 
 /// A damaged folder, with a copy of its original.
 #[derive(Debug)]
-pub struct Damaged {
+pub struct DamagedFolder {
     folder: PathBuf,
     copy: PathBuf,
     /// Description of the damage, for the report.
     pub what: String,
 }
 
-impl Damage {
+impl DamageCase {
     /// Makes a backup copy of `folder`, and then damages the files in `folder`.
     ///
     /// # Errors
     /// If no file matches, the files are too short, or a file cannot be read or written.
-    pub fn begin(&self, folder: &Path) -> anyhow::Result<Damaged> {
+    pub fn begin(&self, folder: &Path) -> anyhow::Result<DamagedFolder> {
         let mut files = Vec::new();
         walk(&folder.join(self.part), self.part == LOCAL.0, &mut files)?;
         files.retain(|f| f.to_string_lossy().ends_with(self.suffix));
@@ -144,13 +169,13 @@ impl Damage {
         let copy = folder.with_extension("copy");
         copy_all(folder, &copy)?;
         let what = match self.harm {
-            Harm::LastByte => cut(&mut parts, 1)?,
-            Harm::Tail(percent, least) => {
+            FileDamageKind::LastByte => cut(&mut parts, 1)?,
+            FileDamageKind::Tail(percent, least) => {
                 let gone = (all * percent / 100).max(least);
                 anyhow::ensure!(gone < all, "{}: {} has {all} bytes of it, too few", self.name, folder.display());
                 cut(&mut parts, gone)?
             }
-            Harm::Flip(percent) => {
+            FileDamageKind::Flip(percent) => {
                 let mut at = (all * percent / 100).min(all - 1);
                 let hit = parts.iter().find(|(_, length)| {
                     let here = at < *length;
@@ -161,14 +186,14 @@ impl Damage {
                 flip(file, at)?;
                 format!("{}, byte {at} of {length}", name_of(file))
             }
-            Harm::Gone => {
+            FileDamageKind::Gone => {
                 for (file, _) in &parts {
                     fs::remove_file(file)?;
                 }
                 format!("{} files, {all} bytes", parts.len())
             }
         };
-        Ok(Damaged {
+        Ok(DamagedFolder {
             folder: folder.to_owned(),
             copy,
             what: format!("{}: {what}", self.name),
@@ -194,7 +219,7 @@ fn name_of(file: &Path) -> String {
     file.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl Damaged {
+impl DamagedFolder {
     /// Restores the folder from the undamaged copy.
     ///
     /// # Errors
@@ -323,10 +348,10 @@ mod tests {
             lengths
         };
         let much = usize::try_from(MUCH).unwrap();
-        assert_eq!(lengths(Harm::LastByte), [Some(2 * much), Some(2 * much - 1)]);
-        assert_eq!(lengths(Harm::Tail(10, MUCH)), [Some(2 * much), Some(much)]);
-        assert_eq!(lengths(Harm::Tail(75, 1)), [Some(much), None]);
-        assert_eq!(lengths(Harm::Gone), [None, None]);
+        assert_eq!(lengths(FileDamageKind::LastByte), [Some(2 * much), Some(2 * much - 1)]);
+        assert_eq!(lengths(FileDamageKind::Tail(10, MUCH)), [Some(2 * much), Some(much)]);
+        assert_eq!(lengths(FileDamageKind::Tail(75, 1)), [Some(much), None]);
+        assert_eq!(lengths(FileDamageKind::Gone), [None, None]);
     }
 
     #[test]
@@ -334,7 +359,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (folder, _) = folder(dir.path());
         let error = |harm, suffix| format!("{}", damage("it", ("log", suffix), harm, NAMES_LOG).begin(&folder).unwrap_err());
-        assert!(error(Harm::Gone, ".nothing").contains("has no such file"));
-        assert!(error(Harm::Tail(10, MIB), ".log").contains("too few"));
+        assert!(error(FileDamageKind::Gone, ".nothing").contains("has no such file"));
+        assert!(error(FileDamageKind::Tail(10, MIB), ".log").contains("too few"));
     }
 }

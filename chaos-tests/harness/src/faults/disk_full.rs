@@ -1,20 +1,20 @@
 //! Fault `disk full`: writes that need more space fail with ENOSPC; writes to existing space and reads still work.
 use nix::errno::Errno;
 
-use super::shim::{Effect, Shim};
+use super::shim::{FaultShim, ShimFault};
 
 /// Starts the fault: the process's writes that need more disk space fail with ENOSPC.
 ///
 /// # Errors
-/// If the process was started without `Shim`, the preloaded library that injects faults.
-pub fn begin(shim: &Shim, process: &str) -> anyhow::Result<()> {
-    shim.set(process, Effect::WriteError, Errno::ENOSPC as i64)
+/// If the process was started without `FaultShim`, the preloaded library that injects faults.
+pub fn begin(shim: &FaultShim, process: &str) -> anyhow::Result<()> {
+    shim.set(process, ShimFault::WriteError, Errno::ENOSPC as i64)
 }
 
 /// Ends the fault: there is space again.
 ///
 /// # Errors
-/// If the process was started without `Shim`, the preloaded library that injects faults.
-pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
-    shim.set(process, Effect::WriteError, 0)
+/// If the process was started without `FaultShim`, the preloaded library that injects faults.
+pub fn end(shim: &FaultShim, process: &str) -> anyhow::Result<()> {
+    shim.set(process, ShimFault::WriteError, 0)
 }

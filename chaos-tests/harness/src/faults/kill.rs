@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::processes::Fleet;
+use crate::processes::ProcessFleet;
 
 /// Kills the process and waits until it is gone.
 ///
 /// # Errors
 /// If there is no such process, or it does not end.
-pub async fn begin(fleet: &Fleet, process: &str, deadline: Duration) -> anyhow::Result<()> {
+pub async fn begin(fleet: &ProcessFleet, process: &str, deadline: Duration) -> anyhow::Result<()> {
     fleet.signal(process, Signal::SIGKILL)?;
     fleet.wait_gone(process, deadline).await?;
     Ok(())
@@ -20,6 +20,6 @@ pub async fn begin(fleet: &Fleet, process: &str, deadline: Duration) -> anyhow::
 ///
 /// # Errors
 /// If the process is still running, or cannot be started.
-pub fn end(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
+pub fn end(fleet: &ProcessFleet, process: &str) -> anyhow::Result<()> {
     fleet.restart(process)
 }

@@ -31,5 +31,5 @@ pub mod shim;
 pub mod slow_sync;
 pub mod wipe;
 
-pub use partition::Partition;
-pub use proxy::{DirectionFault, Link, LinkFaults};
+pub use partition::NetworkPartition;
+pub use proxy::{DirectionFault, FaultProxy, LinkFaults};

@@ -7,9 +7,9 @@ use std::fmt;
 
 /// A network partition: the set of directions that are cut, each as a pair of sender and receiver.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Partition(BTreeSet<(u64, u64)>);
+pub struct NetworkPartition(BTreeSet<(u64, u64)>);
 
-impl Partition {
+impl NetworkPartition {
     /// All possible partitions of these nodes, including the intact network.
     #[must_use]
     pub fn all(nodes: &[u64]) -> Vec<Self> {
@@ -63,7 +63,7 @@ impl Partition {
     }
 }
 
-impl fmt::Display for Partition {
+impl fmt::Display for NetworkPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return write!(f, "nothing is cut");
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn three_nodes_have_64_partitions_of_which_37_keep_quorum() {
-        let all = Partition::all(&NODES);
+        let all = NetworkPartition::all(&NODES);
         assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (64, 64));
         // A pair of nodes is connected in both directions in 1 of 4 partitions. There are three pairs, so at least one pair is connected in
         // 64 * (1 - (3/4)^3) = 37 partitions.
@@ -90,12 +90,12 @@ mod tests {
 
     #[test]
     fn node_with_inbound_links_cut_has_no_majority() {
-        let deaf = Partition::of_one(2, &NODES, false, true);
+        let deaf = NetworkPartition::of_one(2, &NODES, false, true);
         assert_eq!(deaf.to_string(), "cut 1->2 3->2");
         assert!(!deaf.has_majority(2, &NODES) && deaf.has_majority(1, &NODES));
         assert!(deaf.cuts(1, 2) && !deaf.cuts(2, 1) && !deaf.joined(1, 2));
-        let alone = Partition::of_one(2, &NODES, true, true);
+        let alone = NetworkPartition::of_one(2, &NODES, true, true);
         assert_eq!(alone.to_string(), "cut 1->2 2->1 2->3 3->2");
-        assert_eq!(Partition::default().to_string(), "nothing is cut");
+        assert_eq!(NetworkPartition::default().to_string(), "nothing is cut");
     }
 }

@@ -2,13 +2,13 @@
 //! others send waits for it. In practice this happens when a virtual machine is migrated, or when a machine swaps.
 use nix::sys::signal::Signal;
 
-use crate::processes::Fleet;
+use crate::processes::ProcessFleet;
 
 /// Pauses the process.
 ///
 /// # Errors
 /// If there is no such process.
-pub fn begin(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
+pub fn begin(fleet: &ProcessFleet, process: &str) -> anyhow::Result<()> {
     fleet.signal(process, Signal::SIGSTOP)
 }
 
@@ -16,6 +16,6 @@ pub fn begin(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If there is no such process.
-pub fn end(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
+pub fn end(fleet: &ProcessFleet, process: &str) -> anyhow::Result<()> {
     fleet.signal(process, Signal::SIGCONT)
 }

@@ -1,7 +1,7 @@
 //! Fault `power loss`: a node ends at once, and everything that it had written and not synced may be lost.
 //!
 //! The fault changes the data folder of a killed node to a state that a disk may have after a power failure. The node must have run with
-//! the preloaded `Shim` library, which records what was synced.
+//! the preloaded `FaultShim` library, which records what was synced.
 //! - Synced data stays, even if its file was renamed since.
 //! - Data written after the last sync is lost completely, or is truncated at a random length.
 //! - In the log, random unsynced sectors may survive instead, because disks write sectors in any order.
@@ -17,7 +17,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::damage::data_end;
-use super::shim::Shim;
+use super::shim::FaultShim;
 
 /// Size of a disk sector in bytes. A disk writes a sector completely or not at all.
 const SECTOR: u64 = 512;
@@ -26,7 +26,7 @@ const SECTOR: u64 = 512;
 ///
 /// # Errors
 /// If the folder cannot be read or changed.
-pub fn begin(shim: &Shim, process: &str, folder: &Path, rng: &mut StdRng) -> anyhow::Result<u64> {
+pub fn begin(shim: &FaultShim, process: &str, folder: &Path, rng: &mut StdRng) -> anyhow::Result<u64> {
     let synced = shim.synced(process)?;
     let local = folder.join("local");
     if local.exists() {
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn power_loss_damages_only_unsynced_data() {
         let dir = tempfile::tempdir().unwrap();
-        let shim = Shim::build(dir.path()).unwrap();
+        let shim = FaultShim::build(dir.path()).unwrap();
         let folder = dir.path().canonicalize().unwrap().join("node");
         fs::create_dir_all(folder.join("log")).unwrap();
         fs::create_dir_all(folder.join("local")).unwrap();

@@ -92,7 +92,7 @@ impl LinkFaults {
 
 /// A fault proxy that forwards the connections of one address to another. Dropping it ends its connections and frees the address.
 #[derive(Debug)]
-pub struct Link {
+pub struct FaultProxy {
     address: SocketAddr,
     weather: watch::Sender<LinkFaults>,
     counts: Arc<Counts>,
@@ -108,7 +108,7 @@ struct Counts {
     back: AtomicU64,
 }
 
-impl Link {
+impl FaultProxy {
     /// Listens on `at` (port 0 picks a free one) and connects to `to` for each connection. Starts without a fault.
     ///
     /// # Errors
@@ -287,30 +287,30 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::client::{Api, Mode, Target};
-    use crate::echo::{Config, Workload};
-    use crate::processes::{POLL, Poll, wait_until};
+    use crate::client::{ConnectionMode, HttpTarget, TestHttpClient};
+    use crate::echo::{EchoConfig, EchoWorkload};
+    use crate::processes::{POLL, PollOutcome, wait_until};
 
     const LONG: Duration = Duration::from_secs(30);
     /// How long a test waits before it concludes that no response will arrive.
     const SHORT: Duration = Duration::from_millis(150);
 
-    async fn link() -> (Workload, Link, Api) {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let link = Link::new((Ipv4Addr::LOCALHOST, 0).into(), workload.address()).await.unwrap();
-        let api = Api::new(Target::Tcp(link.address())).with_deadline(LONG);
+    async fn link() -> (EchoWorkload, FaultProxy, TestHttpClient) {
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
+        let link = FaultProxy::new((Ipv4Addr::LOCALHOST, 0).into(), workload.address()).await.unwrap();
+        let api = TestHttpClient::new(HttpTarget::Tcp(link.address())).with_deadline(LONG);
         (workload, link, api)
     }
 
     /// Returns the client's and the server's end of a TCP connection through a link, and the link.
-    async fn raw() -> (TcpStream, TcpStream, Link) {
+    async fn raw() -> (TcpStream, TcpStream, FaultProxy) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let link = Link::new((Ipv4Addr::LOCALHOST, 0).into(), listener.local_addr().unwrap())
+        let link = FaultProxy::new((Ipv4Addr::LOCALHOST, 0).into(), listener.local_addr().unwrap())
             .await
             .unwrap();
         let client = TcpStream::connect(link.address()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        let up = async || Ok(Poll::when(link.open_connections() == 1, (), || "not yet".into()));
+        let up = async || Ok(PollOutcome::when(link.open_connections() == 1, (), || "not yet".into()));
         wait_until("the link stands", LONG, POLL, up).await.unwrap();
         (client, server, link)
     }
@@ -362,13 +362,13 @@ mod tests {
     async fn silent_link_accepts_connections_and_forwards_nothing_until_healed() {
         let (workload, link, api) = link().await;
         link.set(LinkFaults::SILENT);
-        let hasty = api.fork().with_mode(Mode::NewConnection).with_deadline(SHORT);
+        let hasty = api.fork().with_mode(ConnectionMode::NewConnection).with_deadline(SHORT);
         let error = hasty.get("/").await.unwrap_err();
         assert_eq!(error.kind(), "deadline", "connected, but no answer: {error}");
         assert_eq!(workload.connections(), 0);
         let patient = api.get("/late");
         let healed = async {
-            let taken = async || Ok(Poll::when(link.connections() == 2, (), || "not taken".into()));
+            let taken = async || Ok(PollOutcome::when(link.connections() == 2, (), || "not taken".into()));
             wait_until("the second connection is taken", LONG, POLL, taken).await.unwrap();
             link.set(LinkFaults::HEALTHY);
         };
@@ -434,9 +434,9 @@ mod tests {
         let address = link.address();
         drop(link);
         let again = async || {
-            Ok(match Link::new(address, address).await {
-                Ok(link) => Poll::Ready(link),
-                Err(error) => Poll::NotYet(error.to_string()),
+            Ok(match FaultProxy::new(address, address).await {
+                Ok(link) => PollOutcome::Ready(link),
+                Err(error) => PollOutcome::NotYet(error.to_string()),
             })
         };
         wait_until("the address is free", LONG, POLL, again).await.unwrap();

@@ -14,9 +14,9 @@ const SOURCE: &str = include_str!("shim/shim.c");
 /// Number of 64-bit values in a control file, from which the preloaded library reads the active faults of a process.
 const NUMBERS: usize = 4;
 
-/// The faults that the preloaded library (`Shim`) can inject. The order of the variants must match the `enum` in `shim.c`.
+/// The faults that the preloaded library (`FaultShim`) can inject. The order of the variants must match the `enum` in `shim.c`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum ShimFault {
     /// Writes fail with this error number.
     WriteError,
     /// Syncs fail with this error number.
@@ -29,12 +29,12 @@ pub enum Effect {
 
 /// The compiled C library that is preloaded into a process to inject disk and clock faults.
 #[derive(Clone, Debug)]
-pub struct Shim {
+pub struct FaultShim {
     dir: PathBuf,
     library: PathBuf,
 }
 
-impl Shim {
+impl FaultShim {
     /// Builds the library in a folder of its own below `dir`.
     ///
     /// # Errors
@@ -72,8 +72,8 @@ impl Shim {
     /// Sets the value of a fault for a process, or ends the fault if `value` is 0. The setting survives a restart of the process.
     ///
     /// # Errors
-    /// If the process was not started with [`Shim::environment`].
-    pub fn set(&self, process: &str, effect: Effect, value: i64) -> anyhow::Result<()> {
+    /// If the process was not started with [`FaultShim::environment`].
+    pub fn set(&self, process: &str, effect: ShimFault, value: i64) -> anyhow::Result<()> {
         let file = self.file(process);
         let open = fs::OpenOptions::new().write(true).open(&file);
         let open = open.with_context(|| format!("{process} has no {}", file.display()))?;
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     /// Runs a script with the preloaded library.
-    fn run(shim: &Shim, script: &str) -> (bool, String) {
+    fn run(shim: &FaultShim, script: &str) -> (bool, String) {
         let done = Command::new("python3")
             .args(["-c", &format!("import os, time\n{script}")])
             .envs(shim.environment("p").unwrap())
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn each_injected_io_fault_takes_effect_and_ends() {
         let dir = tempfile::tempdir().unwrap();
-        let (shim, file) = (Shim::build(dir.path()).unwrap(), dir.path().join("file"));
+        let (shim, file) = (FaultShim::build(dir.path()).unwrap(), dir.path().join("file"));
         let open = format!(
             "f = os.open({:?}, os.O_WRONLY | os.O_CREAT | os.O_APPEND)",
             file.display().to_string()
@@ -149,7 +149,7 @@ mod tests {
         let (done, said) = run(&shim, &synced);
         assert!(done, "{said}");
 
-        shim.set("p", Effect::WriteError, Errno::ENOSPC as i64).unwrap();
+        shim.set("p", ShimFault::WriteError, Errno::ENOSPC as i64).unwrap();
         let (done, said) = run(&shim, &synced);
         assert!(!done && said.contains("No space left"), "{said}");
         // Writes to existing space succeed.
@@ -161,35 +161,38 @@ mod tests {
         assert!(done, "{said}");
         let (done, said) = run(&shim, &over.replace(", 1)", ", 100000)"));
         assert!(!done && said.contains("No space left"), "{said}");
-        shim.set("p", Effect::WriteError, Errno::EROFS as i64).unwrap();
+        shim.set("p", ShimFault::WriteError, Errno::EROFS as i64).unwrap();
         let (done, said) = run(&shim, &over);
         assert!(!done && said.contains("Read-only file system"), "{said}");
-        shim.set("p", Effect::WriteError, 0).unwrap();
+        shim.set("p", ShimFault::WriteError, 0).unwrap();
 
-        shim.set("p", Effect::SyncError, Errno::EIO as i64).unwrap();
+        shim.set("p", ShimFault::SyncError, Errno::EIO as i64).unwrap();
         let (done, said) = run(&shim, &synced);
         assert!(!done && said.contains("Input/output error"), "{said}");
-        shim.set("p", Effect::SyncError, 0).unwrap();
+        shim.set("p", ShimFault::SyncError, 0).unwrap();
 
-        shim.set("p", Effect::SyncDelay, 300_000).unwrap();
+        shim.set("p", ShimFault::SyncDelay, 300_000).unwrap();
         let start = tokio::time::Instant::now();
         assert!(run(&shim, &synced).0);
         assert!(start.elapsed().as_millis() >= 300);
-        shim.set("p", Effect::SyncDelay, 0).unwrap();
+        shim.set("p", ShimFault::SyncDelay, 0).unwrap();
 
-        shim.set("p", Effect::ClockOffset, 800 * 86_400_000).unwrap();
+        shim.set("p", ShimFault::ClockOffset, 800 * 86_400_000).unwrap();
         assert!(year() >= now + 2);
-        shim.set("p", Effect::ClockOffset, -800 * 86_400_000).unwrap();
+        shim.set("p", ShimFault::ClockOffset, -800 * 86_400_000).unwrap();
         assert!(year() <= now - 2);
-        shim.set("p", Effect::ClockOffset, 0).unwrap();
+        shim.set("p", ShimFault::ClockOffset, 0).unwrap();
         assert!((now..=now + 1).contains(&year()));
-        assert!(shim.set("other", Effect::WriteError, 1).is_err());
+        assert!(shim.set("other", ShimFault::WriteError, 1).is_err());
     }
 
     #[test]
     fn shim_records_the_last_synced_length() {
         let dir = tempfile::tempdir().unwrap();
-        let (shim, file) = (Shim::build(dir.path()).unwrap(), dir.path().canonicalize().unwrap().join("file"));
+        let (shim, file) = (
+            FaultShim::build(dir.path()).unwrap(),
+            dir.path().canonicalize().unwrap().join("file"),
+        );
         let script = format!(
             "f = os.open({:?}, os.O_WRONLY | os.O_CREAT); os.posix_fallocate(f, 0, 4096)\n\
              os.pwrite(f, b'12345', 0); os.fdatasync(f); os.pwrite(f, b'678', 5)",
@@ -208,7 +211,7 @@ mod tests {
     #[test]
     fn synced_length_follows_a_renamed_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (shim, folder) = (Shim::build(dir.path()).unwrap(), dir.path().canonicalize().unwrap());
+        let (shim, folder) = (FaultShim::build(dir.path()).unwrap(), dir.path().canonicalize().unwrap());
         let path = |name: &str| folder.join(name).display().to_string();
         let made = |from: &str, to: &str, sync: &str| {
             let script = format!(

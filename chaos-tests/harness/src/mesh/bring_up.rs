@@ -7,15 +7,15 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::zone_nodes;
-use crate::mesh::topology::Proxy;
-use crate::mesh::{Demo, SOON, START};
-use crate::processes::{POLL, Poll, wait_through};
+use crate::mesh::topology::DemoProxy;
+use crate::mesh::{DemoMesh, SOON, START};
+use crate::processes::{POLL, PollOutcome, wait_through};
 
 /// Starts the global control plane, the zones and the proxies.
 ///
 /// # Errors
 /// If a process does not start, or a wait times out.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let title = match demo.topology.globals.len() {
         1 => "1. One global control plane, two zones, three workloads",
         _ => "1. A global control plane of three nodes, two zones, three workloads",
@@ -30,7 +30,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a process does not start, or a wait times out.
-pub async fn global(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn global(demo: &mut DemoMesh) -> anyhow::Result<()> {
     if demo.topology.is_cluster() {
         cluster_pki(demo).await?;
     }
@@ -38,7 +38,7 @@ pub async fn global(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Creates the CA of the cluster and a certificate for each node, as an operator does.
-async fn cluster_pki(demo: &mut Demo) -> anyhow::Result<()> {
+async fn cluster_pki(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     let group = demo.places.global_group(&demo.topology);
     demo.places.builder().certificates("demo", &group).await?;
@@ -49,7 +49,7 @@ async fn cluster_pki(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
+async fn globals(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     // Start all nodes before waiting for any of them, because a node becomes ready only when a majority of the nodes is running.
     for global in demo.topology.globals.clone() {
@@ -69,7 +69,7 @@ async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a process does not start, or a wait times out.
-pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn zones(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let (global, builder) = (demo.global()?, demo.places.builder());
     let zones = demo.topology.zones.clone();
     let start = Instant::now();
@@ -87,7 +87,7 @@ pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
     let (seen, _) = wait_through("both zones are online at GET /zones/_overview", SOON, POLL, async || {
         let overview = global.get_json("/zones/_overview").await?;
         let online = online_zones(&overview);
-        Ok(Poll::when(
+        Ok(PollOutcome::when(
             zones.iter().all(|z| online.contains(&z.name)),
             online.join(", "),
             || overview.to_string(),
@@ -106,7 +106,7 @@ pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a process does not start, or a wait times out.
-pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn proxies(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     for zone in demo.topology.zones.clone() {
         for proxy in zone.proxies() {
@@ -116,14 +116,14 @@ pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
     let names: Vec<String> = demo
         .topology
         .sidecars()
-        .map(Proxy::application)
+        .map(DemoProxy::application)
         .chain(demo.topology.proxies().map(|p| p.name.clone()))
         .collect();
     try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START))).await?;
     demo.report
         .did("three workloads with sidecars and two zone ingresses are ready", start.elapsed());
 
-    let proxies: Vec<Proxy> = demo.topology.proxies().cloned().collect();
+    let proxies: Vec<DemoProxy> = demo.topology.proxies().cloned().collect();
     let with_envoy = proxies.iter().filter(|p| demo.fleet.envoy_count(&p.name) == 1).count();
     demo.report.check(
         "each proxy runs one Envoy",
@@ -142,7 +142,7 @@ pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If there is no token in time, or a program cannot be started.
-pub async fn start_proxy(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
+pub async fn start_proxy(demo: &DemoMesh, proxy: &DemoProxy) -> anyhow::Result<()> {
     if !proxy.is_ingress() {
         demo.fleet.start(demo.places.application(proxy))?;
     }
@@ -153,7 +153,7 @@ pub async fn start_proxy(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If there is no token in time, or the program cannot be started.
-pub async fn start_proxy_alone(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
+pub async fn start_proxy_alone(demo: &DemoMesh, proxy: &DemoProxy) -> anyhow::Result<()> {
     let zone = demo.topology.zone(&proxy.zone);
     demo.fleet.start(demo.places.proxy(&demo.zone(zone)?, zone, proxy).await?)
 }

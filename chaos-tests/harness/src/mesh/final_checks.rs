@@ -9,30 +9,30 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::mesh::programs::OUTSIDE;
-use crate::mesh::topology::{Global, Proxy, Zone};
-use crate::mesh::{Demo, SOON};
+use crate::mesh::topology::{DemoGlobalNode, DemoProxy, DemoZone};
+use crate::mesh::{DemoMesh, SOON};
 use crate::oracles;
-use crate::processes::fleet::Ending;
-use crate::processes::logs::{self, Allowed, Finding, Findings};
-use crate::processes::metrics::Metrics;
-use crate::processes::{POLL, Poll, wait_through};
+use crate::processes::fleet::ShutdownResult;
+use crate::processes::logs::{self, AllowedLogLine, LogScanResult, UnexpectedLogLine};
+use crate::processes::metrics::ScrapedMetrics;
+use crate::processes::{POLL, PollOutcome, wait_through};
 
 /// Time limit for the graceful shutdown of a process. A sidecar has to drain and stop its Envoy.
 const GRACE: Duration = Duration::from_secs(60);
 
 /// WARN and ERROR lines that are expected in this scenario.
-const ALLOWED: [Allowed; 3] = [
-    Allowed {
+const ALLOWED: [AllowedLogLine; 3] = [
+    AllowedLogLine {
         process: "",
         text: "openraft::core::raft_core: A message will be ignored because Leader vote changed",
         reason: "in a store's first election, an I/O from before the vote completes after it, and openraft correctly drops the notification",
     },
-    Allowed {
+    AllowedLogLine {
         process: "global-",
         text: "openraft::core::raft_core: while requesting vote, error: Unreachable",
         reason: "the nodes of a new group start at the same time: the first to be ready asks the others before they listen",
     },
-    Allowed {
+    AllowedLogLine {
         process: "",
         text: "it works as soon as that service exists",
         reason: "a caller starts together with the service that it calls",
@@ -45,7 +45,7 @@ const ZERO_AT_ZONES: [&str; 3] = ["kds_nack_total", "xds_nacks_total", "xds_unch
 
 /// The state that [`judge`] passes to [`end`].
 #[derive(Debug)]
-pub struct Judged {
+pub struct FinalCheckState {
     /// Whether every step ran to its end.
     complete: bool,
     /// The length of each log when [`judge`] ran. Later lines belong to the shutdown.
@@ -54,12 +54,12 @@ pub struct Judged {
 
 /// Runs the final checks after all steps of a scenario. If a step failed, pass `complete = false` to skip the checks that need a finished
 /// run.
-pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
+pub async fn judge(demo: &mut DemoMesh, complete: bool) -> FinalCheckState {
     demo.report.step("Final checks");
     if complete {
         still_the_same_processes(demo);
         global_counters(demo).await;
-        for process in demo.topology.zones.clone().iter().map(Zone::control_plane) {
+        for process in demo.topology.zones.clone().iter().map(DemoZone::control_plane) {
             counters(demo, &process, true).await;
         }
         insights(demo).await;
@@ -75,11 +75,11 @@ pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
             first_of(&found.warnings),
         );
     }
-    Judged { complete, lengths }
+    FinalCheckState { complete, lengths }
 }
 
 /// Checks that every proxy runs what was built for it, and that the revisions stand still.
-pub async fn at_rest(demo: &mut Demo) -> bool {
+pub async fn at_rest(demo: &mut DemoMesh) -> bool {
     let check = async {
         let zones = demo
             .topology
@@ -96,7 +96,7 @@ pub async fn at_rest(demo: &mut Demo) -> bool {
 }
 
 /// Stops all processes, and checks that they exit cleanly.
-pub async fn end(demo: &mut Demo, judged: Judged) {
+pub async fn end(demo: &mut DemoMesh, judged: FinalCheckState) {
     demo.report.step("Shutdown");
     stop(demo, judged.complete).await;
     let found = scan(demo, &judged.lengths);
@@ -110,10 +110,10 @@ pub async fn end(demo: &mut Demo, judged: Judged) {
     demo.report.check("nothing is left running", left.is_empty(), format!("{left:?}"));
 }
 
-fn scan(demo: &Demo, lengths: &BTreeMap<String, u64>) -> Findings {
-    let allowed: Vec<Allowed> = ALLOWED.iter().chain(&demo.allowed).copied().collect();
+fn scan(demo: &DemoMesh, lengths: &BTreeMap<String, u64>) -> LogScanResult {
+    let allowed: Vec<AllowedLogLine> = ALLOWED.iter().chain(&demo.allowed).copied().collect();
     let mut found = logs::scan_until(&demo.fleet.dir().join("logs"), lengths, &allowed);
-    let known = |f: &Finding| {
+    let known = |f: &UnexpectedLogLine| {
         let mut rules = demo.known_crashes.iter();
         rules.any(|rule| f.process.starts_with(rule.process) && f.text.contains(rule.text))
     };
@@ -125,14 +125,14 @@ fn scan(demo: &Demo, lengths: &BTreeMap<String, u64>) -> Findings {
     found
 }
 
-fn first_of(findings: &[Finding]) -> String {
+fn first_of(findings: &[UnexpectedLogLine]) -> String {
     match findings {
         [] => String::new(),
         [first, ..] => format!("{} lines, the first {first}", findings.len()),
     }
 }
 
-fn still_the_same_processes(demo: &mut Demo) {
+fn still_the_same_processes(demo: &mut DemoMesh) {
     let ended = demo.fleet.unasked_exits();
     demo.report.verdict(
         oracles::CRASHES,
@@ -154,12 +154,12 @@ fn list(ended: &[(String, String)]) -> String {
 
 /// Checks that the global control plane's error counters are zero. Each counter is summed over all nodes, because a node to which no zone
 /// has connected does not export it.
-async fn global_counters(demo: &mut Demo) {
+async fn global_counters(demo: &mut DemoMesh) {
     let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
     for global in demo.topology.globals.clone() {
         match demo.diagnostics(global.ip).get("/metrics").await {
             Ok(answer) => {
-                let scraped = Metrics::parse(&answer.text());
+                let scraped = ScrapedMetrics::parse(&answer.text());
                 for name in ZERO_AT_GLOBAL {
                     if let Some(value) = scraped.sum(name) {
                         *sums.entry(name).or_default() += value;
@@ -181,11 +181,11 @@ async fn global_counters(demo: &mut Demo) {
 
 /// Checks that a control plane's error counters are zero. Call it before stopping the process, because a restart resets the counters. Only
 /// failed checks are added to the report.
-pub async fn counters_before_the_end_of(demo: &mut Demo, process: &str) {
+pub async fn counters_before_the_end_of(demo: &mut DemoMesh, process: &str) {
     counters(demo, process, false).await;
 }
 
-async fn counters(demo: &mut Demo, process: &str, show: bool) {
+async fn counters(demo: &mut DemoMesh, process: &str, show: bool) {
     let global = demo.topology.globals.iter().find(|g| g.name() == process).map(|g| g.ip);
     let zone = demo.topology.zones.iter().find(|z| z.control_plane() == process).map(|z| z.ip);
     let (ip, names) = match (global, zone) {
@@ -194,7 +194,7 @@ async fn counters(demo: &mut Demo, process: &str, show: bool) {
         (None, None) => return,
     };
     let scraped = match demo.diagnostics(ip).get("/metrics").await {
-        Ok(answer) => Metrics::parse(&answer.text()),
+        Ok(answer) => ScrapedMetrics::parse(&answer.text()),
         Err(error) => {
             demo.report.check(&format!("{process} answers /metrics"), false, error.to_string());
             return;
@@ -212,8 +212,8 @@ async fn counters(demo: &mut Demo, process: &str, show: bool) {
 
 /// Checks the DataplaneInsight of every proxy, at its zone's control plane and at the global control plane. Each proxy must be connected,
 /// must have acknowledged its configuration, and must have rejected nothing.
-async fn insights(demo: &mut Demo) {
-    let proxies: Vec<Proxy> = demo.topology.proxies().cloned().collect();
+async fn insights(demo: &mut DemoMesh) {
+    let proxies: Vec<DemoProxy> = demo.topology.proxies().cloned().collect();
     // Poll, because the API shows changed counts with a short delay.
     let waited = wait_through("every proxy has acknowledged configuration", SOON, POLL, async || {
         let mut seen = Vec::new();
@@ -226,7 +226,7 @@ async fn insights(demo: &mut Demo) {
         let acked = |insight: &&Value| sum_of(insight, "responsesAcknowledged");
         let settled = seen.iter().filter(|i| acked(i) > 0 || sum_of(i, "responsesSent") == 0).count();
         let somebody = seen.iter().any(|i| acked(&i) > 0);
-        Ok(Poll::when(settled == proxies.len() && somebody, seen, || {
+        Ok(PollOutcome::when(settled == proxies.len() && somebody, seen, || {
             format!("{settled} of {}", proxies.len())
         }))
     })
@@ -255,11 +255,11 @@ async fn insights(demo: &mut Demo) {
 ///
 /// # Errors
 /// If the wait times out.
-pub async fn global_knows_the_proxies(demo: &Demo, within: Duration) -> anyhow::Result<()> {
+pub async fn global_knows_the_proxies(demo: &DemoMesh, within: Duration) -> anyhow::Result<()> {
     let (global, proxies) = (demo.global()?, demo.topology.proxies().count() as u64);
     wait_through("the global control plane knows every proxy", within, POLL, async || {
         let insights = global.get_json("/meshes/default/dataplane-insights").await?;
-        Ok(Poll::when(insights["total"].as_u64() == Some(proxies), (), || {
+        Ok(PollOutcome::when(insights["total"].as_u64() == Some(proxies), (), || {
             format!("total {}", insights["total"])
         }))
     })
@@ -284,16 +284,20 @@ fn sum_of(value: &Value, field: &str) -> u64 {
 }
 
 /// Stops all processes in the order of their dependencies: proxies, applications, zones, global.
-pub async fn stop(demo: &mut Demo, check: bool) {
+pub async fn stop(demo: &mut DemoMesh, check: bool) {
     let running = demo.fleet.names();
     let topology = &demo.topology;
     let waves: [Vec<String>; 4] = [
         topology.proxies().map(|p| p.name.clone()).collect(),
-        topology.sidecars().map(Proxy::application).chain([OUTSIDE.to_owned()]).collect(),
+        topology
+            .sidecars()
+            .map(DemoProxy::application)
+            .chain([OUTSIDE.to_owned()])
+            .collect(),
         topology.zones.iter().flat_map(|z| z.nodes().map(|(id, _)| z.node(id))).collect(),
-        topology.globals.iter().map(Global::name).collect(),
+        topology.globals.iter().map(DemoGlobalNode::name).collect(),
     ];
-    let mut endings: Vec<Ending> = Vec::new();
+    let mut endings: Vec<ShutdownResult> = Vec::new();
     for wave in waves {
         let wave: Vec<String> = wave.into_iter().filter(|name| running.contains(name)).collect();
         endings.extend(demo.fleet.terminate_together(&wave, GRACE).await);

@@ -5,11 +5,11 @@
 use anyhow::Context as _;
 use tokio::time::Instant;
 
-use crate::client::{Answer, Api, Mode};
+use crate::client::{ConnectionMode, TestHttpClient, TimedResponse};
 use crate::mesh::topology::port;
-use crate::mesh::{Demo, SOON, answered, describe, echo_reply};
-use crate::processes::{POLL, Poll, wait_through};
-use crate::traffic::load::{Judge, Load, Plan};
+use crate::mesh::{DemoMesh, SOON, answered, describe, echo_reply};
+use crate::processes::{POLL, PollOutcome, wait_through};
+use crate::traffic::load::{LoadGenerator, LoadPlan, ResponseValidator};
 
 /// Number of calls in each check of the traffic permission. Either all calls must be denied, or all must succeed.
 const CALLS: u32 = 40;
@@ -21,7 +21,7 @@ const RATE: u32 = 200;
 ///
 /// # Errors
 /// If a wait times out.
-pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report
         .step("2. Identities, and a permission: frontend (east) calls backend (west)");
     certificates(demo).await?;
@@ -30,14 +30,14 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     path_of_the_call(demo).await
 }
 
-async fn certificates(demo: &mut Demo) -> anyhow::Result<()> {
+async fn certificates(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.apply("mesh-identity.yaml").await?;
     for sidecar in demo.topology.sidecars().cloned().collect::<Vec<_>>() {
         let (envoy, id) = (demo.envoy(&sidecar), sidecar.spiffe_id());
         wait_through(&format!("{} has the certificate {id}", sidecar.name), SOON, POLL, async || {
             let uris = envoy.certificate_uris().await?;
-            Ok(Poll::when(uris.contains(&id), (), || format!("{uris:?}")))
+            Ok(PollOutcome::when(uris.contains(&id), (), || format!("{uris:?}")))
         })
         .await?;
         demo.report.check(&format!("{} has its certificate", sidecar.name), true, id);
@@ -49,7 +49,7 @@ async fn certificates(demo: &mut Demo) -> anyhow::Result<()> {
         let api = demo.zone(zone)?;
         wait_through(&format!("zone {} knows the CAs of all zones", zone.name), SOON, POLL, async || {
             let trusts = api.get_json("/meshes/default/meshtrusts").await?;
-            Ok(Poll::when(trusts["total"].as_u64() == Some(zones.len() as u64), (), || {
+            Ok(PollOutcome::when(trusts["total"].as_u64() == Some(zones.len() as u64), (), || {
                 trusts.to_string()
             }))
         })
@@ -60,34 +60,34 @@ async fn certificates(demo: &mut Demo) -> anyhow::Result<()> {
 }
 
 /// Whether the response is Envoy's RBAC denial.
-fn is_denied(answer: &Answer) -> bool {
+fn is_denied(answer: &TimedResponse) -> bool {
     answer.status == http::StatusCode::FORBIDDEN && answer.text().contains("RBAC: access denied")
 }
 
-async fn denied(demo: &mut Demo) -> anyhow::Result<()> {
+async fn denied(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
-    let api = Api::new(demo.call().target);
+    let api = TestHttpClient::new(demo.call().target);
     wait_through("the call reaches the backend in west and is denied there", SOON, POLL, async || {
         Ok(match api.get("/").await {
-            Ok(answer) => Poll::when(is_denied(&answer), (), || describe(&answer)),
-            Err(error) => Poll::NotYet(error.to_string()),
+            Ok(answer) => PollOutcome::when(is_denied(&answer), (), || describe(&answer)),
+            Err(error) => PollOutcome::NotYet(error.to_string()),
         })
     })
     .await?;
     demo.report.did("the call is denied", start.elapsed());
-    let judge: Judge = std::sync::Arc::new(|answer| {
+    let judge: ResponseValidator = std::sync::Arc::new(|answer| {
         if is_denied(answer) {
             Ok("403".into())
         } else {
             Err(describe(answer))
         }
     });
-    let outcome = Load::exactly(
-        Plan {
+    let outcome = LoadGenerator::exactly(
+        LoadPlan {
             name: "denied".into(),
             template: demo.call(),
             rate: RATE,
-            mode: Mode::NewConnection,
+            mode: ConnectionMode::NewConnection,
             judge,
         },
         CALLS,
@@ -108,13 +108,13 @@ async fn denied(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn allowed(demo: &mut Demo) -> anyhow::Result<()> {
+async fn allowed(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.apply("allow-frontend.yaml").await?;
-    let api = Api::new(demo.call().target);
+    let api = TestHttpClient::new(demo.call().target);
     let (said, _) = wait_through("the call is answered", SOON, POLL, async || {
         let answer = api.get("/hello").await?;
-        Ok(echo_reply(&answer).map_or_else(Poll::NotYet, Poll::Ready))
+        Ok(echo_reply(&answer).map_or_else(PollOutcome::NotYet, PollOutcome::Ready))
     })
     .await?;
     demo.report.did("the call is answered", start.elapsed());
@@ -129,20 +129,20 @@ async fn allowed(demo: &mut Demo) -> anyhow::Result<()> {
         said.caller.as_deref() == Some(&caller),
         said.caller.unwrap_or_default(),
     );
-    let plan = Plan {
+    let plan = LoadPlan {
         name: "allowed".into(),
         template: demo.call(),
         rate: RATE,
-        mode: Mode::NewConnection,
+        mode: ConnectionMode::NewConnection,
         judge: answered(),
     };
-    let outcome = Load::exactly(plan, CALLS).await;
+    let outcome = LoadGenerator::exactly(plan, CALLS).await;
     demo.report
         .check("with the permission every call is 200", outcome.failed == 0, outcome.summary());
     Ok(())
 }
 
-async fn path_of_the_call(demo: &mut Demo) -> anyhow::Result<()> {
+async fn path_of_the_call(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let topology = demo.topology.clone();
     let ingress = demo.envoy(topology.proxy("zone-ingress-west"));
     let listeners = ingress.listeners().await?;

@@ -1,7 +1,7 @@
 //! The mesh that the demo and the chaos scenarios run on: real programs on loopback, with a global control plane, two zones and their Envoys.
 //!
 //! The mesh needs the built programs, an Envoy and the resource files of `deploy/demo`. [`bring_up`] starts the mesh. [`conduct`]
-//! runs steps on a [`Demo`], writes a report with a verdict, and stops all processes.
+//! runs steps on a [`DemoMesh`], writes a report with a verdict, and stops all processes.
 pub mod bring_up;
 pub mod final_checks;
 pub mod identity;
@@ -14,18 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use programs::{Paths, path_of};
+use programs::{DemoPaths, path_of};
 use tokio::signal::unix::{SignalKind, signal};
-use topology::{Proxy, Topology, Zone, port};
+use topology::{DemoProxy, DemoTopology, DemoZone, port};
 
-use crate::client::{Answer, Api, Target};
+use crate::client::{HttpTarget, TestHttpClient, TimedResponse};
 use crate::echo::EchoReply;
 use crate::envoy_admin::EnvoyAdmin;
-use crate::processes::logs::Allowed;
-use crate::processes::{Fleet, ports};
-use crate::report::{Report, milliseconds};
+use crate::processes::logs::AllowedLogLine;
+use crate::processes::{ProcessFleet, ports};
+use crate::report::{ScenarioReport, milliseconds};
 use crate::traffic::RequestTemplate;
-use crate::traffic::load::Judge;
+use crate::traffic::load::ResponseValidator;
 
 /// Timeout of a wait for a condition that is normally met in tens of milliseconds. It is generous, because the same wait may take seconds
 /// on two busy cores. Checks that measure a duration use their own limits.
@@ -37,7 +37,7 @@ const HUNG_CALL: Duration = Duration::from_secs(10);
 
 /// Options of the demo, and of the scenarios that build on it.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct DemoOptions {
     /// Folder of the report and of the run's data.
     pub out: PathBuf,
     /// Folder of the resource files.
@@ -60,27 +60,27 @@ pub struct Options {
 
 /// A running demo.
 #[derive(Debug)]
-pub struct Demo {
+pub struct DemoMesh {
     /// The processes and their addresses.
-    pub topology: Topology,
+    pub topology: DemoTopology,
     /// The paths of programs and data.
-    pub places: Paths,
+    pub places: DemoPaths,
     /// The processes.
-    pub fleet: Fleet,
+    pub fleet: ProcessFleet,
     /// The report so far.
-    pub report: Report,
+    pub report: ScenarioReport,
     /// Number of policy changes that the demo makes to measure how fast a change takes effect.
     pub changes: u32,
     /// How many times the demo's failover step kills the leader of the global control plane.
     pub kills: u32,
-    /// Factor for all time limits, from [`Options::slack`].
+    /// Factor for all time limits, from [`DemoOptions::slack`].
     pub slack: u32,
     /// Whether a time above its limit fails the run. The chaos scenarios set it. The demo only reports times.
     pub judges_times: bool,
     /// The WARN and ERROR log lines that do not fail the run, because the faults injected so far cause them.
-    pub allowed: Vec<Allowed>,
+    pub allowed: Vec<AllowedLogLine>,
     /// The panics in third-party code that do not fail the run, because the faults injected so far are known to cause them.
-    pub known_crashes: Vec<Allowed>,
+    pub known_crashes: Vec<AllowedLogLine>,
     /// Number of PUTs so far. It selects the node that gets the next PUT, in round-robin order.
     turn: usize,
     /// Keeps other runs out of this run's folder.
@@ -91,9 +91,13 @@ pub struct Demo {
 ///
 /// # Errors
 /// If the report cannot be written.
-pub async fn conduct(mut demo: Demo, options: &Options, act: impl AsyncFnOnce(&mut Demo) -> anyhow::Result<()>) -> anyhow::Result<bool> {
+pub async fn conduct(
+    mut demo: DemoMesh,
+    options: &DemoOptions,
+    act: impl AsyncFnOnce(&mut DemoMesh) -> anyhow::Result<()>,
+) -> anyhow::Result<bool> {
     let fleet = demo.fleet.clone();
-    let mut stop = Stop::listen()?;
+    let mut stop = StopSignals::listen()?;
 
     let ran = tokio::select! {
         ran = act(&mut demo) => ran,
@@ -121,12 +125,12 @@ pub async fn conduct(mut demo: Demo, options: &Options, act: impl AsyncFnOnce(&m
     Ok(failed == 0)
 }
 
-impl Demo {
+impl DemoMesh {
     /// Checks that all programs exist and all addresses are free, and creates the run's folder.
     ///
     /// # Errors
     /// If a program is missing, an address is in use, or [`programs::fresh_folder`] refuses the folder.
-    pub fn prepare(title: &str, topology: Topology, options: &Options) -> anyhow::Result<Self> {
+    pub fn prepare(title: &str, topology: DemoTopology, options: &DemoOptions) -> anyhow::Result<Self> {
         for program in ["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"] {
             let path = options.bin.join(program);
             anyhow::ensure!(path.is_file(), "{} is missing: `make build` builds it", path.display());
@@ -141,7 +145,7 @@ impl Demo {
         let data = data_folder(&options.out)?;
         let lock = programs::fresh_folder(&data)?;
         let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
-        let places = Paths {
+        let places = DemoPaths {
             bin: absolute(&options.bin)?,
             envoy: absolute(&options.envoy)?,
             resources: absolute(&options.resources)?,
@@ -150,8 +154,8 @@ impl Demo {
             store: None,
             by_name: false,
         };
-        let fleet = Fleet::new(&places.data)?;
-        let mut report = Report::new(title);
+        let fleet = ProcessFleet::new(&places.data)?;
+        let mut report = ScenarioReport::new(title);
         report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
         report.about("debug_assertions", cfg!(debug_assertions));
         report.about("nodes", topology.globals.len());
@@ -178,7 +182,7 @@ impl Demo {
     ///
     /// # Errors
     /// If the control plane has not created its CA and admin token yet.
-    pub fn api(&self, control_plane: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Api> {
+    pub fn api(&self, control_plane: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<TestHttpClient> {
         self.places.builder().api(control_plane, ip, &self.places.ca_file(control_plane))
     }
 
@@ -186,7 +190,7 @@ impl Demo {
     ///
     /// # Errors
     /// If the control plane has not created its CA and admin token yet.
-    pub fn global(&self) -> anyhow::Result<Api> {
+    pub fn global(&self) -> anyhow::Result<TestHttpClient> {
         let global = self.topology.globals.first().context("no global control plane")?;
         self.api(&global.name(), global.ip)
     }
@@ -195,7 +199,7 @@ impl Demo {
     ///
     /// # Errors
     /// If a node has not created its CA and admin token yet.
-    pub fn nodes(&self) -> anyhow::Result<Vec<Api>> {
+    pub fn nodes(&self) -> anyhow::Result<Vec<TestHttpClient>> {
         self.topology.globals.iter().map(|g| self.api(&g.name(), g.ip)).collect()
     }
 
@@ -203,19 +207,19 @@ impl Demo {
     ///
     /// # Errors
     /// If the control plane has not created its CA and admin token yet.
-    pub fn zone(&self, zone: &Zone) -> anyhow::Result<Api> {
+    pub fn zone(&self, zone: &DemoZone) -> anyhow::Result<TestHttpClient> {
         self.api(&zone.control_plane(), zone.ip)
     }
 
     /// A client of a diagnostics port.
     #[must_use]
-    pub fn diagnostics(&self, ip: std::net::Ipv4Addr) -> Api {
-        Api::new(Target::Tcp((ip, port::DIAGNOSTICS).into()))
+    pub fn diagnostics(&self, ip: std::net::Ipv4Addr) -> TestHttpClient {
+        TestHttpClient::new(HttpTarget::Tcp((ip, port::DIAGNOSTICS).into()))
     }
 
     /// A client of the admin interface of a proxy's Envoy.
     #[must_use]
-    pub fn envoy(&self, proxy: &Proxy) -> EnvoyAdmin {
+    pub fn envoy(&self, proxy: &DemoProxy) -> EnvoyAdmin {
         EnvoyAdmin::in_work_dir(&proxy.work_dir(&self.places.data))
     }
 
@@ -254,7 +258,7 @@ impl Demo {
     /// Returns a request to `address`, with the time that this run allows a call.
     #[must_use]
     pub fn call_to(&self, address: std::net::SocketAddr) -> RequestTemplate {
-        let mut template = RequestTemplate::get(Target::Tcp(address));
+        let mut template = RequestTemplate::get(HttpTarget::Tcp(address));
         template.within *= self.slack;
         if !self.judges_times {
             template.within = template.within.max(HUNG_CALL);
@@ -262,7 +266,7 @@ impl Demo {
         template
     }
 
-    /// Reports how long something took. With [`Demo::judges_times`], it must take at most `limit` times the slack.
+    /// Reports how long something took. With [`DemoMesh::judges_times`], it must take at most `limit` times the slack.
     pub fn timed(&mut self, what: &str, took: Duration, limit: Duration) {
         if self.judges_times {
             let limit = limit * self.slack;
@@ -277,7 +281,7 @@ impl Demo {
 /// Returns a response validator that accepts an echo workload's responses with status 200. It labels each response with the zone of the
 /// workload that sent it.
 #[must_use]
-pub fn answered() -> Judge {
+pub fn answered() -> ResponseValidator {
     Arc::new(|answer| echo_reply(answer).map(|said| said.zone))
 }
 
@@ -285,7 +289,7 @@ pub fn answered() -> Judge {
 ///
 /// # Errors
 /// If the status is not 200 (the error has the status and the start of the body), or the body is not a workload's reply.
-pub fn echo_reply(answer: &Answer) -> Result<EchoReply, String> {
+pub fn echo_reply(answer: &TimedResponse) -> Result<EchoReply, String> {
     if answer.status != http::StatusCode::OK {
         return Err(describe(answer));
     }
@@ -294,7 +298,7 @@ pub fn echo_reply(answer: &Answer) -> Result<EchoReply, String> {
 
 /// Status and beginning of the body, on one line.
 #[must_use]
-pub fn describe(answer: &Answer) -> String {
+pub fn describe(answer: &TimedResponse) -> String {
     format!("{} {:?}", answer.status, answer.text().chars().take(120).collect::<String>())
 }
 
@@ -304,7 +308,7 @@ fn text(value: &serde_json::Value) -> &str {
 
 /// Builds the error for addresses that are already in use. The error names only the first address, because the usual cause is another
 /// running demo, which uses all of the addresses.
-fn in_use(ports::NotFree(taken): ports::NotFree) -> anyhow::Error {
+fn in_use(ports::AddressInUse(taken): ports::AddressInUse) -> anyhow::Error {
     let first = taken.first().map(|(address, _, problem)| format!("{address}: {problem}"));
     anyhow::anyhow!(
         "the demo needs {} addresses that are not free ({}). If another demo runs, use that one, or stop it with Ctrl-C in its terminal; \
@@ -336,12 +340,12 @@ pub fn data_folder(out: &Path) -> anyhow::Result<PathBuf> {
 
 /// Listens for Ctrl-C and SIGTERM.
 #[derive(Debug)]
-pub struct Stop {
+pub struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
 }
 
-impl Stop {
+impl StopSignals {
     /// Starts listening.
     ///
     /// # Errors

@@ -8,15 +8,15 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use ursa_model::{Kind, KindScope};
 
-use super::topology::{Global, Proxy, Topology, Zone, port};
-use crate::builder::{self, ControlPlane, MeshBuilder, RaftGroup};
-use crate::client::Api;
-use crate::faults::shim::Shim;
-use crate::processes::Spec;
+use super::topology::{DemoGlobalNode, DemoProxy, DemoTopology, DemoZone, port};
+use crate::builder::{self, ControlPlaneBuilder, MeshBuilder, RaftGroup};
+use crate::client::TestHttpClient;
+use crate::faults::shim::FaultShim;
+use crate::processes::ProcessSpec;
 
 /// The paths of programs, Envoy, resources and data.
 #[derive(Clone, Debug)]
-pub struct Paths {
+pub struct DemoPaths {
     /// Folder of the built programs.
     pub bin: PathBuf,
     /// The real Envoy binary.
@@ -26,7 +26,7 @@ pub struct Paths {
     /// The run's folder: data, tokens, logs.
     pub data: PathBuf,
     /// The library that injects disk and clock faults into the nodes of the global control plane.
-    pub shim: Option<Shim>,
+    pub shim: Option<FaultShim>,
     /// The snapshot interval and log segment size for the stores of all control planes. If `None`, the programs use their defaults.
     pub store: Option<StoreSizes>,
     /// Whether the frontend calls services by DNS name. If so, a transparent proxy redirects the frontend's connections to its sidecar, and
@@ -57,11 +57,11 @@ const OUTSIDE_IP: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 3, 1);
 /// Drain times of a sidecar. They are long enough for requests in flight, and short enough that the demo shuts down quickly.
 const DRAIN: [&str; 4] = ["--drain-time", "3s", "--drain-quiet", "200ms"];
 
-impl Paths {
+impl DemoPaths {
     /// Returns the builder of this mesh.
     #[must_use]
     pub fn builder(&self) -> MeshBuilder {
-        let mut builder = MeshBuilder::new(builder::Paths {
+        let mut builder = MeshBuilder::new(builder::TestMeshPaths {
             bin: self.bin.clone(),
             envoy: self.envoy.clone(),
             data: self.data.clone(),
@@ -105,7 +105,7 @@ impl Paths {
     }
 
     /// The nodes of the global control plane.
-    pub(super) fn global_group(&self, topology: &Topology) -> RaftGroup {
+    pub(super) fn global_group(&self, topology: &DemoTopology) -> RaftGroup {
         RaftGroup {
             pki: self.data.join("pki"),
             members: topology.globals.iter().map(|node| (node.id, node.ip)).collect(),
@@ -113,7 +113,7 @@ impl Paths {
     }
 
     /// The nodes of a zone's control plane.
-    pub(super) fn zone_group(&self, zone: &Zone) -> RaftGroup {
+    pub(super) fn zone_group(&self, zone: &DemoZone) -> RaftGroup {
         RaftGroup {
             pki: self.zone_pki(&zone.control_plane()),
             members: zone.nodes().collect(),
@@ -172,7 +172,7 @@ impl Paths {
     ///
     /// # Errors
     /// If the configuration cannot be written.
-    pub fn global(&self, topology: &Topology, global: &Global) -> anyhow::Result<Spec> {
+    pub fn global(&self, topology: &DemoTopology, global: &DemoGlobalNode) -> anyhow::Result<ProcessSpec> {
         let builder = self.builder();
         let mut node = builder.control_plane(None, &global.name(), global.ip);
         if topology.is_cluster() {
@@ -195,7 +195,7 @@ impl Paths {
     ///
     /// # Errors
     /// If the configuration cannot be written.
-    pub fn zone(&self, topology: &Topology, zone: &Zone) -> anyhow::Result<Spec> {
+    pub fn zone(&self, topology: &DemoTopology, zone: &DemoZone) -> anyhow::Result<ProcessSpec> {
         self.zone_node(topology, zone, (1, zone.ip))
     }
 
@@ -204,7 +204,7 @@ impl Paths {
     ///
     /// # Errors
     /// If the configuration cannot be written.
-    pub fn zone_node(&self, topology: &Topology, zone: &Zone, (id, ip): (u64, std::net::Ipv4Addr)) -> anyhow::Result<Spec> {
+    pub fn zone_node(&self, topology: &DemoTopology, zone: &DemoZone, (id, ip): (u64, std::net::Ipv4Addr)) -> anyhow::Result<ProcessSpec> {
         let first = topology.globals.first().context("a topology without a global control plane")?;
         let globals = topology.globals.iter().map(|to| {
             let detour = topology.links.zones.get(&(zone.name.clone(), to.id));
@@ -224,16 +224,16 @@ impl Paths {
         self.with_store_sizes(node).spec()
     }
 
-    fn with_store_sizes<'a>(&self, node: ControlPlane<'a>) -> ControlPlane<'a> {
+    fn with_store_sizes<'a>(&self, node: ControlPlaneBuilder<'a>) -> ControlPlaneBuilder<'a> {
         let Some(sizes) = self.store else { return node };
         node.settings(json!({"store": {"snapshot_every": sizes.snapshot_every, "segment_bytes": sizes.segment_bytes}}))
     }
 
     /// Returns how to start the application behind a sidecar.
     #[must_use]
-    pub fn application(&self, sidecar: &Proxy) -> Spec {
+    pub fn application(&self, sidecar: &DemoProxy) -> ProcessSpec {
         let address = sidecar.at(port::APPLICATION);
-        Spec::new(sidecar.application(), self.program("echo-workload"))
+        ProcessSpec::new(sidecar.application(), self.program("echo-workload"))
             .opt("--listen", address)
             .opt("--instance", &sidecar.name)
             .opt("--zone", &sidecar.zone)
@@ -242,9 +242,9 @@ impl Paths {
 
     /// Returns how to start the server outside of the mesh.
     #[must_use]
-    pub fn outside(&self) -> Spec {
+    pub fn outside(&self) -> ProcessSpec {
         let address = (OUTSIDE_IP, port::APPLICATION).into();
-        Spec::new(OUTSIDE, self.program("echo-workload"))
+        ProcessSpec::new(OUTSIDE, self.program("echo-workload"))
             .opt("--listen", address)
             .opt("--instance", "a server outside")
             .opt("--zone", "none")
@@ -252,7 +252,7 @@ impl Paths {
     }
 
     /// Gets a token from the zone's `api`, and returns how to start a sidecar or a zone ingress.
-    pub(super) async fn proxy(&self, api: &Api, zone: &Zone, proxy: &Proxy) -> anyhow::Result<Spec> {
+    pub(super) async fn proxy(&self, api: &TestHttpClient, zone: &DemoZone, proxy: &DemoProxy) -> anyhow::Result<ProcessSpec> {
         let builder = self.builder();
         let mut process = if proxy.is_ingress() {
             builder.ingress(&zone.name, &proxy.name, proxy.ip, &proxy.dataplane)
@@ -323,9 +323,9 @@ fn lock_folder(path: &Path) -> anyhow::Result<File> {
 mod tests {
     use super::*;
 
-    fn places(data: &Path) -> Paths {
+    fn places(data: &Path) -> DemoPaths {
         let resources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/demo");
-        Paths {
+        DemoPaths {
             bin: "bin".into(),
             envoy: "envoy".into(),
             resources,
@@ -349,7 +349,7 @@ mod tests {
                 assert!(path_of(&resource).unwrap().starts_with("/meshes/default"), "{}", file.display());
             }
         }
-        for sidecar in Topology::default().sidecars() {
+        for sidecar in DemoTopology::default().sidecars() {
             let dataplane = places.resource(&format!("dataplanes/{}.yaml", sidecar.name)).unwrap();
             assert_eq!(dataplane["name"], sidecar.dataplane.as_str());
             assert_eq!(dataplane["labels"]["kuma.io/workload"], sidecar.workload.as_str());
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn generated_configs_are_yaml_with_the_topologys_addresses() {
         let dir = tempfile::tempdir().unwrap();
-        let (places, topology) = (places(dir.path()), Topology::default());
+        let (places, topology) = (places(dir.path()), DemoTopology::default());
         let spec = places.zone(&topology, topology.zone("west")).unwrap();
         assert_eq!(spec.args[..2], ["run", "--config"]);
         let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&spec.args[2]).unwrap()).unwrap();
@@ -374,8 +374,8 @@ mod tests {
     #[test]
     fn store_sizes_are_configured_only_when_requested() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut places, topology) = (places(dir.path()), Topology::default());
-        let store = |places: &Paths| {
+        let (mut places, topology) = (places(dir.path()), DemoTopology::default());
+        let store = |places: &DemoPaths| {
             let specs = [
                 places.global(&topology, &topology.globals[0]).unwrap(),
                 places.zone(&topology, topology.zone("west")).unwrap(),
@@ -397,10 +397,10 @@ mod tests {
     #[test]
     fn cluster_config_lists_members_and_uses_link_addresses() {
         let dir = tempfile::tempdir().unwrap();
-        let (places, mut topology) = (places(dir.path()), Topology::with_globals(3));
+        let (places, mut topology) = (places(dir.path()), DemoTopology::with_globals(3));
         topology.links.nodes.insert((2, 3), "127.0.100.1:7023".parse().unwrap());
         topology.links.zones.insert(("west".into(), 1), "127.0.100.1:7101".parse().unwrap());
-        let config = |spec: Spec| -> Value { serde_saphyr::from_str(&std::fs::read_to_string(&spec.args[2]).unwrap()).unwrap() };
+        let config = |spec: ProcessSpec| -> Value { serde_saphyr::from_str(&std::fs::read_to_string(&spec.args[2]).unwrap()).unwrap() };
         let node = config(places.global(&topology, &topology.globals[1]).unwrap());
         assert_eq!(node["cluster"]["members"][2], json!({"id": 3, "address": "127.0.100.3:5683"}));
         assert_eq!(node["cluster"]["dial"], json!([{"id": 3, "address": "127.0.100.1:7023"}]));

@@ -15,14 +15,14 @@ const INGRESS: &str = "zone-ingress";
 
 /// One node of the global control plane.
 #[derive(Clone, Debug)]
-pub struct Global {
+pub struct DemoGlobalNode {
     /// Raft node id.
     pub id: u64,
     /// The node's IP address.
     pub ip: Ipv4Addr,
 }
 
-impl Global {
+impl DemoGlobalNode {
     /// Name of the process and of its folder.
     #[must_use]
     pub fn name(&self) -> String {
@@ -32,7 +32,7 @@ impl Global {
 
 /// A proxy: a sidecar beside a workload, or a zone ingress.
 #[derive(Clone, Debug)]
-pub struct Proxy {
+pub struct DemoProxy {
     /// Name of the process and of its folder, unique in the demo, e.g. `frontend-east`.
     pub name: String,
     /// The proxy's zone.
@@ -45,7 +45,7 @@ pub struct Proxy {
     pub ip: Ipv4Addr,
 }
 
-impl Proxy {
+impl DemoProxy {
     /// Describes the proxy of a workload. Its process is named `WORKLOAD-ZONE`.
     #[must_use]
     pub fn new(zone: &str, workload: &str, dataplane: &str, ip: [u8; 4]) -> Self {
@@ -103,7 +103,7 @@ impl Proxy {
 
 /// A zone.
 #[derive(Clone, Debug)]
-pub struct Zone {
+pub struct DemoZone {
     /// The zone's name.
     pub name: String,
     /// Address of the zone's control plane.
@@ -111,16 +111,16 @@ pub struct Zone {
     /// Addresses of the other nodes of the zone's control plane. Only some scenarios have them.
     pub further_nodes: Vec<Ipv4Addr>,
     /// The zone's first ingress.
-    pub ingress: Proxy,
+    pub ingress: DemoProxy,
     /// Additional zone ingresses that a scenario has started after the first ingress.
-    pub further_ingresses: Vec<Proxy>,
+    pub further_ingresses: Vec<DemoProxy>,
     /// The sidecars of the zone's workloads.
-    pub sidecars: Vec<Proxy>,
+    pub sidecars: Vec<DemoProxy>,
     /// Proxies that are not running yet, and that a scenario may start: a second ingress, and second instances of the workloads.
-    pub spares: Vec<Proxy>,
+    pub spares: Vec<DemoProxy>,
 }
 
-impl Zone {
+impl DemoZone {
     /// Name of the process and folder of the zone's control plane.
     #[must_use]
     pub fn control_plane(&self) -> String {
@@ -142,30 +142,30 @@ impl Zone {
     }
 
     /// All zone ingresses.
-    pub fn ingresses(&self) -> impl Iterator<Item = &Proxy> {
+    pub fn ingresses(&self) -> impl Iterator<Item = &DemoProxy> {
         std::iter::once(&self.ingress).chain(&self.further_ingresses)
     }
 
     /// All proxies of the zone, except those in `spares`, which have not been started.
-    pub fn proxies(&self) -> impl Iterator<Item = &Proxy> {
+    pub fn proxies(&self) -> impl Iterator<Item = &DemoProxy> {
         self.sidecars.iter().chain(self.ingresses())
     }
 }
 
 /// All processes of the demo mesh, with their addresses.
 #[derive(Clone, Debug)]
-pub struct Topology {
+pub struct DemoTopology {
     /// Global control plane nodes.
-    pub globals: Vec<Global>,
+    pub globals: Vec<DemoGlobalNode>,
     /// The zones. The frontend workload runs in the first zone.
-    pub zones: Vec<Zone>,
+    pub zones: Vec<DemoZone>,
     /// Addresses of fault proxies that stand between programs.
-    pub links: Links,
+    pub links: FaultProxyAddresses,
 }
 
 /// Addresses of the fault proxies through which programs connect to each other. Programs without an entry connect directly.
 #[derive(Clone, Debug, Default)]
-pub struct Links {
+pub struct FaultProxyAddresses {
     /// The address of the fault proxy between two nodes of the global control plane. The key is the ID of the sending node and the ID of
     /// the receiving node.
     pub nodes: BTreeMap<(u64, u64), SocketAddr>,
@@ -173,44 +173,44 @@ pub struct Links {
     pub zones: BTreeMap<(String, u64), SocketAddr>,
 }
 
-impl Default for Topology {
+impl Default for DemoTopology {
     fn default() -> Self {
         Self::with_globals(1)
     }
 }
 
-impl Topology {
+impl DemoTopology {
     /// The topology with this number of global nodes.
     #[must_use]
     pub fn with_globals(nodes: u8) -> Self {
-        let zone = |name: &str, net: u8, sidecars: Vec<Proxy>, second: Proxy| Zone {
+        let zone = |name: &str, net: u8, sidecars: Vec<DemoProxy>, second: DemoProxy| DemoZone {
             name: name.into(),
             ip: [127, 0, net, 1].into(),
             further_nodes: Vec::new(),
-            ingress: Proxy::new(name, INGRESS, INGRESS, [127, 0, net, 2]),
+            ingress: DemoProxy::new(name, INGRESS, INGRESS, [127, 0, net, 2]),
             further_ingresses: Vec::new(),
             sidecars,
             spares: vec![
-                Proxy::new(name, INGRESS, "zone-ingress-2", [127, 0, net, 3]).second(),
+                DemoProxy::new(name, INGRESS, "zone-ingress-2", [127, 0, net, 3]).second(),
                 second.second(),
             ],
         };
         let east = vec![
-            Proxy::new("east", "frontend", "frontend-1", [127, 0, 1, 10]),
-            Proxy::new("east", "backend", "backend-1", [127, 0, 1, 20]),
+            DemoProxy::new("east", "frontend", "frontend-1", [127, 0, 1, 10]),
+            DemoProxy::new("east", "backend", "backend-1", [127, 0, 1, 20]),
         ];
-        let west = vec![Proxy::new("west", "backend", "backend-1", [127, 0, 2, 10])];
+        let west = vec![DemoProxy::new("west", "backend", "backend-1", [127, 0, 2, 10])];
         Self {
             globals: (1..=nodes)
-                .map(|n| Global {
+                .map(|n| DemoGlobalNode {
                     id: u64::from(n),
                     ip: [127, 0, 100, n].into(),
                 })
                 .collect(),
-            links: Links::default(),
+            links: FaultProxyAddresses::default(),
             zones: vec![
-                zone("east", 1, east, Proxy::new("east", "backend", "backend-2", [127, 0, 1, 21])),
-                zone("west", 2, west, Proxy::new("west", "backend", "backend-2", [127, 0, 2, 11])),
+                zone("east", 1, east, DemoProxy::new("east", "backend", "backend-2", [127, 0, 1, 21])),
+                zone("west", 2, west, DemoProxy::new("west", "backend", "backend-2", [127, 0, 2, 11])),
             ],
         }
     }
@@ -225,7 +225,7 @@ impl Topology {
     ///
     /// # Panics
     /// If there is no spare with this name. Names come only from this crate.
-    pub fn join(&mut self, name: &str) -> Proxy {
+    pub fn join(&mut self, name: &str) -> DemoProxy {
         for zone in &mut self.zones {
             if let Some(at) = zone.spares.iter().position(|p| p.name == name) {
                 let proxy = zone.spares.remove(at);
@@ -246,7 +246,7 @@ impl Topology {
     /// # Panics
     /// If there is no such zone. Names come only from this crate.
     #[must_use]
-    pub fn zone(&self, name: &str) -> &Zone {
+    pub fn zone(&self, name: &str) -> &DemoZone {
         self.zones
             .iter()
             .find(|z| z.name == name)
@@ -258,22 +258,22 @@ impl Topology {
     /// # Panics
     /// If there is no such proxy. Names come only from this crate.
     #[must_use]
-    pub fn proxy(&self, name: &str) -> &Proxy {
+    pub fn proxy(&self, name: &str) -> &DemoProxy {
         self.zones
             .iter()
-            .flat_map(Zone::proxies)
+            .flat_map(DemoZone::proxies)
             .find(|p| p.name == name)
             .unwrap_or_else(|| panic!("the topology has no proxy {name}"))
     }
 
     /// All sidecars.
-    pub fn sidecars(&self) -> impl Iterator<Item = &Proxy> {
+    pub fn sidecars(&self) -> impl Iterator<Item = &DemoProxy> {
         self.zones.iter().flat_map(|z| &z.sidecars)
     }
 
     /// All proxies.
-    pub fn proxies(&self) -> impl Iterator<Item = &Proxy> {
-        self.zones.iter().flat_map(Zone::proxies)
+    pub fn proxies(&self) -> impl Iterator<Item = &DemoProxy> {
+        self.zones.iter().flat_map(DemoZone::proxies)
     }
 
     /// Every address on which a process listens, with the name of the process.
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn spare_proxy_can_be_added_to_its_zone() {
-        let mut topology = Topology::with_globals(3);
+        let mut topology = DemoTopology::with_globals(3);
         let addresses: BTreeSet<_> = topology.addresses().into_iter().collect();
         for spare in ["backend-west-2", "zone-ingress-west-2", "backend-east-2", "zone-ingress-east-2"] {
             assert_eq!(topology.join(spare).name, spare);
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn addresses_and_proxy_names_are_unique() {
-        let topology = Topology::with_globals(3);
+        let topology = DemoTopology::with_globals(3);
         let addresses = topology.addresses();
         assert_eq!(addresses.iter().map(|(a, _)| a).collect::<BTreeSet<_>>().len(), addresses.len());
         let names: Vec<&str> = topology.proxies().map(|p| p.name.as_str()).collect();

@@ -3,16 +3,16 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::topology::{Global, Zone, port};
-use super::{Demo, START};
-use crate::processes::{POLL, Poll, wait_through};
+use super::topology::{DemoGlobalNode, DemoZone, port};
+use super::{DemoMesh, START};
+use crate::processes::{POLL, PollOutcome, wait_through};
 
 /// Adds the other nodes of a zone's control plane to the Raft group of its first node. Each node joins with a token, and then becomes a
 /// voter.
 ///
 /// # Errors
 /// If a node does not join the Raft group, or does not become a voter.
-pub async fn join(demo: &mut Demo, zone: &Zone) -> anyhow::Result<()> {
+pub async fn join(demo: &mut DemoMesh, zone: &DemoZone) -> anyhow::Result<()> {
     let start = Instant::now();
     let api = demo.zone(zone)?;
     for (id, ip) in zone.nodes().skip(1) {
@@ -33,15 +33,15 @@ pub async fn join(demo: &mut Demo, zone: &Zone) -> anyhow::Result<()> {
 
 /// The nodes of a zone's control plane.
 #[must_use]
-pub fn nodes(zone: &Zone) -> Vec<Global> {
-    zone.nodes().map(|(id, ip)| Global { id, ip }).collect()
+pub fn nodes(zone: &DemoZone) -> Vec<DemoGlobalNode> {
+    zone.nodes().map(|(id, ip)| DemoGlobalNode { id, ip }).collect()
 }
 
 /// Waits until all nodes of the zone's control plane are Raft voters and report the same leader. Returns that leader.
 ///
 /// # Errors
 /// If the nodes do not agree in time.
-pub async fn whole(demo: &Demo, zone: &Zone) -> anyhow::Result<Global> {
+pub async fn whole(demo: &DemoMesh, zone: &DemoZone) -> anyhow::Result<DemoGlobalNode> {
     let nodes = nodes(zone);
     let (active, _) = wait_through("all nodes of the zone agree on the active one", START, POLL, async || {
         let mut leaders = Vec::new();
@@ -49,14 +49,14 @@ pub async fn whole(demo: &Demo, zone: &Zone) -> anyhow::Result<Global> {
             let seen = demo.diagnostics(node.ip).get_json("/cluster").await?;
             let votes = ["leader", "follower"].iter().any(|role| seen["role"] == *role);
             if !votes || seen["quorum"] != json!(true) {
-                return Ok(Poll::NotYet(format!("{seen}")));
+                return Ok(PollOutcome::NotYet(format!("{seen}")));
             }
             leaders.push(seen["leader"].as_u64());
         }
         let first = leaders.first().copied().flatten();
         Ok(match first {
-            Some(leader) if leaders.iter().all(|known| *known == first) => Poll::Ready(leader),
-            _ => Poll::NotYet(format!("{leaders:?}")),
+            Some(leader) if leaders.iter().all(|known| *known == first) => PollOutcome::Ready(leader),
+            _ => PollOutcome::NotYet(format!("{leaders:?}")),
         })
     })
     .await?;

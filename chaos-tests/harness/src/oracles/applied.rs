@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// How far a zone has synced from the global control plane, at the time of one observation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ZoneSeen {
+pub struct ZoneSyncSample {
     /// ID of the zone's sync stream to the global control plane. The ID changes when the zone reconnects.
     pub stream: String,
     /// The newest revision that the zone reports as stored. `None` if the zone is not connected, or does not report its progress.
@@ -17,13 +17,13 @@ pub struct ZoneSeen {
 
 /// A write with `?wait` whose response says that all zones have stored the write.
 #[derive(Clone, Debug)]
-pub struct Claim {
+pub struct AppliedClaim {
     /// The revision of the write.
     pub revision: u64,
     /// The ID of each zone's sync stream before the write, by zone name.
     pub before: BTreeMap<String, String>,
     /// The sync progress of each zone after the response to the write arrived, by zone name.
-    pub after: BTreeMap<String, ZoneSeen>,
+    pub after: BTreeMap<String, ZoneSyncSample>,
 }
 
 /// Parses a response of `GET /zones/_applied`, and returns the newest revision that each zone has stored. Zones that are offline or do not
@@ -42,7 +42,7 @@ const KEEP: usize = 20;
 
 /// The result of checking many responses to writes with `?wait`. Each of these responses said that all zones had stored the write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClaimTally {
+pub struct AppliedClaimCounts {
     /// Whether at least one zone was online and reported its progress. Otherwise there was nothing to check.
     pub online: bool,
     /// Number of responses that said that all zones had stored the write.
@@ -53,10 +53,10 @@ pub struct ClaimTally {
     pub wrong: Vec<String>,
 }
 
-impl ClaimTally {
+impl AppliedClaimCounts {
     /// Checks that every zone has really stored the write that `claim` describes, and records the result. Zones that have reconnected or
     /// disconnected since before the write are skipped.
-    pub fn look_into(&mut self, claim: &Claim) {
+    pub fn look_into(&mut self, claim: &AppliedClaim) {
         self.claims += 1;
         for (zone, seen) in &claim.after {
             let Some(stored) = seen.stored.filter(|_| claim.before.get(zone) == Some(&seen.stream)) else {
@@ -86,22 +86,22 @@ mod tests {
 
     use super::*;
 
-    fn claim(before: &str, stream: &str, stored: Option<u64>) -> Claim {
-        let seen = ZoneSeen {
+    fn claim(before: &str, stream: &str, stored: Option<u64>) -> AppliedClaim {
+        let seen = ZoneSyncSample {
             stream: stream.into(),
             stored,
         };
-        Claim {
+        AppliedClaim {
             revision: 7,
             before: BTreeMap::from([("east".to_owned(), before.to_owned())]),
             after: BTreeMap::from([("east".to_owned(), seen)]),
         }
     }
 
-    fn said(claims: &[Claim]) -> ClaimTally {
-        let mut said = ClaimTally {
+    fn said(claims: &[AppliedClaim]) -> AppliedClaimCounts {
+        let mut said = AppliedClaimCounts {
             online: true,
-            ..ClaimTally::default()
+            ..AppliedClaimCounts::default()
         };
         claims.iter().for_each(|claim| said.look_into(claim));
         said
@@ -123,7 +123,7 @@ mod tests {
         let vacuous = said(&[claim("1", "2", Some(6)), claim("1", "1", None)]);
         assert_eq!((vacuous.claims, vacuous.looks, vacuous.holds()), (2, 0, Some(false)));
         assert_eq!(said(&[]).holds(), Some(false), "zones are online, and not one claim");
-        assert_eq!(ClaimTally::default().holds(), None, "no zone is online");
+        assert_eq!(AppliedClaimCounts::default().holds(), None, "no zone is online");
     }
 
     #[test]

@@ -3,11 +3,11 @@
 //! A node must rebuild damaged data if it can. If it has lost entries that it acknowledged, or cannot tell whether it has, it
 //! must refuse to start and name the damaged file. Starting anyway is an error, even if the other nodes prevent any harm. See
 //! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
-use crate::faults::damage::Expected;
+use crate::faults::damage::ExpectedDamageOutcome;
 
 /// The outcome of starting a node on a damaged folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum DamageOutcome {
     /// The node became ready.
     Started,
     /// The node exited cleanly, with this message.
@@ -31,13 +31,19 @@ pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
 ///
 /// # Errors
 /// If the outcome is not the expected one. The error describes the difference.
-pub fn judged(expected: Expected, outcome: &Outcome) -> Result<String, String> {
+pub fn judged(expected: ExpectedDamageOutcome, outcome: &DamageOutcome) -> Result<String, String> {
     match (expected, outcome) {
-        (Expected::Repaired | Expected::Either(_), Outcome::Started) => Ok("it repaired it".to_owned()),
-        (Expected::Refused(_) | Expected::Either(_), Outcome::Refused(words)) => Ok(format!("it refuses to start: {words}")),
-        (Expected::Refused(_), Outcome::Started) => Err("it starts as if nothing were missing, and lacks what it had confirmed".to_owned()),
-        (Expected::Repaired, Outcome::Refused(words)) => Err(format!("it could have repaired it, and refuses to start: {words}")),
-        (_, Outcome::Neither(what)) => Err(what.clone()),
+        (ExpectedDamageOutcome::Repaired | ExpectedDamageOutcome::Either(_), DamageOutcome::Started) => Ok("it repaired it".to_owned()),
+        (ExpectedDamageOutcome::Refused(_) | ExpectedDamageOutcome::Either(_), DamageOutcome::Refused(words)) => {
+            Ok(format!("it refuses to start: {words}"))
+        }
+        (ExpectedDamageOutcome::Refused(_), DamageOutcome::Started) => {
+            Err("it starts as if nothing were missing, and lacks what it had confirmed".to_owned())
+        }
+        (ExpectedDamageOutcome::Repaired, DamageOutcome::Refused(words)) => {
+            Err(format!("it could have repaired it, and refuses to start: {words}"))
+        }
+        (_, DamageOutcome::Neither(what)) => Err(what.clone()),
     }
 }
 
@@ -45,17 +51,27 @@ pub fn judged(expected: Expected, outcome: &Outcome) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    const CUT: Expected = Expected::Refused("/log");
+    const CUT: ExpectedDamageOutcome = ExpectedDamageOutcome::Refused("/log");
 
     #[test]
     fn oracle_detects_a_node_that_starts_without_acknowledged_data() {
-        let refused = Outcome::Refused("the log is not all of it".into());
+        let refused = DamageOutcome::Refused("the log is not all of it".into());
         assert!(judged(CUT, &refused).is_ok());
-        assert!(judged(CUT, &Outcome::Started).unwrap_err().contains("lacks what it had confirmed"));
-        assert!(judged(Expected::Repaired, &Outcome::Started).is_ok() && judged(Expected::Repaired, &refused).is_err());
-        assert!(judged(Expected::Either("/log"), &Outcome::Started).is_ok() && judged(Expected::Either("/log"), &refused).is_ok());
-        for expected in [CUT, Expected::Repaired, Expected::Either("/log")] {
-            assert!(judged(expected, &Outcome::Neither("exit code 101".into())).is_err());
+        assert!(
+            judged(CUT, &DamageOutcome::Started)
+                .unwrap_err()
+                .contains("lacks what it had confirmed")
+        );
+        assert!(
+            judged(ExpectedDamageOutcome::Repaired, &DamageOutcome::Started).is_ok()
+                && judged(ExpectedDamageOutcome::Repaired, &refused).is_err()
+        );
+        assert!(
+            judged(ExpectedDamageOutcome::Either("/log"), &DamageOutcome::Started).is_ok()
+                && judged(ExpectedDamageOutcome::Either("/log"), &refused).is_ok()
+        );
+        for expected in [CUT, ExpectedDamageOutcome::Repaired, ExpectedDamageOutcome::Either("/log")] {
+            assert!(judged(expected, &DamageOutcome::Neither("exit code 101".into())).is_err());
         }
     }
 

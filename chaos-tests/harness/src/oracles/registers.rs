@@ -12,11 +12,11 @@ use std::fmt;
 
 use tokio::time::Instant;
 
-use super::streams::Acknowledged;
+use super::streams::AcknowledgedWrite;
 
 /// A value written to a key. The values of one key increase by one.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub struct RegisterWrite {
     /// The key that was written.
     pub key: String,
     /// The written value. The first write to a key has the value 1.
@@ -37,7 +37,7 @@ pub struct Write {
 
 /// A read that was answered.
 #[derive(Clone, Debug)]
-pub struct Read {
+pub struct RegisterRead {
     /// The client that read. Each client sends one request after another.
     pub client: String,
     /// The key that was read.
@@ -54,16 +54,16 @@ pub struct Read {
 
 /// All writes and reads, in any order.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct RegisterHistory {
     /// Writes, acknowledged or not.
-    pub writes: Vec<Write>,
+    pub writes: Vec<RegisterWrite>,
     /// Reads that were answered.
-    pub reads: Vec<Read>,
+    pub reads: Vec<RegisterRead>,
 }
 
 /// The way in which a read violates linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum ReadAnomaly {
     /// The read returned a value older than `acked`, which was acknowledged before the read began. Either the write was lost, or the read
     /// is stale.
     Missing { acked: u64 },
@@ -77,29 +77,29 @@ pub enum Wrong {
 
 /// A read that contradicts linearizability.
 #[derive(Clone, Debug)]
-pub struct Violation {
+pub struct LinearizabilityViolation {
     /// The read that violates linearizability.
-    pub read: Read,
+    pub read: RegisterRead,
     /// How the read violates linearizability.
-    pub wrong: Wrong,
+    pub wrong: ReadAnomaly,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for LinearizabilityViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Read {
+        let RegisterRead {
             client, key, value, node, ..
         } = &self.read;
         write!(f, "{client} read {key} = {value} at node {node}, ")?;
         match &self.wrong {
-            Wrong::Missing { acked } => write!(f, "but {acked} was acknowledged before"),
-            Wrong::Invented { attempted } => write!(f, "but only {attempted} was ever sent by then"),
-            Wrong::WentBack { before } => write!(f, "after it had read {before} itself"),
-            Wrong::Inverted { before, client } => write!(f, "after {client} had read {before}"),
+            ReadAnomaly::Missing { acked } => write!(f, "but {acked} was acknowledged before"),
+            ReadAnomaly::Invented { attempted } => write!(f, "but only {attempted} was ever sent by then"),
+            ReadAnomaly::WentBack { before } => write!(f, "after it had read {before} itself"),
+            ReadAnomaly::Inverted { before, client } => write!(f, "after {client} had read {before}"),
         }
     }
 }
 
-impl History {
+impl RegisterHistory {
     /// Adds the writes and reads of another history.
     pub fn add(&mut self, other: Self) {
         self.writes.extend(other.writes);
@@ -113,10 +113,10 @@ impl History {
     }
 
     /// Returns the key and store revision of each acknowledged write. Writes whose acknowledgement has no revision are skipped.
-    pub fn with_revisions(&self) -> impl Iterator<Item = Acknowledged> {
+    pub fn with_revisions(&self) -> impl Iterator<Item = AcknowledgedWrite> {
         let acknowledged = self.writes.iter().filter(|w| w.acked.is_some());
         acknowledged.filter_map(|w| {
-            Some(Acknowledged {
+            Some(AcknowledgedWrite {
                 revision: w.revision?,
                 name: w.key.clone(),
             })
@@ -151,8 +151,8 @@ impl History {
     /// If a key's values are not 1, 2, 3, ..., or if a value was sent before the previous value was acknowledged. Both are bugs in the
     /// test.
     #[must_use]
-    pub fn violations(&self) -> Vec<Violation> {
-        let mut keys: BTreeMap<&str, (Vec<&Write>, Vec<&Read>)> = BTreeMap::new();
+    pub fn violations(&self) -> Vec<LinearizabilityViolation> {
+        let mut keys: BTreeMap<&str, (Vec<&RegisterWrite>, Vec<&RegisterRead>)> = BTreeMap::new();
         for write in &self.writes {
             keys.entry(&write.key).or_default().0.push(write);
         }
@@ -170,7 +170,7 @@ impl History {
     }
 }
 
-fn require_one_after_another(key: &str, writes: &[&Write]) {
+fn require_one_after_another(key: &str, writes: &[&RegisterWrite]) {
     for (at, write) in writes.iter().enumerate() {
         assert_eq!(write.value, at as u64 + 1, "the values of {key} rise by one");
         if let Some(next) = writes.get(at + 1) {
@@ -184,19 +184,19 @@ fn require_one_after_another(key: &str, writes: &[&Write]) {
     }
 }
 
-fn bounds(writes: &[&Write], reads: &[&Read], found: &mut Vec<Violation>) {
+fn bounds(writes: &[&RegisterWrite], reads: &[&RegisterRead], found: &mut Vec<LinearizabilityViolation>) {
     for read in reads {
         // Binary search works here, because the start and acknowledgement times of the writes increase with their values.
         let acked = writes.partition_point(|w| w.acked.is_some_and(|acked| acked < read.began)) as u64;
         let attempted = writes.partition_point(|w| w.began <= read.ended) as u64;
         let wrong = if read.value < acked {
-            Wrong::Missing { acked }
+            ReadAnomaly::Missing { acked }
         } else if read.value > attempted {
-            Wrong::Invented { attempted }
+            ReadAnomaly::Invented { attempted }
         } else {
             continue;
         };
-        found.push(Violation {
+        found.push(LinearizabilityViolation {
             read: (*read).clone(),
             wrong,
         });
@@ -204,12 +204,12 @@ fn bounds(writes: &[&Write], reads: &[&Read], found: &mut Vec<Violation>) {
 }
 
 /// Checks that no read returns a smaller value than an earlier read that had already ended.
-fn order(reads: Vec<&Read>, found: &mut Vec<Violation>) {
+fn order(reads: Vec<&RegisterRead>, found: &mut Vec<LinearizabilityViolation>) {
     let mut by_end = reads.clone();
     by_end.sort_unstable_by_key(|r| r.ended);
     let mut by_begin = reads;
     by_begin.sort_unstable_by_key(|r| r.began);
-    let (mut ended, mut highest) = (by_end.into_iter().peekable(), None::<&Read>);
+    let (mut ended, mut highest) = (by_end.into_iter().peekable(), None::<&RegisterRead>);
     let mut own: BTreeMap<&str, u64> = BTreeMap::new();
     for read in by_begin {
         while let Some(earlier) = ended.next_if(|e| e.ended < read.began) {
@@ -221,16 +221,16 @@ fn order(reads: Vec<&Read>, found: &mut Vec<Violation>) {
         }
         let before = own.get(read.client.as_str()).copied().unwrap_or_default();
         let wrong = if read.value < before {
-            Wrong::WentBack { before }
+            ReadAnomaly::WentBack { before }
         } else if let Some(earlier) = highest.filter(|h| h.value > read.value) {
-            Wrong::Inverted {
+            ReadAnomaly::Inverted {
                 before: earlier.value,
                 client: earlier.client.clone(),
             }
         } else {
             continue;
         };
-        found.push(Violation { read: read.clone(), wrong });
+        found.push(LinearizabilityViolation { read: read.clone(), wrong });
     }
 }
 
@@ -241,11 +241,11 @@ mod tests {
     use super::*;
 
     /// Builds a history, with times in milliseconds from a common start.
-    struct HistoryBuilder(Instant, History);
+    struct HistoryBuilder(Instant, RegisterHistory);
 
     impl HistoryBuilder {
         fn new() -> Self {
-            Self(Instant::now(), History::default())
+            Self(Instant::now(), RegisterHistory::default())
         }
 
         fn at(&self, ms: u64) -> Instant {
@@ -255,7 +255,7 @@ mod tests {
         /// Adds a write of `value` that lasts from `began` to `acked`.
         fn write(mut self, value: u64, began: u64, acked: Option<u64>) -> Self {
             let (began, acked) = (self.at(began), acked.map(|ms| self.at(ms)));
-            self.1.writes.push(Write {
+            self.1.writes.push(RegisterWrite {
                 key: "k".into(),
                 value,
                 began,
@@ -270,7 +270,7 @@ mod tests {
 
         fn read(mut self, client: &str, value: u64, began: u64, ended: u64) -> Self {
             let (began, ended) = (self.at(began), self.at(ended));
-            self.1.reads.push(Read {
+            self.1.reads.push(RegisterRead {
                 client: client.into(),
                 key: "k".into(),
                 value,
@@ -281,7 +281,7 @@ mod tests {
             self
         }
 
-        fn wrongs(&self) -> Vec<Wrong> {
+        fn wrongs(&self) -> Vec<ReadAnomaly> {
             self.1.violations().into_iter().map(|v| v.wrong).collect()
         }
     }
@@ -311,19 +311,19 @@ mod tests {
 
     #[test]
     fn oracle_detects_a_lost_acknowledged_write() {
-        assert_eq!(three().read("a", 1, 31, 35).wrongs(), [Wrong::Missing { acked: 2 }]);
-        assert_eq!(three().read("a", 0, 90, 95).wrongs(), [Wrong::Missing { acked: 2 }]);
+        assert_eq!(three().read("a", 1, 31, 35).wrongs(), [ReadAnomaly::Missing { acked: 2 }]);
+        assert_eq!(three().read("a", 0, 90, 95).wrongs(), [ReadAnomaly::Missing { acked: 2 }]);
         // A read that starts exactly when value 2 is acknowledged may return value 1 or value 2.
         assert_eq!(three().read("a", 1, 30, 35).wrongs(), []);
     }
 
     #[test]
     fn oracle_detects_a_value_that_was_never_written() {
-        assert_eq!(three().read("a", 2, 11, 19).wrongs(), [Wrong::Invented { attempted: 1 }]);
-        assert_eq!(three().read("a", 4, 50, 60).wrongs(), [Wrong::Invented { attempted: 3 }]);
+        assert_eq!(three().read("a", 2, 11, 19).wrongs(), [ReadAnomaly::Invented { attempted: 1 }]);
+        assert_eq!(three().read("a", 4, 50, 60).wrongs(), [ReadAnomaly::Invented { attempted: 3 }]);
         assert_eq!(
             HistoryBuilder::new().read("a", 1, 0, 1).wrongs(),
-            [Wrong::Invented { attempted: 0 }]
+            [ReadAnomaly::Invented { attempted: 0 }]
         );
     }
 
@@ -331,7 +331,7 @@ mod tests {
     fn oracle_detects_non_monotonic_reads() {
         // The unacknowledged value 3 has been read once, so from then on it counts as written.
         let back = three().read("a", 3, 50, 55).read("a", 2, 60, 65);
-        assert_eq!(back.wrongs(), [Wrong::WentBack { before: 3 }]);
+        assert_eq!(back.wrongs(), [ReadAnomaly::WentBack { before: 3 }]);
         assert!(
             back.1.violations()[0]
                 .to_string()
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn oracle_detects_clients_that_disagree_on_write_order() {
         let inverted = three().read("a", 3, 50, 55).read("b", 2, 60, 65);
-        let wrong = Wrong::Inverted {
+        let wrong = ReadAnomaly::Inverted {
             before: 3,
             client: "a".into(),
         };
@@ -360,7 +360,7 @@ mod tests {
         other.writes.iter_mut().for_each(|w| w.key = "other".into());
         two.1.add(other);
         let found = two.read("a", 0, 50, 60);
-        assert_eq!(found.wrongs(), [Wrong::Missing { acked: 2 }]);
+        assert_eq!(found.wrongs(), [ReadAnomaly::Missing { acked: 2 }]);
     }
 
     #[test]

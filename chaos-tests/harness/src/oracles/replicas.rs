@@ -1,4 +1,4 @@
-//! Checks that all nodes have the same resources at the same revision. It compares one [`Copy`] for each node, which is read through that
+//! Checks that all nodes have the same resources at the same revision. It compares one [`ReplicaContents`] for each node, which is read through that
 //! node's REST API.
 //!
 //! Only copies of equal revisions are compared. A copy is valid only if all API responses that it was read from have the same revision.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use serde_json::Value;
 
-use crate::client::Api;
+use crate::client::TestHttpClient;
 
 /// Resources per page.
 const PAGE: usize = 500;
@@ -17,7 +17,7 @@ const OBSERVED: [&str; 2] = ["Insight", "Dataplane"];
 
 /// All replicated resources that one node stores at one revision, as read through its REST API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copy {
+pub struct ReplicaContents {
     /// The revision at which the copy was read.
     pub revision: u64,
     /// The resources, by kind, mesh and name.
@@ -28,10 +28,10 @@ pub struct Copy {
 ///
 /// # Errors
 /// If the node does not answer as expected.
-pub async fn copy(api: &Api) -> anyhow::Result<Option<Copy>> {
+pub async fn copy(api: &TestHttpClient) -> anyhow::Result<Option<ReplicaContents>> {
     let kinds = api.get_json("/_resources").await?;
     let kinds = kinds["resources"].as_array().context("no list of kinds")?;
-    let mut copy: Option<Copy> = None;
+    let mut copy: Option<ReplicaContents> = None;
     for kind in kinds {
         let (name, path) = (text(&kind["name"]), text(&kind["path"]));
         if OBSERVED.iter().any(|observed| name.ends_with(observed)) {
@@ -41,7 +41,7 @@ pub async fn copy(api: &Api) -> anyhow::Result<Option<Copy>> {
         loop {
             let answer = api.get(&format!("/{path}?size={PAGE}&offset={offset}")).await?.success()?;
             let revision = answer.revision().context("an answer without a revision")?;
-            let seen = copy.get_or_insert_with(|| Copy {
+            let seen = copy.get_or_insert_with(|| ReplicaContents {
                 revision,
                 resources: BTreeMap::new(),
             });
@@ -68,13 +68,13 @@ fn text(value: &Value) -> &str {
 
 /// Whether all copies were read at the same store revision, so that their resources can be compared.
 #[must_use]
-pub fn comparable(copies: &[(String, Copy)]) -> bool {
+pub fn comparable(copies: &[(String, ReplicaContents)]) -> bool {
     copies.windows(2).all(|pair| pair[0].1.revision == pair[1].1.revision)
 }
 
 /// Compares each node's copy of the resources with the first copy in `copies`, and describes the differences.
 #[must_use]
-pub fn differences(copies: &[(String, Copy)]) -> Vec<String> {
+pub fn differences(copies: &[(String, ReplicaContents)]) -> Vec<String> {
     let Some(((first, one), others)) = copies.split_first() else {
         return Vec::new();
     };
@@ -102,9 +102,9 @@ mod tests {
 
     use super::*;
 
-    fn node(name: &str, revision: u64, resources: &[(&str, u64)]) -> (String, Copy) {
+    fn node(name: &str, revision: u64, resources: &[(&str, u64)]) -> (String, ReplicaContents) {
         let resources = resources.iter().map(|(key, value)| ((*key).to_owned(), json!(value))).collect();
-        (name.to_owned(), Copy { revision, resources })
+        (name.to_owned(), ReplicaContents { revision, resources })
     }
 
     #[test]

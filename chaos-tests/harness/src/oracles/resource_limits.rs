@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::processes::wait::Pace;
-use crate::processes::{Fleet, procfs};
+use crate::processes::wait::RateSchedule;
+use crate::processes::{ProcessFleet, procfs};
 
 /// Interval of the samples.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub const LOG: u64 = 16 << 20;
 
 /// The peak resource usage of a process, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Used {
+pub struct PeakUsage {
     /// Resident memory.
     pub memory: u64,
     /// Size of the process's data folder.
@@ -40,32 +40,32 @@ pub struct Used {
 
 /// Samples the memory and disk usage of processes until it is dropped.
 #[derive(Debug)]
-pub struct Watch {
-    most: Arc<Mutex<BTreeMap<String, Used>>>,
+pub struct UsageSampler {
+    most: Arc<Mutex<BTreeMap<String, PeakUsage>>>,
     _task: JoinSet<()>,
 }
 
-impl Watch {
+impl UsageSampler {
     /// Starts sampling the memory and disk usage of all processes in `fleet`. The data folder of each process must be `<fleet
     /// folder>/<process name>`.
     #[must_use]
-    pub fn start(fleet: &Fleet) -> Self {
-        let (most, mut task) = (Arc::<Mutex<BTreeMap<String, Used>>>::default(), JoinSet::new());
+    pub fn start(fleet: &ProcessFleet) -> Self {
+        let (most, mut task) = (Arc::<Mutex<BTreeMap<String, PeakUsage>>>::default(), JoinSet::new());
         let (seen, fleet) = (most.clone(), fleet.clone());
         task.spawn(async move {
-            let mut pace = Pace::every(PERIOD);
+            let mut pace = RateSchedule::every(PERIOD);
             loop {
                 pace.slot().await;
                 for (name, pid) in fleet.pids() {
                     let folder = fleet.dir().join(&name);
-                    let now = Used {
+                    let now = PeakUsage {
                         memory: procfs::resident(pid).unwrap_or_default(),
                         disk: size(&folder),
                         log: closed(&folder.join("log")),
                     };
                     let mut seen = seen.lock();
                     let most = seen.entry(name).or_default();
-                    *most = Used {
+                    *most = PeakUsage {
                         memory: most.memory.max(now.memory),
                         disk: most.disk.max(now.disk),
                         log: most.log.max(now.log),
@@ -78,14 +78,14 @@ impl Watch {
 
     /// Returns the peak usage of each process so far.
     #[must_use]
-    pub fn most(&self) -> BTreeMap<String, Used> {
+    pub fn most(&self) -> BTreeMap<String, PeakUsage> {
         self.most.lock().clone()
     }
 }
 
 /// Describes each process whose peak memory, disk or log size in `most` exceeds its limit.
 #[must_use]
-pub fn over(most: &BTreeMap<String, Used>) -> Vec<String> {
+pub fn over(most: &BTreeMap<String, PeakUsage>) -> Vec<String> {
     most.iter()
         .filter(|(_, used)| used.memory > MEMORY || used.disk > DISK || used.log > LOG)
         .map(|(name, used)| {
@@ -131,11 +131,11 @@ fn closed(log: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::processes::{POLL, Poll, Spec, wait_until};
+    use crate::processes::{POLL, PollOutcome, ProcessSpec, wait_until};
 
     #[test]
     fn processes_over_a_resource_limit_are_named() {
-        let used = |memory, disk, log| Used { memory, disk, log };
+        let used = |memory, disk, log| PeakUsage { memory, disk, log };
         let most = BTreeMap::from([
             ("fine".to_owned(), used(MEMORY, DISK, LOG)),
             ("fat".to_owned(), used(MEMORY + 1, 0, 0)),
@@ -150,21 +150,21 @@ mod tests {
     #[tokio::test]
     async fn memory_and_disk_of_a_process_are_measured() {
         let dir = tempfile::tempdir().unwrap();
-        let fleet = Fleet::new(dir.path()).unwrap();
+        let fleet = ProcessFleet::new(dir.path()).unwrap();
         std::fs::create_dir_all(fleet.dir().join("a/deep")).unwrap();
         std::fs::write(fleet.dir().join("a/deep/file"), [0; 1000]).unwrap();
         std::fs::create_dir_all(fleet.dir().join("a/log")).unwrap();
         for (name, length) in [("1.log", 10), ("2.log", 20), ("3.log", 100), ("lock", 6)] {
             std::fs::write(fleet.dir().join("a/log").join(name), vec![1; length]).unwrap();
         }
-        fleet.start(Spec::new("a", "/bin/sleep").arg("1000")).unwrap();
-        let watch = Watch::start(&fleet);
+        fleet.start(ProcessSpec::new("a", "/bin/sleep").arg("1000")).unwrap();
+        let watch = UsageSampler::start(&fleet);
         let seen = async || {
             let most = watch.most();
             let seen = most
                 .get("a")
                 .is_some_and(|used| used.memory > 10_000 && (used.disk, used.log) == (1136, 30));
-            Ok(Poll::when(seen, (), || format!("{most:?}")))
+            Ok(PollOutcome::when(seen, (), || format!("{most:?}")))
         };
         wait_until("a sample", Duration::from_secs(30), POLL, seen).await.unwrap();
     }

@@ -17,7 +17,7 @@ const KEEP: usize = 20;
 
 /// One revision in a node's change log, with the changes that it made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct ChangeLogEntry {
     /// The revision's number.
     pub revision: u64,
     /// Operation, type and name of each change.
@@ -26,7 +26,7 @@ pub struct Entry {
 
 /// The change of one resource between two revisions.
 #[derive(Clone, Debug)]
-pub struct Changed {
+pub struct ChangeLogDiff {
     /// The type and name of the resource that changed.
     pub key: String,
     /// The resource's earlier content, if it existed.
@@ -38,7 +38,7 @@ pub struct Changed {
 /// One response to a client that polls a node's change log. It contains all changes after revision `from`, up to and including revision
 /// `to`.
 #[derive(Clone, Debug, Default)]
-pub struct Batch {
+pub struct ChangeLogPage {
     /// The last revision that the polling client had received before this response.
     pub from: u64,
     /// The last revision that this response covers.
@@ -46,10 +46,10 @@ pub struct Batch {
     /// The ID of the store's revision history, to which the revision numbers in this response belong.
     pub history: String,
     /// The changes by revision, oldest first.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<ChangeLogEntry>,
     /// The old and new value of each resource that this response reports as changed. A resource that was changed and then changed back is
     /// not listed.
-    pub values: Vec<Changed>,
+    pub values: Vec<ChangeLogDiff>,
     /// Whether the polling client had to skip revisions and start over, because the node had already discarded the changes that the client
     /// requested.
     pub anew: bool,
@@ -66,7 +66,7 @@ pub struct FollowerRecord {
     /// The revision at which the client began to poll the change log.
     pub begun: Option<u64>,
     /// The responses that the polling client received, in order. The resource values in them are checked on arrival and are not stored.
-    pub batches: Vec<Batch>,
+    pub batches: Vec<ChangeLogPage>,
     /// Number of requests without an answer.
     pub unanswered: u64,
     /// Whether the polling client has finished: it has read the change log up to the newest revision, and the resource values that it
@@ -101,11 +101,11 @@ impl FollowerRecord {
     }
 
     /// Adds the next response, and checks that each resource's `before` value equals the last value that was reported for it.
-    pub fn add_batch(&mut self, mut batch: Batch) {
+    pub fn add_batch(&mut self, mut batch: ChangeLogPage) {
         if batch.anew {
             self.mirror.clear();
         }
-        for Changed { key, before, after } in std::mem::take(&mut batch.values) {
+        for ChangeLogDiff { key, before, after } in std::mem::take(&mut batch.values) {
             let known = self.mirror.get(&key);
             if known.is_some_and(|known| *known != before) && self.found.len() < KEEP {
                 self.found.push(format!(
@@ -153,7 +153,7 @@ fn over(spans: &[Span], revision: u64) -> bool {
 
 /// An acknowledged write.
 #[derive(Clone, Debug)]
-pub struct Acknowledged {
+pub struct AcknowledgedWrite {
     /// The revision of the write.
     pub revision: u64,
     /// Name of the resource.
@@ -163,7 +163,7 @@ pub struct Acknowledged {
 /// The exceptions that the change log check allows in a run. By default, every polling client must read its node's change log without gaps,
 /// up to the newest revision.
 #[derive(Clone, Debug, Default)]
-pub struct Excused {
+pub struct ChangeLogExceptions {
     /// Whether a polling client may skip revisions that the node has already discarded. Allow this if the run may last longer than the
     /// nodes keep their change history.
     pub anew: bool,
@@ -173,7 +173,7 @@ pub struct Excused {
 
 /// Compares the change logs that the polling clients received with each other, and with the acknowledged writes. Returns the errors.
 #[must_use]
-pub fn wrong(stories: &[FollowerRecord], acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
+pub fn wrong(stories: &[FollowerRecord], acknowledged: &[AcknowledgedWrite], excused: &ChangeLogExceptions) -> Vec<String> {
     let mut found = Vec::new();
     let newest = acknowledged.iter().map(|write| write.revision).max();
     for story in stories {
@@ -195,13 +195,13 @@ pub fn wrong(stories: &[FollowerRecord], acknowledged: &[Acknowledged], excused:
 fn lacking(
     story: &FollowerRecord,
     spans: &[Span],
-    known: &BTreeMap<u64, &Entry>,
-    acknowledged: &[Acknowledged],
-    excused: &Excused,
+    known: &BTreeMap<u64, &ChangeLogEntry>,
+    acknowledged: &[AcknowledgedWrite],
+    excused: &ChangeLogExceptions,
     found: &mut Vec<String>,
 ) {
     let (node, reached) = (&story.node, story.reached());
-    for Acknowledged { revision, name } in acknowledged {
+    for AcknowledgedWrite { revision, name } in acknowledged {
         if over(spans, *revision) {
             let told = known.get(revision).is_some_and(|entry| entry.names(name));
             if !told {
@@ -220,7 +220,7 @@ fn lacking(
 }
 
 /// Checks that a polling client read the change log to its end, including the newest acknowledged write.
-fn end(story: &FollowerRecord, newest: Option<u64>, excused: &Excused, found: &mut Vec<String>) {
+fn end(story: &FollowerRecord, newest: Option<u64>, excused: &ChangeLogExceptions, found: &mut Vec<String>) {
     let (node, reached) = (&story.node, story.reached());
     if excused.away.contains(node) {
         return;
@@ -232,13 +232,13 @@ fn end(story: &FollowerRecord, newest: Option<u64>, excused: &Excused, found: &m
     }
 }
 
-impl Entry {
+impl ChangeLogEntry {
     fn names(&self, name: &str) -> bool {
         self.changes.iter().any(|change| change.rsplit(' ').next() == Some(name))
     }
 }
 
-fn order(story: &FollowerRecord, excused: &Excused, found: &mut Vec<String>) {
+fn order(story: &FollowerRecord, excused: &ChangeLogExceptions, found: &mut Vec<String>) {
     let node = &story.node;
     let mut at = story.begun;
     for batch in &story.batches {
@@ -280,8 +280,8 @@ fn histories(stories: &[FollowerRecord], found: &mut Vec<String>) {
 }
 
 /// Checks that all nodes that reported a revision reported the same changes for it.
-fn same<'a>(stories: &'a [FollowerRecord], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a Entry> {
-    let mut known: BTreeMap<u64, (&str, &Entry)> = BTreeMap::new();
+fn same<'a>(stories: &'a [FollowerRecord], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a ChangeLogEntry> {
+    let mut known: BTreeMap<u64, (&str, &ChangeLogEntry)> = BTreeMap::new();
     for story in stories {
         for entry in story.batches.iter().flat_map(|batch| &batch.entries) {
             let (first, one) = *known.entry(entry.revision).or_insert((&story.node, entry));
@@ -310,25 +310,25 @@ mod tests {
 
     use super::*;
 
-    fn entry(revision: u64, name: &str) -> Entry {
-        Entry {
+    fn entry(revision: u64, name: &str) -> ChangeLogEntry {
+        ChangeLogEntry {
             revision,
             changes: BTreeSet::from([format!("update T {name}")]),
         }
     }
 
-    fn batch(from: u64, to: u64, told: &[(u64, &str)]) -> Batch {
-        Batch {
+    fn batch(from: u64, to: u64, told: &[(u64, &str)]) -> ChangeLogPage {
+        ChangeLogPage {
             from,
             to,
             history: "h".into(),
             entries: told.iter().map(|(revision, name)| entry(*revision, name)).collect(),
-            ..Batch::default()
+            ..ChangeLogPage::default()
         }
     }
 
     /// Builds the record of a polling client that received `batches` and reached the newest revision.
-    fn story(node: &str, batches: Vec<Batch>) -> FollowerRecord {
+    fn story(node: &str, batches: Vec<ChangeLogPage>) -> FollowerRecord {
         FollowerRecord {
             begun: batches.first().map(|batch| batch.from),
             batches,
@@ -344,8 +344,8 @@ mod tests {
         )
     }
 
-    fn acknowledged() -> [Acknowledged; 2] {
-        [(4, "a"), (8, "a")].map(|(revision, name)| Acknowledged {
+    fn acknowledged() -> [AcknowledgedWrite; 2] {
+        [(4, "a"), (8, "a")].map(|(revision, name)| AcknowledgedWrite {
             revision,
             name: name.into(),
         })
@@ -353,7 +353,7 @@ mod tests {
 
     /// Checks the record `other` together with a second, correct record of a polling client, and returns the errors.
     fn beside(other: FollowerRecord) -> Vec<String> {
-        wrong(&[good("one"), other], &acknowledged(), &Excused::default())
+        wrong(&[good("one"), other], &acknowledged(), &ChangeLogExceptions::default())
     }
 
     #[test]
@@ -373,7 +373,7 @@ mod tests {
         let silent = story("two", Vec::new());
         assert_eq!(beside(silent).len(), 3, "it ends nowhere, and tells of neither write");
 
-        let anew = Batch {
+        let anew = ChangeLogPage {
             anew: true,
             ..batch(8, 9, &[])
         };
@@ -386,9 +386,9 @@ mod tests {
                 "two tells nothing about revision 8, at which a was acknowledged"
             ]
         );
-        let may = Excused {
+        let may = ChangeLogExceptions {
             anew: true,
-            ..Excused::default()
+            ..ChangeLogExceptions::default()
         };
         assert_eq!(wrong(&[good("one"), anew], &acknowledged(), &may), Vec::<String>::new());
 
@@ -399,9 +399,9 @@ mod tests {
         let found = beside(cut.clone());
         assert_eq!(found[0], "two did not reach the end: last revision Some(6)");
         assert_eq!(found[1], "two tells nothing about revision 8, at which a was acknowledged");
-        let away = Excused {
+        let away = ChangeLogExceptions {
             away: BTreeSet::from(["two".to_owned()]),
-            ..Excused::default()
+            ..ChangeLogExceptions::default()
         };
         assert_eq!(wrong(&[good("one"), cut], &acknowledged(), &away), Vec::<String>::new());
 
@@ -424,7 +424,7 @@ mod tests {
         assert!(beyond.contains("says that it ends at 6"), "{beyond}");
         let back = found(vec![batch(3, 6, &[(4, "a"), (6, "b")]), batch(6, 5, &[])]);
         assert!(back.contains("went back from revision 6 to 5"), "{back}");
-        let denied = Batch {
+        let denied = ChangeLogPage {
             denied: Some("has not happened yet".into()),
             ..batch(6, 6, &[])
         };
@@ -435,7 +435,7 @@ mod tests {
     fn oracle_detects_nodes_that_report_different_changes() {
         let other = story("two", vec![batch(3, 9, &[(4, "a"), (6, "c"), (8, "a")])]);
         assert!(beside(other).join("; ").contains("different changes of revision 6"));
-        let alien = Batch {
+        let alien = ChangeLogPage {
             history: "other".into(),
             ..batch(9, 9, &[])
         };
@@ -445,11 +445,11 @@ mod tests {
     #[test]
     fn oracle_detects_acknowledged_write_missing_from_streams() {
         let acknowledged = |revision, name: &str| {
-            let write = Acknowledged {
+            let write = AcknowledgedWrite {
                 revision,
                 name: name.into(),
             };
-            wrong(&[good("one")], &[write], &Excused::default())
+            wrong(&[good("one")], &[write], &ChangeLogExceptions::default())
         };
         assert_eq!(acknowledged(6, "b"), Vec::<String>::new());
         assert_eq!(acknowledged(7, "b").len(), 1, "no such revision");
@@ -460,22 +460,22 @@ mod tests {
 
     #[test]
     fn oracle_detects_inconsistent_before_and_after_values() {
-        let changed = |before: Option<u64>, after: Option<u64>| Changed {
+        let changed = |before: Option<u64>, after: Option<u64>| ChangeLogDiff {
             key: "T a".into(),
             before: before.map(|n| json!(n)),
             after: after.map(|n| json!(n)),
         };
-        let told = |values: Vec<Changed>, end: Option<u64>| {
+        let told = |values: Vec<ChangeLogDiff>, end: Option<u64>| {
             let mut story = FollowerRecord::of("one".into());
             for (changed, from) in values.into_iter().zip(3..) {
-                story.add_batch(Batch {
+                story.add_batch(ChangeLogPage {
                     values: vec![changed],
                     ..batch(from, from + 1, &[])
                 });
             }
             assert!(story.batches.iter().all(|batch| batch.values.is_empty()), "no value is kept");
             story.ends(&end.map(|n| ("T a".to_owned(), json!(n))).into_iter().collect());
-            wrong(&[story], &[], &Excused::default()).len()
+            wrong(&[story], &[], &ChangeLogExceptions::default()).len()
         };
         let life = vec![changed(None, Some(1)), changed(Some(1), Some(2)), changed(Some(2), None)];
         assert_eq!(told(life.clone(), None), 0);

@@ -12,17 +12,17 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 
 use super::logs;
-use super::process::{MARK, Process, Spec, describe, kill_exactly};
-use super::procfs::{self, Identity};
-use super::wait::{POLL, Poll, wait_until};
-use crate::client::{Api, Mode, Target};
+use super::process::{ChildProcess, MARK, ProcessSpec, describe, kill_exactly};
+use super::procfs::{self, ProcessIdentity};
+use super::wait::{POLL, PollOutcome, wait_until};
+use crate::client::{ConnectionMode, HttpTarget, TestHttpClient};
 
 /// Deadline of one request to `/ready`; a process that does not answer in this time is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of sending SIGTERM to a process.
 #[derive(Clone, Debug)]
-pub struct Ending {
+pub struct ShutdownResult {
     /// The process's name.
     pub name: String,
     /// Description of how the process exited.
@@ -36,14 +36,14 @@ pub struct Ending {
 #[derive(Debug, Default)]
 struct Members {
     /// The processes, in the order in which they were started.
-    processes: Vec<Process>,
+    processes: Vec<ChildProcess>,
     /// For each process, by name, the Envoy processes that were running under it at the last recording. A later comparison detects
     /// restarted Envoys.
-    envoys: BTreeMap<String, Vec<Identity>>,
+    envoys: BTreeMap<String, Vec<ProcessIdentity>>,
 }
 
 impl Members {
-    fn get(&mut self, name: &str) -> anyhow::Result<&mut Process> {
+    fn get(&mut self, name: &str) -> anyhow::Result<&mut ChildProcess> {
         self.processes
             .iter_mut()
             .find(|p| p.spec.name == name)
@@ -53,7 +53,7 @@ impl Members {
 
 /// The processes of a scenario. Clones share the fleet; dropping the last one kills all processes.
 #[derive(Clone, Debug)]
-pub struct Fleet(Arc<Inner>);
+pub struct ProcessFleet(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -74,7 +74,7 @@ impl Drop for Inner {
     }
 }
 
-impl Fleet {
+impl ProcessFleet {
     /// An empty fleet whose processes run in `dir` and log to `dir/logs`. The folder must exist.
     ///
     /// # Errors
@@ -108,7 +108,7 @@ impl Fleet {
     ///
     /// # Errors
     /// If the name is taken by a running process, or the program cannot be started.
-    pub fn start(&self, spec: Spec) -> anyhow::Result<()> {
+    pub fn start(&self, spec: ProcessSpec) -> anyhow::Result<()> {
         let mut members = self.0.members.lock();
         if let Ok(earlier) = members.get(&spec.name) {
             if earlier.exit().is_none() {
@@ -118,14 +118,14 @@ impl Fleet {
         }
         members.envoys.remove(&spec.name);
         let log = self.log(&spec.name);
-        members.processes.push(Process::start(spec, &self.0.dir, &log, &self.0.mark)?);
+        members.processes.push(ChildProcess::start(spec, &self.0.dir, &log, &self.0.mark)?);
         Ok(())
     }
 
     /// Restarts a process that has exited, with the same arguments and environment.
     ///
     /// # Errors
-    /// See [`Fleet::start`].
+    /// See [`ProcessFleet::start`].
     pub fn restart(&self, name: &str) -> anyhow::Result<()> {
         let spec = self.0.members.lock().get(name)?.spec.clone();
         self.start(spec)
@@ -139,8 +139,8 @@ impl Fleet {
         let ready = self.0.members.lock().get(name)?.spec.ready.clone();
         let look = ready.map(|(address, path)| {
             (
-                Api::new(Target::Tcp(address))
-                    .with_mode(Mode::NewConnection)
+                TestHttpClient::new(HttpTarget::Tcp(address))
+                    .with_mode(ConnectionMode::NewConnection)
                     .with_deadline(READY_TIMEOUT),
                 path,
             )
@@ -154,10 +154,12 @@ impl Fleet {
                     logs::tail(&self.log(name), 30)
                 );
             }
-            let Some((api, path)) = &look else { return Ok(Poll::Ready(())) };
+            let Some((api, path)) = &look else {
+                return Ok(PollOutcome::Ready(()));
+            };
             Ok(match api.get(path).await {
-                Ok(answer) => Poll::when(answer.status.is_success(), (), || format!("{path} answers {}", answer.status)),
-                Err(error) => Poll::NotYet(error.to_string()),
+                Ok(answer) => PollOutcome::when(answer.status.is_success(), (), || format!("{path} answers {}", answer.status)),
+                Err(error) => PollOutcome::NotYet(error.to_string()),
             })
         })
         .await;
@@ -201,7 +203,7 @@ impl Fleet {
     pub async fn wait_gone(&self, name: &str, deadline: Duration) -> anyhow::Result<Duration> {
         let (_, took) = wait_until(&format!("{name} is gone"), deadline, POLL, async || {
             let gone = self.0.members.lock().get(name)?.exit().is_some();
-            Ok(Poll::when(gone, (), || "still running".into()))
+            Ok(PollOutcome::when(gone, (), || "still running".into()))
         })
         .await?;
         Ok(took)
@@ -211,22 +213,22 @@ impl Fleet {
     ///
     /// # Errors
     /// If there is no such process.
-    pub async fn terminate(&self, name: &str, grace: Duration) -> anyhow::Result<Ending> {
+    pub async fn terminate(&self, name: &str, grace: Duration) -> anyhow::Result<ShutdownResult> {
         self.signal(name, Signal::SIGTERM)?;
         Ok(self.await_end(name, grace).await)
     }
 
-    async fn await_end(&self, name: &str, grace: Duration) -> Ending {
+    async fn await_end(&self, name: &str, grace: Duration) -> ShutdownResult {
         let ended = wait_until("the end", grace, POLL, async || {
             Ok(match self.0.members.lock().get(name)?.exit() {
-                Some(status) => Poll::Ready(status),
-                None => Poll::NotYet("still running".into()),
+                Some(status) => PollOutcome::Ready(status),
+                None => PollOutcome::NotYet("still running".into()),
             })
         })
         .await;
         let name = name.to_owned();
         match ended {
-            Ok((status, took)) => Ending {
+            Ok((status, took)) => ShutdownResult {
                 name,
                 how: describe(status),
                 clean: status.success(),
@@ -236,7 +238,7 @@ impl Fleet {
                 if let Ok(process) = self.0.members.lock().get(&name) {
                     process.kill_all();
                 }
-                Ending {
+                ShutdownResult {
                     name,
                     how: format!("did not end within {grace:?} of SIGTERM and was killed"),
                     clean: false,
@@ -246,8 +248,8 @@ impl Fleet {
         }
     }
 
-    /// Terminates the named processes at the same time, each as [`Fleet::terminate`] does.
-    pub async fn terminate_together(&self, names: &[String], grace: Duration) -> Vec<Ending> {
+    /// Terminates the named processes at the same time, each as [`ProcessFleet::terminate`] does.
+    pub async fn terminate_together(&self, names: &[String], grace: Duration) -> Vec<ShutdownResult> {
         for name in names {
             // Ignore an unknown name here. It is reported below as a process that did not exit.
             let _unknown = self.signal(name, Signal::SIGTERM);
@@ -260,7 +262,7 @@ impl Fleet {
         let year = Duration::from_secs(365 * 24 * 3600);
         let found = wait_until("an unasked end", year, 2 * POLL, async || {
             let found = self.unasked_exits();
-            Ok(Poll::when(!found.is_empty(), found, || "all run".into()))
+            Ok(PollOutcome::when(!found.is_empty(), found, || "all run".into()))
         })
         .await;
         match found {
@@ -298,7 +300,7 @@ impl Fleet {
     /// Returns the path of Envoy's admin socket for each running proxy that has the flag `--work-dir`.
     #[must_use]
     pub fn admin_sockets(&self) -> Vec<PathBuf> {
-        let socket = |process: &mut Process| {
+        let socket = |process: &mut ChildProcess| {
             let work_dir = process.spec.args.iter().skip_while(|arg| *arg != "--work-dir").nth(1)?;
             let socket = ursa_test_kit::at_rest::admin_socket(&self.0.dir.join(work_dir));
             process.exit().is_none().then_some(socket)
@@ -318,7 +320,7 @@ impl Fleet {
             .collect()
     }
 
-    /// Records the Envoys that run now; [`Fleet::changed_envoys`] compares with them.
+    /// Records the Envoys that run now; [`ProcessFleet::changed_envoys`] compares with them.
     pub fn remember_envoys(&self) {
         let mut members = self.0.members.lock();
         let now = members.processes.iter().map(|p| (p.spec.name.clone(), p.envoys())).collect();
@@ -343,7 +345,7 @@ impl Fleet {
     #[must_use]
     pub fn changed_envoys(&self) -> Vec<String> {
         let members = self.0.members.lock();
-        let pids = |ids: &[Identity]| ids.iter().map(|id| id.pid.to_string()).collect::<Vec<_>>().join(",");
+        let pids = |ids: &[ProcessIdentity]| ids.iter().map(|id| id.pid.to_string()).collect::<Vec<_>>().join(",");
         members
             .processes
             .iter()
@@ -377,7 +379,7 @@ impl Fleet {
 
     /// Processes of this fleet that are alive, grandchildren and orphans included.
     #[must_use]
-    pub fn alive(&self) -> Vec<Identity> {
+    pub fn alive(&self) -> Vec<ProcessIdentity> {
         procfs::marked(MARK, &self.0.mark)
     }
 }
@@ -386,13 +388,13 @@ impl Fleet {
 mod tests {
     use super::*;
 
-    fn shell(name: &str, script: &str) -> Spec {
-        Spec::new(name, "/bin/sh").arg("-c").arg(script)
+    fn shell(name: &str, script: &str) -> ProcessSpec {
+        ProcessSpec::new(name, "/bin/sh").arg("-c").arg(script)
     }
 
     async fn settled(what: &str, mut holds: impl FnMut() -> bool) {
         wait_until(what, Duration::from_secs(60), POLL, async || {
-            Ok(Poll::when(holds(), (), || "not yet".into()))
+            Ok(PollOutcome::when(holds(), (), || "not yet".into()))
         })
         .await
         .unwrap();
@@ -401,7 +403,7 @@ mod tests {
     #[tokio::test]
     async fn dropping_the_fleet_kills_grandchildren_and_orphans() {
         let dir = tempfile::tempdir().unwrap();
-        let fleet = Fleet::new(dir.path()).unwrap();
+        let fleet = ProcessFleet::new(dir.path()).unwrap();
         // Start one grandchild in another session, and one whose parent has already exited.
         fleet.start(shell("a", "setsid sleep 1000 & (sleep 1000 &) ; wait")).unwrap();
         settled("three processes", || fleet.alive().len() == 3).await;
@@ -413,7 +415,7 @@ mod tests {
     #[tokio::test]
     async fn unexpected_exit_is_reported_with_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let fleet = Fleet::new(dir.path()).unwrap();
+        let fleet = ProcessFleet::new(dir.path()).unwrap();
         fleet.start(shell("a", "echo something broke; exit 3")).unwrap();
         let told = fleet.unasked_exit().await;
         assert!(
@@ -427,7 +429,7 @@ mod tests {
     #[tokio::test]
     async fn requested_stop_is_no_fault_and_ignored_sigterm_kills() {
         let dir = tempfile::tempdir().unwrap();
-        let fleet = Fleet::new(dir.path()).unwrap();
+        let fleet = ProcessFleet::new(dir.path()).unwrap();
         fleet
             .start(shell("good", "trap 'exit 0' TERM; echo up; while :; do sleep 0.01; done"))
             .unwrap();
@@ -452,7 +454,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let envoy = dir.path().join("envoy");
         std::fs::copy("/bin/sleep", &envoy).unwrap();
-        let fleet = Fleet::new(dir.path()).unwrap();
+        let fleet = ProcessFleet::new(dir.path()).unwrap();
         fleet
             .start(shell("proxy", &format!("while :; do {} 1000; done", envoy.display())))
             .unwrap();
@@ -473,7 +475,7 @@ mod tests {
     #[tokio::test]
     async fn child_process_inherits_no_cargo_environment() {
         let dir = tempfile::tempdir().unwrap();
-        let fleet = Fleet::new(dir.path()).unwrap();
+        let fleet = ProcessFleet::new(dir.path()).unwrap();
         fleet.start(shell("env", "env | cut -d= -f1 | sort").env("ADDED", "1")).unwrap();
         settled("it ended", || !fleet.unasked_exits().is_empty()).await;
         let names = logs::tail(&fleet.log("env"), 50);

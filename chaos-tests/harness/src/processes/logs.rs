@@ -1,12 +1,12 @@
 //! Checks the programs' logs, in plain or JSON format, for panics and for unexpected WARN and ERROR lines. A line is expected if it matches
-//! an `Allowed` rule, which names the program and gives a reason.
+//! an `AllowedLogLine` rule, which names the program and gives a reason.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
 /// A WARN or ERROR line that a scenario causes on purpose.
 #[derive(Clone, Copy, Debug)]
-pub struct Allowed {
+pub struct AllowedLogLine {
     /// Prefix of the process's name.
     pub process: &'static str,
     /// Text that the line contains.
@@ -17,7 +17,7 @@ pub struct Allowed {
 
 /// A line that should not be in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct UnexpectedLogLine {
     /// Name of the process.
     pub process: String,
     /// Line number, from 1.
@@ -26,7 +26,7 @@ pub struct Finding {
     pub text: String,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for UnexpectedLogLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.log:{}: {}", self.process, self.line, self.text)
     }
@@ -34,22 +34,22 @@ impl fmt::Display for Finding {
 
 /// The results of a scan.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub struct LogScanResult {
     /// Lines that show a crash, such as a panic, an abort or a crash of Envoy.
-    pub crashes: Vec<Finding>,
-    /// The WARN and ERROR lines that match none of the `Allowed` rules.
-    pub warnings: Vec<Finding>,
+    pub crashes: Vec<UnexpectedLogLine>,
+    /// The WARN and ERROR lines that match none of the `AllowedLogLine` rules.
+    pub warnings: Vec<UnexpectedLogLine>,
 }
 
 /// Scans the logs `dir/<name>.log`. Warnings count only up to each log's length in `lengths`, because later lines belong to the
 /// shutdown. Crashes count in the whole log. A log that is missing or unreadable is itself a finding.
 #[must_use]
-pub fn scan_until(dir: &Path, lengths: &BTreeMap<String, u64>, allowed: &[Allowed]) -> Findings {
-    let mut found = Findings::default();
+pub fn scan_until(dir: &Path, lengths: &BTreeMap<String, u64>, allowed: &[AllowedLogLine]) -> LogScanResult {
+    let mut found = LogScanResult::default();
     for (process, length) in lengths {
         match std::fs::read(dir.join(format!("{process}.log"))) {
             Ok(bytes) => scan(process, &bytes, usize::try_from(*length).unwrap_or(usize::MAX), allowed, &mut found),
-            Err(error) => found.warnings.push(Finding {
+            Err(error) => found.warnings.push(UnexpectedLogLine {
                 process: process.clone(),
                 line: 0,
                 text: format!("cannot read the log: {error}"),
@@ -61,19 +61,19 @@ pub fn scan_until(dir: &Path, lengths: &BTreeMap<String, u64>, allowed: &[Allowe
 
 /// Returns the lines that show a crash in the log file at `path`, for example Envoy's own log. Returns nothing if the file does not exist.
 #[must_use]
-pub fn crashes_in(name: &str, path: &Path) -> Vec<Finding> {
-    let mut found = Findings::default();
+pub fn crashes_in(name: &str, path: &Path) -> Vec<UnexpectedLogLine> {
+    let mut found = LogScanResult::default();
     if let Ok(bytes) = std::fs::read(path) {
         scan(name, &bytes, 0, &[], &mut found);
     }
     found.crashes
 }
 
-fn scan(process: &str, bytes: &[u8], until: usize, allowed: &[Allowed], found: &mut Findings) {
+fn scan(process: &str, bytes: &[u8], until: usize, allowed: &[AllowedLogLine], found: &mut LogScanResult) {
     let mut start = 0;
     for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
         let text = String::from_utf8_lossy(line);
-        let finding = || Finding {
+        let finding = || UnexpectedLogLine {
             process: process.to_owned(),
             line: number + 1,
             text: text.chars().take(400).collect(),
@@ -148,8 +148,8 @@ mod tests {
         2026-11-21T04:00:01Z ERROR ursa_runtime::telemetry: panic panic=\"boom\" place=\"a.rs:1:1\" thread=\"main\"\n\
         2026-11-21T04:00:02Z  WARN zone_cp: bye\n";
 
-    fn scanned(until: usize, allowed: &[Allowed]) -> Findings {
-        let mut found = Findings::default();
+    fn scanned(until: usize, allowed: &[AllowedLogLine]) -> LogScanResult {
+        let mut found = LogScanResult::default();
         scan("zone-cp-east", LOG.as_bytes(), until, allowed, &mut found);
         found
     }
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn log_scan_skips_allowed_warnings_and_the_shutdown() {
-        let rule = Allowed {
+        let rule = AllowedLogLine {
             process: "zone-cp",
             text: "stream lost",
             reason: "the test cuts it",
@@ -171,7 +171,7 @@ mod tests {
         let found = scanned(LOG.find("2026-11-21T04:00:02Z").unwrap(), &[rule]);
         assert_eq!(found.warnings.iter().map(|f| f.line).collect::<Vec<_>>(), [3]);
         assert_eq!(found.crashes.len(), 2);
-        let other = Allowed {
+        let other = AllowedLogLine {
             process: "global-cp",
             ..rule
         };

@@ -9,13 +9,13 @@ const PREFIX: &str = "ursa_";
 
 /// The samples of one scrape.
 #[derive(Clone, Debug, Default)]
-pub struct Metrics {
+pub struct ScrapedMetrics {
     sums: BTreeMap<String, f64>,
     /// Families that were announced by a TYPE line, with or without samples.
     families: BTreeSet<String>,
 }
 
-impl Metrics {
+impl ScrapedMetrics {
     /// Parses the text of a `/metrics` response. Lines that are not samples are skipped.
     #[must_use]
     pub fn parse(text: &str) -> Self {
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn metric_sum_covers_all_labels_and_distinguishes_zero_from_absent() {
-        let metrics = Metrics::parse(
+        let metrics = ScrapedMetrics::parse(
             "# TYPE ursa_xds_nacks counter\nursa_xds_nacks_total{type_url=\"a\"} 2\nursa_xds_nacks_total{type_url=\"b}\\\" 9\"} 1 # {x=\"y\"} 1\n\
              # TYPE ursa_kds_nack counter\nup 1\n# EOF\n",
         );

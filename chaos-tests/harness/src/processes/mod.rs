@@ -1,4 +1,4 @@
-//! Runs the programs of a scenario as real processes and watches them: each [`Spec`] becomes a member of a [`Fleet`], with a log file of its own.
+//! Runs the programs of a scenario as real processes and watches them: each [`ProcessSpec`] becomes a member of a [`ProcessFleet`], with a log file of its own.
 //!
 //! Dropping the fleet kills every process that it started, and their children. The scenarios that use a fleet are in
 //! [`crate::mesh`] and `ursa_chaos::scenarios`.
@@ -11,6 +11,6 @@ pub mod procfs;
 pub mod stages;
 pub mod wait;
 
-pub use fleet::Fleet;
-pub use process::{Process, Spec};
-pub use wait::{POLL, Poll, wait_through, wait_until};
+pub use fleet::ProcessFleet;
+pub use process::{ChildProcess, ProcessSpec};
+pub use wait::{POLL, PollOutcome, wait_through, wait_until};

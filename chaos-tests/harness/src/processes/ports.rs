@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener};
 /// The error for addresses that cannot be bound. Each entry has the address, the process that needs it, and the problem.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start, these addresses are not free:\n{}\nAnother run may still be up. `ss -ltnp` shows who holds them.", lines(.0))]
-pub struct NotFree(pub Vec<(SocketAddr, String, String)>);
+pub struct AddressInUse(pub Vec<(SocketAddr, String, String)>);
 
 fn lines(taken: &[(SocketAddr, String, String)]) -> String {
     taken
@@ -20,8 +20,8 @@ fn lines(taken: &[(SocketAddr, String, String)]) -> String {
 /// Tries to bind each address for a moment.
 ///
 /// # Errors
-/// Returns [`NotFree`] with all addresses that cannot be bound.
-pub fn require_free<'a>(wanted: impl IntoIterator<Item = (SocketAddr, &'a str)>) -> Result<(), NotFree> {
+/// Returns [`AddressInUse`] with all addresses that cannot be bound.
+pub fn require_free<'a>(wanted: impl IntoIterator<Item = (SocketAddr, &'a str)>) -> Result<(), AddressInUse> {
     let mut taken = Vec::new();
     for (address, user) in wanted {
         if let Err(error) = TcpListener::bind(address) {
@@ -33,7 +33,7 @@ pub fn require_free<'a>(wanted: impl IntoIterator<Item = (SocketAddr, &'a str)>)
             taken.push((address, user.to_owned(), problem));
         }
     }
-    if taken.is_empty() { Ok(()) } else { Err(NotFree(taken)) }
+    if taken.is_empty() { Ok(()) } else { Err(AddressInUse(taken)) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! One program of a scenario as a real process, in a process group of its own, with its own folder and log file.
 //!
-//! Dropping a [`Process`] kills the group and all its descendants. The set of all processes is in [`super::fleet`].
+//! Dropping a [`ChildProcess`] kills the group and all its descendants. The set of all processes is in [`super::fleet`].
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
-use super::procfs::{self, Identity};
+use super::procfs::{self, ProcessIdentity};
 
 /// Name of an environment variable that is set for every process of a scenario. The harness searches for it to find all these processes,
 /// including orphans.
@@ -19,7 +19,7 @@ pub(super) const MARK: &str = "CHAOS_FLEET";
 
 /// How a process is started.
 #[derive(Clone, Debug)]
-pub struct Spec {
+pub struct ProcessSpec {
     /// The process's name, which is unique within the fleet. Its log file has the same name.
     pub name: String,
     /// The program.
@@ -32,7 +32,7 @@ pub struct Spec {
     pub ready: Option<(SocketAddr, String)>,
 }
 
-impl Spec {
+impl ProcessSpec {
     /// Creates the description of a process that runs `program` without arguments.
     #[must_use]
     pub fn new(name: impl Into<String>, program: impl Into<PathBuf>) -> Self {
@@ -75,22 +75,22 @@ impl Spec {
 
 /// A started process.
 #[derive(Debug)]
-pub struct Process {
+pub struct ChildProcess {
     /// How the process was started.
-    pub spec: Spec,
+    pub spec: ProcessSpec,
     child: Child,
-    id: Identity,
+    id: ProcessIdentity,
     exit: Option<ExitStatus>,
     /// Whether the scenario ended the process on purpose.
     asked_to_end: bool,
 }
 
-impl Process {
+impl ChildProcess {
     /// Starts the process, and appends its output to `log`.
     ///
     /// # Errors
     /// If the program or the log file cannot be opened.
-    pub(super) fn start(spec: Spec, dir: &Path, log: &Path, mark: &str) -> io::Result<Self> {
+    pub(super) fn start(spec: ProcessSpec, dir: &Path, log: &Path, mark: &str) -> io::Result<Self> {
         let out: File = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = Command::new(&spec.program);
         command
@@ -116,7 +116,7 @@ impl Process {
             .spawn()
             .map_err(|e| io::Error::new(e.kind(), format!("cannot start {}: {e}", spec.program.display())))?;
         let pid = i32::try_from(child.id()).map_err(|_| io::Error::other("process id out of range"))?;
-        let id = procfs::identity(pid).unwrap_or(Identity { pid, started: 0 });
+        let id = procfs::identity(pid).unwrap_or(ProcessIdentity { pid, started: 0 });
         Ok(Self {
             spec,
             child,
@@ -128,7 +128,7 @@ impl Process {
 
     /// Returns the pid and start time, which together identify the process.
     #[must_use]
-    pub fn id(&self) -> Identity {
+    pub fn id(&self) -> ProcessIdentity {
         self.id
     }
 
@@ -165,8 +165,8 @@ impl Process {
 
     /// Returns the Envoys among this process's descendants.
     #[must_use]
-    pub fn envoys(&self) -> Vec<Identity> {
-        let mut envoys: Vec<Identity> = procfs::descendants(self.id.pid)
+    pub fn envoys(&self) -> Vec<ProcessIdentity> {
+        let mut envoys: Vec<ProcessIdentity> = procfs::descendants(self.id.pid)
             .into_iter()
             .filter(|(_, command)| command.contains("envoy"))
             .map(|(id, _)| id)
@@ -189,14 +189,14 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill_all();
     }
 }
 
 /// Sends SIGKILL, if the pid still belongs to the same process.
-pub(super) fn kill_exactly(id: Identity) {
+pub(super) fn kill_exactly(id: ProcessIdentity) {
     if procfs::identity(id.pid) == Some(id) {
         let _gone = kill(Pid::from_raw(id.pid), Signal::SIGKILL);
     }

@@ -7,7 +7,7 @@ use std::fs;
 
 /// A pid together with the process's start time. The pair identifies a process even if its pid is reused later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Identity {
+pub struct ProcessIdentity {
     /// Process id.
     pub pid: i32,
     /// Start time in clock ticks since boot.
@@ -17,7 +17,7 @@ pub struct Identity {
 /// The fields of `/proc/<pid>/stat` that this module needs.
 #[derive(Clone, Debug)]
 struct Stat {
-    id: Identity,
+    id: ProcessIdentity,
     parent: i32,
     command: String,
     zombie: bool,
@@ -35,7 +35,7 @@ fn parse_stat(pid: i32, text: &str) -> Option<Stat> {
     let rest: Vec<&str> = text.get(close + 1..)?.split_whitespace().collect();
     let zombie = matches!(*rest.first()?, "Z" | "X");
     Some(Stat {
-        id: Identity {
+        id: ProcessIdentity {
             pid,
             started: rest.get(19)?.parse().ok()?,
         },
@@ -56,7 +56,7 @@ fn all() -> Vec<Stat> {
 
 /// The identity of the process with this pid; `None` if it is gone or a zombie.
 #[must_use]
-pub fn identity(pid: i32) -> Option<Identity> {
+pub fn identity(pid: i32) -> Option<ProcessIdentity> {
     stat(pid).filter(|s| !s.zombie).map(|s| s.id)
 }
 
@@ -70,7 +70,7 @@ pub fn resident(pid: i32) -> Option<u64> {
 
 /// All living descendants of `pid` with their command names (at most 15 bytes, as the kernel keeps them).
 #[must_use]
-pub fn descendants(pid: i32) -> Vec<(Identity, String)> {
+pub fn descendants(pid: i32) -> Vec<(ProcessIdentity, String)> {
     let mut children: BTreeMap<i32, Vec<Stat>> = BTreeMap::new();
     for stat in all() {
         children.entry(stat.parent).or_default().push(stat);
@@ -90,7 +90,7 @@ pub fn descendants(pid: i32) -> Vec<(Identity, String)> {
 /// Returns all running processes that have `variable=value` in their environment. This also finds orphans, because a child inherits the
 /// variable and keeps it when its parent exits.
 #[must_use]
-pub fn marked(variable: &str, value: &str) -> Vec<Identity> {
+pub fn marked(variable: &str, value: &str) -> Vec<ProcessIdentity> {
     let wanted = format!("{variable}={value}").into_bytes();
     all()
         .into_iter()

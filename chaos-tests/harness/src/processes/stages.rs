@@ -8,15 +8,15 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use serde::Deserialize;
 
-use super::wait::{POLL, Poll, wait_until};
-use crate::client::Api;
+use super::wait::{POLL, PollOutcome, wait_until};
+use crate::client::TestHttpClient;
 
 /// Maximum number of `/stages` entries that the reader keeps in memory. This is far more than one call that waits for an entry needs.
 const KEEP: usize = 16 * 1024;
 
 /// One entry of `GET /stages`. It records when a revision reached a stage of its propagation, such as `committed` or `acked`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Entry {
+pub struct StageTimestamp {
     /// The sequence number of this entry in the process that recorded it. It increases by one with each entry.
     pub seq: u64,
     /// The revision of the global control plane's store that reached the stage.
@@ -34,21 +34,21 @@ pub struct Entry {
 #[derive(Debug, Deserialize)]
 struct Page {
     oldest: u64,
-    entries: Vec<Entry>,
+    entries: Vec<StageTimestamp>,
 }
 
 /// Reads `GET /stages` of one process, which reports when each revision reached each stage of its propagation.
 #[derive(Debug)]
-pub struct Stages {
-    api: Api,
+pub struct StageLogReader {
+    api: TestHttpClient,
     last: Option<u64>,
-    seen: Vec<Entry>,
+    seen: Vec<StageTimestamp>,
 }
 
-impl Stages {
+impl StageLogReader {
     /// Makes a reader from a client of a diagnostics port.
     #[must_use]
-    pub fn new(api: Api) -> Self {
+    pub fn new(api: TestHttpClient) -> Self {
         Self {
             api,
             last: None,
@@ -67,18 +67,23 @@ impl Stages {
     }
 
     /// Returns the earliest `/stages` entry for which `wanted` returns true, and waits for such an entry if necessary. Entries from before
-    /// the last [`Stages::skip`] are ignored.
+    /// the last [`StageLogReader::skip`] are ignored.
     ///
     /// # Errors
     /// If the deadline passes, the process has dropped unread entries, or the port does not answer.
-    pub async fn first(&mut self, what: &str, deadline: Duration, wanted: impl Fn(&Entry) -> bool) -> anyhow::Result<Entry> {
+    pub async fn first(
+        &mut self,
+        what: &str,
+        deadline: Duration,
+        wanted: impl Fn(&StageTimestamp) -> bool,
+    ) -> anyhow::Result<StageTimestamp> {
         let (entry, _) = wait_until(what, deadline, POLL, async || {
             if !self.seen.iter().any(&wanted) {
                 self.fetch().await?;
             }
             Ok(match self.seen.iter().find(|e| wanted(e)) {
-                Some(entry) => Poll::Ready(entry.clone()),
-                None => Poll::NotYet(format!("{} entries, the last {:?}", self.seen.len(), self.seen.last())),
+                Some(entry) => PollOutcome::Ready(entry.clone()),
+                None => PollOutcome::NotYet(format!("{} entries, the last {:?}", self.seen.len(), self.seen.last())),
             })
         })
         .await?;
@@ -128,10 +133,10 @@ impl Stages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Target;
+    use crate::client::HttpTarget;
 
     fn page(oldest: u64, seqs: &[u64]) -> Page {
-        let entry = |seq: &u64| Entry {
+        let entry = |seq: &u64| StageTimestamp {
             seq: *seq,
             revision: 9,
             stage: "acked".into(),
@@ -146,7 +151,7 @@ mod tests {
 
     #[test]
     fn stage_entries_are_deduplicated_and_a_gap_is_an_error() {
-        let mut stages = Stages::new(Api::new(Target::Unix("/nowhere".into())));
+        let mut stages = StageLogReader::new(TestHttpClient::new(HttpTarget::Unix("/nowhere".into())));
         stages.take(page(1, &[1, 2, 3])).unwrap();
         stages.take(page(1, &[3, 4])).unwrap();
         assert_eq!(stages.seen.iter().map(|e| e.seq).collect::<Vec<_>>(), [1, 2, 3, 4]);

@@ -12,14 +12,14 @@ pub const POLL: Duration = Duration::from_millis(5);
 
 /// The result of one check.
 #[derive(Debug)]
-pub enum Poll<T> {
+pub enum PollOutcome<T> {
     /// The condition holds, with the observed value.
     Ready(T),
     /// The condition does not hold yet. The string gives the reason, and becomes part of the timeout error if the deadline passes.
     NotYet(String),
 }
 
-impl<T> Poll<T> {
+impl<T> PollOutcome<T> {
     /// Returns `Ready(value)` if `holds` is true, or else `NotYet` with the reason from `why`.
     pub fn when(holds: bool, value: T, why: impl FnOnce() -> String) -> Self {
         if holds { Self::Ready(value) } else { Self::NotYet(why()) }
@@ -48,15 +48,15 @@ pub struct TimedOut {
 /// Returns [`TimedOut`] at the deadline. An error from `look` is returned at once, because it means that waiting is pointless.
 pub async fn wait_until<T, F>(what: &str, deadline: Duration, poll: Duration, mut look: F) -> anyhow::Result<(T, Duration)>
 where
-    F: AsyncFnMut() -> anyhow::Result<Poll<T>>,
+    F: AsyncFnMut() -> anyhow::Result<PollOutcome<T>>,
 {
     let start = Instant::now();
     let end = start + deadline;
     let mut last = "nothing: the first check did not return".to_owned();
     loop {
         match tokio::time::timeout_at(end, look()).await {
-            Ok(Ok(Poll::Ready(seen))) => return Ok((seen, start.elapsed())),
-            Ok(Ok(Poll::NotYet(why))) => last = why,
+            Ok(Ok(PollOutcome::Ready(seen))) => return Ok((seen, start.elapsed())),
+            Ok(Ok(PollOutcome::NotYet(why))) => last = why,
             Ok(Err(error)) => return Err(error.context(format!("while waiting for: {what}"))),
             Err(_elapsed) => {
                 return Err(TimedOut {
@@ -85,9 +85,9 @@ where
 /// [`TimedOut`] at the deadline, with the last error.
 pub async fn wait_through<T, F>(what: &str, deadline: Duration, poll: Duration, mut look: F) -> anyhow::Result<(T, Duration)>
 where
-    F: AsyncFnMut() -> anyhow::Result<Poll<T>>,
+    F: AsyncFnMut() -> anyhow::Result<PollOutcome<T>>,
 {
-    let look = async || Ok(look().await.unwrap_or_else(|error| Poll::NotYet(format!("{error:#}"))));
+    let look = async || Ok(look().await.unwrap_or_else(|error| PollOutcome::NotYet(format!("{error:#}"))));
     wait_until(what, deadline, poll, look).await
 }
 
@@ -96,7 +96,7 @@ where
 /// # Errors
 /// If `check` has not succeeded by [`patience::deadline`]. The error includes the last failure.
 pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let waited = wait_through(what, patience::deadline(), POLL, async || check().await.map(Poll::Ready));
+    let waited = wait_through(what, patience::deadline(), POLL, async || check().await.map(PollOutcome::Ready));
     Ok(Box::pin(waited).await?.0)
 }
 
@@ -104,13 +104,13 @@ pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result
 ///
 /// A caller that falls behind the schedule gets the overdue time slots without waiting, so that the average rate stays as configured.
 #[derive(Debug)]
-pub struct Pace {
+pub struct RateSchedule {
     start: Instant,
     period: Duration,
     next: u32,
 }
 
-impl Pace {
+impl RateSchedule {
     /// A schedule with one slot per `period`, beginning now. It has `u32::MAX` slots.
     #[must_use]
     pub fn every(period: Duration) -> Self {
@@ -149,7 +149,7 @@ mod tests {
         let mut looks = 0;
         let (seen, took) = wait_until("the third look", Duration::from_secs(1), POLL, async || {
             looks += 1;
-            Ok(Poll::when(looks == 3, looks, || format!("look {looks}")))
+            Ok(PollOutcome::when(looks == 3, looks, || format!("look {looks}")))
         })
         .await
         .unwrap();
@@ -159,9 +159,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_error_names_the_goal_and_last_state() {
-        let error = wait_until::<(), _>("rain", Duration::from_millis(20), POLL, async || Ok(Poll::NotYet("sun".into())))
-            .await
-            .unwrap_err();
+        let error = wait_until::<(), _>("rain", Duration::from_millis(20), POLL, async || {
+            Ok(PollOutcome::NotYet("sun".into()))
+        })
+        .await
+        .unwrap_err();
         assert!(error.to_string().contains("waiting for: rain; last seen: sun"), "{error}");
     }
 
@@ -192,7 +194,7 @@ mod tests {
         let look = async || {
             looks += 1;
             anyhow::ensure!(looks > 2, "it is away");
-            Ok(Poll::Ready(looks))
+            Ok(PollOutcome::Ready(looks))
         };
         assert_eq!(wait_through("it", Duration::from_secs(1), POLL, look).await.unwrap().0, 3);
         let error = wait_through::<(), _>("it", Duration::from_secs(1), POLL, async || anyhow::bail!("it is away"))
@@ -204,7 +206,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pacer_keeps_its_rate_and_catches_up() {
         let start = Instant::now();
-        let mut pace = Pace::every(Duration::from_millis(10));
+        let mut pace = RateSchedule::every(Duration::from_millis(10));
         for _ in 0..3 {
             pace.slot().await;
         }

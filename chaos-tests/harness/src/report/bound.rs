@@ -1,16 +1,16 @@
 //! Judges the figures of benchmarks. A figure above its aim is reported, and one above its limit fails.
-use super::{Report, Verdict};
+use super::{ScenarioCheckStatus, ScenarioReport};
 
 /// The highest values of a figure. The aim states what we want, and does not move with the results.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Bound {
+pub struct MeasurementBound {
     /// A higher figure prints "aim missed".
     pub aim: f64,
     /// A higher figure fails the benchmark.
     pub limit: f64,
 }
 
-impl Bound {
+impl MeasurementBound {
     /// Returns a bound whose aim is also its limit.
     #[must_use]
     pub const fn strict(limit: f64) -> Self {
@@ -18,18 +18,18 @@ impl Bound {
     }
 }
 
-impl Report {
+impl ScenarioReport {
     /// Compares a figure with its bound. A figure that is not a number fails.
-    pub fn judge(&mut self, name: &str, figure: f64, bound: Bound, detail: &str) {
+    pub fn judge(&mut self, name: &str, figure: f64, bound: MeasurementBound, detail: &str) {
         self.judge_noisy(name, [figure, figure], bound, detail);
     }
 
     /// Compares the median of a noisy figure with the aim, and a lower quantile with the limit.
-    pub fn judge_noisy(&mut self, name: &str, [median, low]: [f64; 2], Bound { aim, limit }: Bound, detail: &str) {
+    pub fn judge_noisy(&mut self, name: &str, [median, low]: [f64; 2], MeasurementBound { aim, limit }: MeasurementBound, detail: &str) {
         let verdict = match (low <= limit, median <= aim) {
-            (false, _) => Verdict::Failed,
-            (true, false) => Verdict::AimMissed,
-            (true, true) => Verdict::Passed,
+            (false, _) => ScenarioCheckStatus::Failed,
+            (true, false) => ScenarioCheckStatus::AimMissed,
+            (true, true) => ScenarioCheckStatus::Passed,
         };
         let [median, aim, limit] = [median, aim, limit].map(|value| (value * 1e3).round() / 1e3);
         let separator = if detail.is_empty() { "" } else { "; " };
@@ -43,7 +43,7 @@ impl Report {
 
     /// Records a comparison that could not be made. `way_out` says what it needs.
     pub fn skip(&mut self, name: &str, way_out: impl Into<String>) {
-        self.add_check(None, name, Verdict::Skipped, way_out.into());
+        self.add_check(None, name, ScenarioCheckStatus::Skipped, way_out.into());
     }
 }
 
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn missed_target_is_printed_and_only_missed_limit_fails() {
-        let (mut report, bound) = (Report::quiet("bench"), Bound { aim: 1.0, limit: 2.0 });
+        let (mut report, bound) = (ScenarioReport::quiet("bench"), MeasurementBound { aim: 1.0, limit: 2.0 });
         for (name, figure) in [("a", 1.0), ("b", 2.0), ("c", 2.1), ("d", f64::NAN)] {
             report.judge(name, figure, bound, "");
         }

@@ -9,19 +9,19 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub use bound::Bound;
+pub use bound::MeasurementBound;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
 pub use table::{milliseconds, table};
 use tokio::time::Instant;
 
-use crate::times::Times;
+use crate::times::DurationHistogram;
 
 /// Result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum ScenarioCheckStatus {
     /// The condition holds.
     Passed,
     /// The condition does not hold.
@@ -37,11 +37,11 @@ pub enum Verdict {
 
 /// One check.
 #[derive(Clone, Debug, Serialize)]
-pub struct Check {
+pub struct ScenarioCheck {
     /// Description of the condition that was checked.
     pub name: String,
     /// The result.
-    pub verdict: Verdict,
+    pub verdict: ScenarioCheckStatus,
     /// The observed values.
     pub detail: String,
     /// The name of the test oracle that made this check, if any. It is one of [`crate::oracles::NAMES`].
@@ -51,7 +51,7 @@ pub struct Check {
 
 /// A fault that the scenario injected.
 #[derive(Clone, Debug, Serialize)]
-pub struct Injection {
+pub struct FaultInjection {
     /// Time in milliseconds from the start.
     pub at_ms: f64,
     /// The fault's name.
@@ -62,7 +62,7 @@ pub struct Injection {
 
 /// An action and its duration.
 #[derive(Clone, Debug, Serialize)]
-pub struct Action {
+pub struct TimedAction {
     /// Description.
     pub what: String,
     /// Duration in milliseconds.
@@ -71,33 +71,33 @@ pub struct Action {
 
 /// One step of the scenario.
 #[derive(Clone, Debug, Serialize)]
-pub struct Step {
+pub struct ScenarioStep {
     /// The step's title.
     pub title: String,
     /// Duration in milliseconds.
     pub took_ms: f64,
     /// The actions in this step.
-    pub actions: Vec<Action>,
+    pub actions: Vec<TimedAction>,
     /// The checks in this step.
-    pub checks: Vec<Check>,
+    pub checks: Vec<ScenarioCheck>,
     /// The faults that were injected in this step.
-    pub injected: Vec<Injection>,
+    pub injected: Vec<FaultInjection>,
     /// Remarks for readers.
     pub notes: Vec<String>,
 }
 
 /// One row in the report's table of measured durations.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub struct TimingRow {
     /// Group of the row; rows of a group are listed together.
     pub group: String,
     /// Name of the measured time.
     pub name: String,
     /// The histogram of the measured durations.
-    pub times: Times,
+    pub times: DurationHistogram,
 }
 
-impl Row {
+impl TimingRow {
     fn json(&self) -> serde_json::Value {
         json!({
             "group": self.group, "name": self.name, "count": self.times.count(),
@@ -110,20 +110,20 @@ impl Row {
 
 /// The report of a scenario.
 #[derive(Debug)]
-pub struct Report {
+pub struct ScenarioReport {
     title: String,
     quiet: bool,
     began: Instant,
     began_unix: u64,
     step_began: Instant,
-    steps: Vec<Step>,
-    rows: Vec<Row>,
+    steps: Vec<ScenarioStep>,
+    rows: Vec<TimingRow>,
     facts: serde_json::Map<String, serde_json::Value>,
     /// Everything that was printed so far.
     told: Mutex<String>,
 }
 
-impl Report {
+impl ScenarioReport {
     /// A report that is also printed to standard output.
     #[must_use]
     pub fn new(title: &str) -> Self {
@@ -156,7 +156,7 @@ impl Report {
         self.end_step();
         self.say(&format!("\n== {title}"));
         self.step_began = Instant::now();
-        self.steps.push(Step {
+        self.steps.push(ScenarioStep {
             title: title.into(),
             took_ms: 0.0,
             actions: Vec::new(),
@@ -170,7 +170,7 @@ impl Report {
     pub fn did(&mut self, what: &str, took: Duration) {
         self.say(&format!("   {:>10}  {what}", milliseconds(took)));
         let took_ms = in_ms(took);
-        self.current().actions.push(Action {
+        self.current().actions.push(TimedAction {
             what: what.into(),
             took_ms,
         });
@@ -178,13 +178,26 @@ impl Report {
 
     /// Adds a check with its result. Returns the result.
     pub fn check(&mut self, name: &str, holds: bool, detail: impl Into<String>) -> bool {
-        self.add_check(None, name, if holds { Verdict::Passed } else { Verdict::Failed }, detail.into());
+        self.add_check(
+            None,
+            name,
+            if holds {
+                ScenarioCheckStatus::Passed
+            } else {
+                ScenarioCheckStatus::Failed
+            },
+            detail.into(),
+        );
         holds
     }
 
     /// Adds a check with its result, which the summary page lists under `oracle`. Returns the result.
     pub fn verdict(&mut self, oracle: &'static str, name: &str, holds: bool, detail: impl Into<String>) -> bool {
-        let verdict = if holds { Verdict::Passed } else { Verdict::Failed };
+        let verdict = if holds {
+            ScenarioCheckStatus::Passed
+        } else {
+            ScenarioCheckStatus::Failed
+        };
         self.add_check(Some(oracle), name, verdict, detail.into());
         holds
     }
@@ -193,7 +206,7 @@ impl Report {
     pub fn injected(&mut self, fault: &'static str, what: &str) {
         self.say(&format!("   {fault:>10}  {what}"));
         let at_ms = in_ms(self.began.elapsed());
-        self.current().injected.push(Injection {
+        self.current().injected.push(FaultInjection {
             at_ms,
             fault,
             what: what.into(),
@@ -202,20 +215,20 @@ impl Report {
 
     /// Adds an observed value to the report. Unlike a check, it neither passes nor fails.
     pub fn fact(&mut self, name: &str, detail: impl Into<String>) {
-        self.add_check(None, name, Verdict::Reported, detail.into());
+        self.add_check(None, name, ScenarioCheckStatus::Reported, detail.into());
     }
 
-    fn add_check(&mut self, oracle: Option<&'static str>, name: &str, verdict: Verdict, detail: String) {
+    fn add_check(&mut self, oracle: Option<&'static str>, name: &str, verdict: ScenarioCheckStatus, detail: String) {
         let mark = match verdict {
-            Verdict::Passed => "ok",
-            Verdict::Failed => "FAILED",
-            Verdict::Reported => "is",
-            Verdict::AimMissed => "aim missed",
-            Verdict::Skipped => "SKIPPED",
+            ScenarioCheckStatus::Passed => "ok",
+            ScenarioCheckStatus::Failed => "FAILED",
+            ScenarioCheckStatus::Reported => "is",
+            ScenarioCheckStatus::AimMissed => "aim missed",
+            ScenarioCheckStatus::Skipped => "SKIPPED",
         };
         let shown = if detail.is_empty() { String::new() } else { format!(": {detail}") };
         self.say(&format!("   {mark:>10}  {name}{shown}"));
-        self.current().checks.push(Check {
+        self.current().checks.push(ScenarioCheck {
             name: name.into(),
             verdict,
             detail,
@@ -235,7 +248,7 @@ impl Report {
     }
 
     /// Adds rows to the report's table of measured durations, and prints them.
-    pub fn times(&mut self, rows: Vec<Row>) {
+    pub fn times(&mut self, rows: Vec<TimingRow>) {
         for line in table(&rows).lines() {
             self.say(&format!("   {line}"));
         }
@@ -246,22 +259,22 @@ impl Report {
     #[must_use]
     pub fn result(&self) -> (usize, usize) {
         match (
-            self.count(Verdict::Passed) + self.count(Verdict::AimMissed),
-            self.count(Verdict::Failed),
+            self.count(ScenarioCheckStatus::Passed) + self.count(ScenarioCheckStatus::AimMissed),
+            self.count(ScenarioCheckStatus::Failed),
         ) {
             (0, 0) => (0, 1),
             counted => counted,
         }
     }
 
-    fn count(&self, wanted: Verdict) -> usize {
+    fn count(&self, wanted: ScenarioCheckStatus) -> usize {
         self.steps.iter().flat_map(|s| &s.checks).filter(|c| c.verdict == wanted).count()
     }
 
     /// Names of the failed checks.
     #[must_use]
     pub fn failures(&self) -> Vec<String> {
-        let failed = |c: &&Check| c.verdict == Verdict::Failed;
+        let failed = |c: &&ScenarioCheck| c.verdict == ScenarioCheckStatus::Failed;
         self.steps
             .iter()
             .flat_map(|s| &s.checks)
@@ -275,7 +288,11 @@ impl Report {
         self.end_step();
         let (passed, failed) = self.result();
         let verdict = if failed == 0 { "ok" } else { "FAILED" };
-        let others = [(Verdict::AimMissed, "aim missed"), (Verdict::Skipped, "skipped")].map(|(verdict, name)| match self.count(verdict) {
+        let others = [
+            (ScenarioCheckStatus::AimMissed, "aim missed"),
+            (ScenarioCheckStatus::Skipped, "skipped"),
+        ]
+        .map(|(verdict, name)| match self.count(verdict) {
             0 => String::new(),
             count => format!(" {count} {name};"),
         });
@@ -297,7 +314,7 @@ impl Report {
         let report = json!({
             "title": self.title, "began_unix": self.began_unix, "took_ms": in_ms(self.began.elapsed()),
             "passed": passed, "failed": failed, "about": self.facts, "steps": self.steps,
-            "times": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
+            "times": self.rows.iter().map(TimingRow::json).collect::<Vec<_>>(),
         });
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
@@ -323,7 +340,7 @@ impl Report {
         }
     }
 
-    fn current(&mut self) -> &mut Step {
+    fn current(&mut self) -> &mut ScenarioStep {
         if self.steps.is_empty() {
             self.step("start");
         }
@@ -354,7 +371,7 @@ mod tests {
 
     #[test]
     fn report_fails_with_a_failed_check_or_no_checks() {
-        let mut report = Report::quiet("demo");
+        let mut report = ScenarioReport::quiet("demo");
         assert_eq!(report.result(), (0, 1));
         report.step("1. first");
         assert!(report.check("a", true, ""));
@@ -366,15 +383,15 @@ mod tests {
 
     #[test]
     fn json_holds_steps_checks_and_times() {
-        let mut report = Report::quiet("demo");
+        let mut report = ScenarioReport::quiet("demo");
         report.about("cores", 2);
         report.step("1. first");
         report.did("started", Duration::from_millis(12));
         report.check("a", true, "fine");
         report.step("2. second");
-        let mut times = Times::default();
+        let mut times = DurationHistogram::default();
         times.record(Duration::from_millis(5));
-        report.times(vec![Row {
+        report.times(vec![TimingRow {
             group: "g".into(),
             name: "n".into(),
             times,

@@ -151,21 +151,21 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::report::{Report, Row};
-    use crate::times::Times;
+    use crate::report::{ScenarioReport, TimingRow};
+    use crate::times::DurationHistogram;
 
     #[test]
     fn page_shows_faults_verdicts_times_and_the_command() {
         let dir = tempfile::tempdir().unwrap();
-        let mut report = Report::quiet("partitions");
+        let mut report = ScenarioReport::quiet("partitions");
         report.about("command", "make chaos SCENARIO=partitions SEED=7");
         report.step("one");
         report.injected("partition", "cut 1->2 <all>");
         report.verdict(oracles::LEADERSHIP, "someone leads", false, "nobody");
         report.verdict(oracles::REPLICAS, "the same everywhere", true, "");
-        let mut times = Times::default();
+        let mut times = DurationHistogram::default();
         (0..7).for_each(|_| times.record(Duration::from_millis(3)));
-        report.times(vec![Row {
+        report.times(vec![TimingRow {
             group: "g".into(),
             name: "n".into(),
             times,

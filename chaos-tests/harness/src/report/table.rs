@@ -1,7 +1,7 @@
 //! Formats durations, and tables of them, for readers.
 use std::time::Duration;
 
-use super::Row;
+use super::TimingRow;
 
 /// A duration in milliseconds, with a suitable number of digits.
 #[must_use]
@@ -16,7 +16,7 @@ pub fn milliseconds(time: Duration) -> String {
 
 /// Formats a table with a heading, a line for each group and a line for each row.
 #[must_use]
-pub fn table(rows: &[Row]) -> String {
+pub fn table(rows: &[TimingRow]) -> String {
     let width = rows.iter().map(|row| row.name.chars().count()).max().unwrap_or(0).max(20);
     let mut text = format!(
         "{:<width$}  {:>6} {:>10} {:>10} {:>10} {:>10}\n",
@@ -42,7 +42,7 @@ pub fn table(rows: &[Row]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::times::Times;
+    use crate::times::DurationHistogram;
 
     #[test]
     fn milliseconds_have_three_significant_digits() {
@@ -52,10 +52,10 @@ mod tests {
 
     #[test]
     fn columns_line_up_and_a_group_is_named_once() {
-        let row = |name: &str| Row {
+        let row = |name: &str| TimingRow {
             group: "stages".into(),
             name: name.into(),
-            times: Times::default(),
+            times: DurationHistogram::default(),
         };
         let text = table(&[row("committed"), row("first request under the new rule")]);
         let lines: Vec<&str> = text.lines().collect();

@@ -2,8 +2,8 @@
 //! changes since the previous response. [`crate::oracles::streams`] checks the results.
 //!
 //! The code calls such a polling client a follower, but it is not a Raft follower. The client reads from a single node, one request at a
-//! time, and retries a request that gets no response. It fetches its start revision before [`Followers::begin`] returns, and polls up to
-//! the revision that is passed to [`Followers::stop`].
+//! time, and retries a request that gets no response. It fetches its start revision before [`ChangeLogFollowers::begin`] returns, and polls up to
+//! the revision that is passed to [`ChangeLogFollowers::stop`].
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::client::{Answer, Api};
-use crate::oracles::streams::{self, Acknowledged, Batch, Changed, Entry, Excused, FollowerRecord};
-use crate::processes::wait::{POLL, Pace, Poll, pause_until, wait_through};
+use crate::client::{TestHttpClient, TimedResponse};
+use crate::oracles::streams::{self, AcknowledgedWrite, ChangeLogDiff, ChangeLogEntry, ChangeLogExceptions, ChangeLogPage, FollowerRecord};
+use crate::processes::wait::{POLL, PollOutcome, RateSchedule, pause_until, wait_through};
 
 /// Pause between two requests.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ const KIND: &str = "MeshTrafficPermission";
 /// The running followers: API clients that poll the change log, one for each node. Dropping this value stops them and discards their
 /// results.
 #[derive(Debug)]
-pub struct Followers {
+pub struct ChangeLogFollowers {
     /// The revision that the polling clients must reach before they stop. `None` until the scenario stops them.
     stop: watch::Sender<Option<u64>>,
     tasks: JoinSet<()>,
@@ -54,27 +54,27 @@ pub struct FollowedHistory {
 impl FollowedHistory {
     /// Checks the changes that the polling clients received against each other and against the `acknowledged` writes. Returns the errors.
     #[must_use]
-    pub fn wrong(&self, acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
+    pub fn wrong(&self, acknowledged: &[AcknowledgedWrite], excused: &ChangeLogExceptions) -> Vec<String> {
         let died = self.died.iter().map(|why| format!("a follower ended before its time: {why}"));
         died.chain(streams::wrong(&self.stories, acknowledged, excused)).collect()
     }
 }
 
 struct Follower {
-    api: Api,
+    api: TestHttpClient,
     mesh: String,
     story: Arc<Mutex<FollowerRecord>>,
     at: Option<u64>,
     anew: bool,
 }
 
-impl Followers {
+impl ChangeLogFollowers {
     /// Starts one client for each node, which polls that node's change log. Each client must receive everything that is written from now
     /// on.
     ///
     /// # Errors
     /// If a node does not report its revision.
-    pub async fn begin(nodes: &[Api], mesh: &str) -> anyhow::Result<Self> {
+    pub async fn begin(nodes: &[TestHttpClient], mesh: &str) -> anyhow::Result<Self> {
         let (stop, mut tasks) = (watch::Sender::new(None), JoinSet::new());
         let mut stories = Vec::new();
         for api in nodes {
@@ -90,8 +90,8 @@ impl Followers {
             let place = wait_through("a place in the history", LAST, POLL, async || {
                 let at = follower.place().await?;
                 Ok(match at {
-                    Some(at) => Poll::Ready(at),
-                    None => Poll::NotYet("the answer does not say where it ends".into()),
+                    Some(at) => PollOutcome::Ready(at),
+                    None => PollOutcome::NotYet("the answer does not say where it ends".into()),
                 })
             });
             let (place, _) = place.await?;
@@ -120,7 +120,7 @@ impl Followers {
 
 impl Follower {
     async fn run(mut self, mut stop: watch::Receiver<Option<u64>>) {
-        let mut pace = Pace::every(PERIOD);
+        let mut pace = RateSchedule::every(PERIOD);
         let upto = loop {
             tokio::select! {
                 biased;
@@ -129,7 +129,7 @@ impl Follower {
             }
             if self.step().await.is_err() {
                 self.story.lock().unanswered += 1;
-                pace = Pace::every(PERIOD);
+                pace = RateSchedule::every(PERIOD);
             }
         };
         // Read the remaining changes, and then the current content. Give up if the node is no longer reachable.
@@ -161,10 +161,10 @@ impl Follower {
             self.at = self.place().await?;
             return Ok(());
         };
-        let mut batch = Batch {
+        let mut batch = ChangeLogPage {
             from,
             anew: self.anew,
-            ..Batch::default()
+            ..ChangeLogPage::default()
         };
         let mut until = None;
         loop {
@@ -208,17 +208,17 @@ impl Follower {
 
     /// Returns the error message if the node rejected the requested revision with status 400. That is an error of the node, because the
     /// node itself reported this revision earlier.
-    fn refused(&self, answer: &Answer) -> Option<String> {
+    fn refused(&self, answer: &TimedResponse) -> Option<String> {
         (answer.status == http::StatusCode::BAD_REQUEST).then(|| crate::client::head(&answer.text()))
     }
 
-    async fn values(&self, from: u64, to: u64) -> anyhow::Result<Vec<Changed>> {
+    async fn values(&self, from: u64, to: u64) -> anyhow::Result<Vec<ChangeLogDiff>> {
         if from == to {
             return Ok(Vec::new());
         }
         let question = format!("/_changes?{}&from={from}&to={to}", self.what());
         let some = |value: &Value| (!value.is_null()).then(|| content(value));
-        let changed = |item: &Value| Changed {
+        let changed = |item: &Value| ChangeLogDiff {
             key: text(&item["name"]).to_owned(),
             before: some(&item["before"]),
             after: some(&item["after"]),
@@ -271,9 +271,9 @@ fn content(resource: &Value) -> Value {
     content
 }
 
-fn entry(item: &Value) -> Entry {
+fn entry(item: &Value) -> ChangeLogEntry {
     let changes = item["changes"].as_array().into_iter().flatten();
-    Entry {
+    ChangeLogEntry {
         revision: item["revision"].as_u64().unwrap_or_default(),
         changes: changes
             .map(|change| format!("{} {} {}", text(&change["operation"]), text(&change["type"]), text(&change["name"])))
@@ -291,7 +291,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::client::Target;
+    use crate::client::HttpTarget;
 
     #[test]
     fn content_comparison_ignores_timestamps() {
@@ -332,17 +332,17 @@ mod tests {
         Ok(Json(json!({"to": revision, "history": "h", "items": items, "next": null})))
     }
 
-    async fn started(server: &mut JoinSet<()>) -> (Arc<Mutex<Node>>, Api) {
+    async fn started(server: &mut JoinSet<()>) -> (Arc<Mutex<Node>>, TestHttpClient) {
         let node = Arc::new(Mutex::new(Node { revision: 3, kept: 0 }));
         let router = Router::new().fallback(answer).with_state(node.clone());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let api = Api::new(Target::Tcp(listener.local_addr().unwrap()));
+        let api = TestHttpClient::new(HttpTarget::Tcp(listener.local_addr().unwrap()));
         server.spawn(async move { axum::serve(listener, router).await.unwrap() });
         (node, api)
     }
 
-    fn write(revision: u64) -> Acknowledged {
-        Acknowledged {
+    fn write(revision: u64) -> AcknowledgedWrite {
+        AcknowledgedWrite {
             revision,
             name: "a".into(),
         }
@@ -352,12 +352,15 @@ mod tests {
     async fn follower_reads_all_changes_up_to_its_stop_revision() {
         let mut server = JoinSet::new();
         let (node, api) = started(&mut server).await;
-        let followers = Followers::begin(&[api], "default").await.unwrap();
+        let followers = ChangeLogFollowers::begin(&[api], "default").await.unwrap();
         node.lock().revision = 5;
         // Revision 7 does not exist yet when the polling client is told to stop at revision 7.
         let later = async { node.lock().revision = 7 };
         let (told, ()) = tokio::join!(followers.stop(7), later);
-        assert_eq!(told.wrong(&[write(4), write(7)], &Excused::default()), Vec::<String>::new());
+        assert_eq!(
+            told.wrong(&[write(4), write(7)], &ChangeLogExceptions::default()),
+            Vec::<String>::new()
+        );
         let story = &told.stories[0];
         assert_eq!((story.begun, story.told(), story.ended), (Some(3), 4, true));
     }
@@ -366,10 +369,10 @@ mod tests {
     async fn follower_resync_at_the_last_revision_is_reported() {
         let mut server = JoinSet::new();
         let (node, api) = started(&mut server).await;
-        let followers = Followers::begin(&[api], "default").await.unwrap();
+        let followers = ChangeLogFollowers::begin(&[api], "default").await.unwrap();
         *node.lock() = Node { revision: 9, kept: 8 };
         let told = followers.stop(9).await;
-        let found = told.wrong(&[write(9)], &Excused::default());
+        let found = told.wrong(&[write(9)], &ChangeLogExceptions::default());
         assert!(found[0].contains("had to begin anew at 9"), "{found:?}");
         assert!(told.stories[0].ended);
     }
@@ -379,9 +382,9 @@ mod tests {
         let mut server = JoinSet::new();
         let (_node, api) = started(&mut server).await;
         let name = api.target().to_string();
-        let mut followers = Followers::begin(&[api], "default").await.unwrap();
+        let mut followers = ChangeLogFollowers::begin(&[api], "default").await.unwrap();
         followers.tasks.spawn(async { panic!("as any might") });
-        let away = Excused {
+        let away = ChangeLogExceptions {
             away: BTreeSet::from([name]),
             anew: true,
         };

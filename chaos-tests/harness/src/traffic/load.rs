@@ -1,6 +1,6 @@
-//! Constant load in the background of a scenario: a [`Plan`], and its [`Outcome`] when it is stopped.
+//! Constant load in the background of a scenario: a [`LoadPlan`], and its [`LoadStats`] when it is stopped.
 //!
-//! The load sends `rate` requests per second, however the system responds, unless it has a [backlog limit](Load::with_backlog).
+//! The load sends `rate` requests per second, however the system responds, unless it has a [backlog limit](LoadGenerator::with_backlog).
 //! Each request counts once, as correct or as failed.
 //! Latency is measured from when a request was due, so a stall counts for every request that it delayed.
 use std::collections::BTreeMap;
@@ -13,20 +13,20 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Pool, RequestTemplate, fire, in_words};
-use crate::client::{Answer, Conn, Error, Mode};
-use crate::processes::wait::Pace;
-use crate::times::Times;
+use crate::client::{ConnectionMode, Error, TestHttpConnection, TimedResponse};
+use crate::processes::wait::RateSchedule;
+use crate::times::DurationHistogram;
 
 /// Maximum number of failures that are kept with their text. Further failures are only counted.
 const KEEP_FAILURES: usize = 50;
 
 /// A function that decides whether an HTTP response is correct. It returns `Ok` with a label under which the response is counted, or `Err`
 /// with a description of the problem.
-pub type Judge = Arc<dyn Fn(&Answer) -> Result<String, String> + Send + Sync>;
+pub type ResponseValidator = Arc<dyn Fn(&TimedResponse) -> Result<String, String> + Send + Sync>;
 
 /// A load to generate.
 #[derive(Clone)]
-pub struct Plan {
+pub struct LoadPlan {
     /// Name for the report.
     pub name: String,
     /// The request.
@@ -34,12 +34,12 @@ pub struct Plan {
     /// Requests per second, at least 1.
     pub rate: u32,
     /// Whether each request opens a new connection, or connections are reused.
-    pub mode: Mode,
+    pub mode: ConnectionMode,
     /// Decides which answers are correct.
-    pub judge: Judge,
+    pub judge: ResponseValidator,
 }
 
-impl fmt::Debug for Plan {
+impl fmt::Debug for LoadPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}/s, {:?}", self.name, self.rate, self.mode)
     }
@@ -47,7 +47,7 @@ impl fmt::Debug for Plan {
 
 /// The statistics of one second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Second {
+pub struct PerSecondStats {
     /// Correct answers to requests that were due in this second.
     pub ok: u64,
     /// Failures of requests that were due in this second.
@@ -58,7 +58,7 @@ pub struct Second {
 
 /// One failed request.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct RequestFailure {
     /// The time at which the request was scheduled to be sent, measured from the start of the load.
     pub at: Duration,
     /// Why the request failed.
@@ -67,26 +67,26 @@ pub struct Failure {
 
 /// The statistics of a load.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct LoadStats {
     /// Number of correct answers.
     pub ok: u64,
     /// Number of failures.
     pub failed: u64,
     /// Number of requests that were not sent, because the backlog was full.
     pub unsent: u64,
-    /// Number of correct responses for each label. The load's response validator (`Judge`) assigns the labels.
+    /// Number of correct responses for each label. The load's response validator (`ResponseValidator`) assigns the labels.
     pub counts: BTreeMap<String, u64>,
     /// Latencies of the correct responses, measured from the time at which each request was scheduled to be sent.
-    pub times: Times,
+    pub times: DurationHistogram,
     /// The statistics for each second of the load, starting with its first second.
-    pub seconds: Vec<Second>,
+    pub seconds: Vec<PerSecondStats>,
     /// The first failures.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<RequestFailure>,
     /// Number of opened connections.
     pub connections: u64,
 }
 
-impl Outcome {
+impl LoadStats {
     /// Number of all sent requests.
     #[must_use]
     pub fn total(&self) -> u64 {
@@ -117,7 +117,7 @@ impl Outcome {
         let at = due.saturating_duration_since(start);
         let second = usize::try_from(at.as_secs()).unwrap_or(usize::MAX);
         while self.seconds.len() <= second {
-            self.seconds.push(Second::default());
+            self.seconds.push(PerSecondStats::default());
         }
         let series = &mut self.seconds[second];
         match judged {
@@ -133,30 +133,30 @@ impl Outcome {
                 self.failed += 1;
                 series.failed += 1;
                 if self.failures.len() < KEEP_FAILURES {
-                    self.failures.push(Failure { at, why });
+                    self.failures.push(RequestFailure { at, why });
                 }
             }
         }
     }
 }
 
-/// A running load. [`Load::stop`] returns its statistics. Dropping it stops the load at once and discards them.
+/// A running load. [`LoadGenerator::stop`] returns its statistics. Dropping it stops the load at once and discards them.
 #[derive(Debug)]
-pub struct Load {
+pub struct LoadGenerator {
     stop: CancellationToken,
-    task: JoinSet<Outcome>,
+    task: JoinSet<LoadStats>,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Starts sending.
     #[must_use]
-    pub fn start(plan: Plan) -> Self {
+    pub fn start(plan: LoadPlan) -> Self {
         Self::with_backlog(plan, usize::MAX)
     }
 
     /// Starts sending, but sends nothing while `backlog` requests await their answers.
     #[must_use]
-    pub fn with_backlog(plan: Plan, backlog: usize) -> Self {
+    pub fn with_backlog(plan: LoadPlan, backlog: usize) -> Self {
         let stop = CancellationToken::new();
         let mut task = JoinSet::new();
         task.spawn(send(plan, None, backlog, stop.clone()));
@@ -164,38 +164,38 @@ impl Load {
     }
 
     /// Stops sending, waits for the requests in flight (at most [`RequestTemplate::within`]), and returns the statistics.
-    pub async fn stop(mut self) -> Outcome {
+    pub async fn stop(mut self) -> LoadStats {
         self.stop.cancel();
         match self.task.join_next().await {
             Some(Ok(outcome)) => outcome,
-            Some(Err(error)) => Outcome {
+            Some(Err(error)) => LoadStats {
                 failed: 1,
-                failures: vec![Failure {
+                failures: vec![RequestFailure {
                     at: Duration::ZERO,
                     why: error.to_string(),
                 }],
-                ..Outcome::default()
+                ..LoadStats::default()
             },
-            None => Outcome::default(),
+            None => LoadStats::default(),
         }
     }
 
     /// Sends exactly `requests` requests, and returns their statistics.
-    pub async fn exactly(plan: Plan, requests: u32) -> Outcome {
+    pub async fn exactly(plan: LoadPlan, requests: u32) -> LoadStats {
         send(plan, Some(requests), usize::MAX, CancellationToken::new()).await
     }
 }
 
-type Done = (Instant, Result<Answer, Error>, Option<Conn>);
+type Done = (Instant, Result<TimedResponse, Error>, Option<TestHttpConnection>);
 
-async fn send(plan: Plan, limit: Option<u32>, backlog: usize, stop: CancellationToken) -> Outcome {
+async fn send(plan: LoadPlan, limit: Option<u32>, backlog: usize, stop: CancellationToken) -> LoadStats {
     let template = Arc::new(plan.template);
-    let mut pace = Pace::every(Duration::from_secs(1) / plan.rate.max(1));
+    let mut pace = RateSchedule::every(Duration::from_secs(1) / plan.rate.max(1));
     let start = Instant::now();
-    let (mut outcome, mut pool, mut slots) = (Outcome::default(), Pool::default(), 0);
+    let (mut outcome, mut pool, mut slots) = (LoadStats::default(), Pool::default(), 0);
     // The number of tasks is bounded: each request times out, so at most about `rate` times the timeout are in flight.
     let mut on_their_way: JoinSet<Done> = JoinSet::new();
-    let settle = |outcome: &mut Outcome, pool: &mut Pool, done: Result<Done, tokio::task::JoinError>| match done {
+    let settle = |outcome: &mut LoadStats, pool: &mut Pool, done: Result<Done, tokio::task::JoinError>| match done {
         Ok((due, answer, conn)) => {
             pool.put(plan.mode, conn);
             let judged = answer.map_err(|e| in_words(&e)).and_then(|a| Ok(((plan.judge)(&a)?, a.received)));
@@ -232,13 +232,13 @@ async fn send(plan: Plan, limit: Option<u32>, backlog: usize, stop: Cancellation
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Target;
-    use crate::echo::{Config, EchoReply, Workload};
-    use crate::processes::{POLL, Poll, wait_until};
+    use crate::client::HttpTarget;
+    use crate::echo::{EchoConfig, EchoReply, EchoWorkload};
+    use crate::processes::{POLL, PollOutcome, wait_until};
 
-    fn plan(target: Target, rate: u32, mode: Mode) -> Plan {
-        let judge: Judge = Arc::new(|answer| answer.json::<EchoReply>().map(|said| said.zone).map_err(|e| e.to_string()));
-        Plan {
+    fn plan(target: HttpTarget, rate: u32, mode: ConnectionMode) -> LoadPlan {
+        let judge: ResponseValidator = Arc::new(|answer| answer.json::<EchoReply>().map(|said| said.zone).map_err(|e| e.to_string()));
+        LoadPlan {
             name: "test".into(),
             template: RequestTemplate::patient(target),
             rate,
@@ -249,9 +249,9 @@ mod tests {
 
     #[tokio::test]
     async fn load_keeps_its_rate_and_counts_by_label() {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
         let start = Instant::now();
-        let kept = Load::exactly(plan(Target::Tcp(workload.address()), 500, Mode::KeptAlive), 100).await;
+        let kept = LoadGenerator::exactly(plan(HttpTarget::Tcp(workload.address()), 500, ConnectionMode::KeptAlive), 100).await;
         assert!(start.elapsed() >= Duration::from_millis(198), "100 requests at 500/s take 198 ms");
         assert_eq!(
             (kept.ok, kept.failed, kept.counts["west"], kept.times.count()),
@@ -260,19 +260,19 @@ mod tests {
         );
         assert!(kept.connections < 100 && workload.connections() < 100);
         let before = workload.connections();
-        let new = Load::exactly(plan(Target::Tcp(workload.address()), 500, Mode::NewConnection), 50).await;
+        let new = LoadGenerator::exactly(plan(HttpTarget::Tcp(workload.address()), 500, ConnectionMode::NewConnection), 50).await;
         assert_eq!((new.ok, new.connections, workload.connections() - before), (50, 50, 50));
     }
 
     #[tokio::test]
     async fn dead_server_fails_every_request_and_the_load_goes_on() {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
         let address = workload.address();
-        let load = Load::start(plan(Target::Tcp(address), 200, Mode::KeptAlive));
-        let busy = async || Ok(Poll::when(workload.connections() > 0, (), || "no connection yet".into()));
+        let load = LoadGenerator::start(plan(HttpTarget::Tcp(address), 200, ConnectionMode::KeptAlive));
+        let busy = async || Ok(PollOutcome::when(workload.connections() > 0, (), || "no connection yet".into()));
         wait_until("the load has begun", Duration::from_secs(30), POLL, busy).await.unwrap();
         drop(workload);
-        let dead = Load::exactly(plan(Target::Tcp(address), 200, Mode::KeptAlive), 20).await;
+        let dead = LoadGenerator::exactly(plan(HttpTarget::Tcp(address), 200, ConnectionMode::KeptAlive), 20).await;
         assert_eq!((dead.ok, dead.failed), (0, 20));
         let outcome = load.stop().await;
         assert!(outcome.ok > 0 && outcome.failed > 0, "{}", outcome.summary());
@@ -283,9 +283,9 @@ mod tests {
     #[tokio::test]
     async fn timeouts_count_as_failures_and_do_not_stop_the_load() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 1000, Mode::KeptAlive);
+        let mut plan = plan(HttpTarget::Tcp(silent.local_addr().unwrap()), 1000, ConnectionMode::KeptAlive);
         plan.template.within = crate::traffic::LIMIT;
-        let outcome = Load::exactly(plan, 30).await;
+        let outcome = LoadGenerator::exactly(plan, 30).await;
         assert_eq!((outcome.failed, outcome.connections), (30, 30), "{}", outcome.summary());
         assert!(outcome.failures[0].why.contains("no answer within 1s"));
     }
@@ -293,7 +293,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn full_backlog_skips_requests_and_still_counts_failures() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 10, Mode::KeptAlive);
+        let mut plan = plan(HttpTarget::Tcp(silent.local_addr().unwrap()), 10, ConnectionMode::KeptAlive);
         plan.template.within = Duration::from_millis(950);
         for (backlog, failed, unsent) in [(10, 30, 0), (4, 12, 18)] {
             let outcome = send(plan.clone(), Some(30), backlog, CancellationToken::new()).await;
@@ -304,12 +304,12 @@ mod tests {
 
     #[tokio::test]
     async fn answer_that_is_not_expected_is_a_failure() {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let judge: Judge = Arc::new(|answer| Err(format!("got {}", answer.status)));
-        let outcome = Load::exactly(
-            Plan {
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
+        let judge: ResponseValidator = Arc::new(|answer| Err(format!("got {}", answer.status)));
+        let outcome = LoadGenerator::exactly(
+            LoadPlan {
                 judge,
-                ..plan(Target::Tcp(workload.address()), 1000, Mode::KeptAlive)
+                ..plan(HttpTarget::Tcp(workload.address()), 1000, ConnectionMode::KeptAlive)
             },
             5,
         )

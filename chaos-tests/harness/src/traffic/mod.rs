@@ -20,7 +20,7 @@ use http::{HeaderName, HeaderValue, Method, Request, header};
 use http_body_util::Full;
 use tokio::time::Instant;
 
-use crate::client::{Answer, Conn, Error, Mode, Target};
+use crate::client::{ConnectionMode, Error, HttpTarget, TestHttpConnection, TimedResponse};
 
 /// Default time limit for a response, counted from the time at which its request was scheduled. A later response counts as a failure.
 pub const LIMIT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub const LIMIT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct RequestTemplate {
     /// The server.
-    pub target: Target,
+    pub target: HttpTarget,
     /// Path and query.
     pub path: String,
     /// Headers in addition to `host`.
@@ -41,7 +41,7 @@ pub struct RequestTemplate {
 impl RequestTemplate {
     /// A GET of `/` without further headers.
     #[must_use]
-    pub fn get(target: Target) -> Self {
+    pub fn get(target: HttpTarget) -> Self {
         Self {
             target,
             path: "/".into(),
@@ -52,7 +52,7 @@ impl RequestTemplate {
 
     /// Builds a GET request for `/` with a generous time limit, so that unit tests do not fail on a busy machine.
     #[cfg(test)]
-    fn patient(target: Target) -> Self {
+    fn patient(target: HttpTarget) -> Self {
         Self {
             within: ursa_test_kit::patience::deadline(),
             ..Self::get(target)
@@ -81,32 +81,36 @@ impl RequestTemplate {
 /// The pool of HTTP connections that one load generator uses.
 #[derive(Debug, Default)]
 struct Pool {
-    idle: Vec<Conn>,
+    idle: Vec<TestHttpConnection>,
     opened: u64,
 }
 
 impl Pool {
     /// Takes an idle connection that is still open. In new-connection mode the pool is always empty.
-    fn take(&mut self) -> Option<Conn> {
+    fn take(&mut self) -> Option<TestHttpConnection> {
         let open = std::iter::from_fn(|| self.idle.pop()).find_map(|mut conn| conn.is_open().then_some(conn));
         self.opened += u64::from(open.is_none());
         open
     }
 
-    fn put(&mut self, mode: Mode, conn: Option<Conn>) {
-        self.idle.extend(conn.filter(|_| mode == Mode::KeptAlive));
+    fn put(&mut self, mode: ConnectionMode, conn: Option<TestHttpConnection>) {
+        self.idle.extend(conn.filter(|_| mode == ConnectionMode::KeptAlive));
     }
 }
 
 /// Sends one request, on `conn` or on a new connection. Also returns the connection if it can be reused. The answer must be
 /// complete within [`RequestTemplate::within`] of `due`.
-async fn fire(template: &RequestTemplate, conn: Option<Conn>, due: Instant) -> (Result<Answer, Error>, Option<Conn>) {
+async fn fire(
+    template: &RequestTemplate,
+    conn: Option<TestHttpConnection>,
+    due: Instant,
+) -> (Result<TimedResponse, Error>, Option<TestHttpConnection>) {
     let exchange = async {
         let request = template.request()?;
         let asked = Instant::now();
         let mut conn = match conn {
             Some(conn) => conn,
-            None => Conn::open(&template.target).await?,
+            None => TestHttpConnection::open(&template.target).await?,
         };
         let answer = conn.send(asked, request).await?;
         Ok((answer, conn))

@@ -2,7 +2,7 @@
 //! request fails the scenario.
 use futures::future::join_all;
 
-use super::load::{Load, Outcome, Plan};
+use super::load::{LoadGenerator, LoadPlan, LoadStats};
 
 /// Requests per second of each pair.
 pub const RATE: u32 = 200;
@@ -12,18 +12,18 @@ const BACKLOG: usize = RATE as usize;
 
 /// The running traffic of all pairs. Dropping it stops the traffic and discards the statistics.
 #[derive(Debug)]
-pub struct Pairs(Vec<(String, Load)>);
+pub struct ProxyPairTraffic(Vec<(String, LoadGenerator)>);
 
-impl Pairs {
+impl ProxyPairTraffic {
     /// Starts a load for each pair.
     #[must_use]
-    pub fn start(plans: Vec<Plan>) -> Self {
-        let start = |plan: Plan| (plan.name.clone(), Load::with_backlog(plan, BACKLOG));
+    pub fn start(plans: Vec<LoadPlan>) -> Self {
+        let start = |plan: LoadPlan| (plan.name.clone(), LoadGenerator::with_backlog(plan, BACKLOG));
         Self(plans.into_iter().map(start).collect())
     }
 
     /// Stops all loads and returns the outcome of each pair.
-    pub async fn stop(self) -> Vec<(String, Outcome)> {
+    pub async fn stop(self) -> Vec<(String, LoadStats)> {
         join_all(self.0.into_iter().map(async |(name, load)| (name, load.stop().await))).await
     }
 }

@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::registers::{path, resource};
 use crate::MESH;
-use crate::client::Api;
-use crate::processes::wait::{POLL, Pace, Poll, wait_until};
+use crate::client::TestHttpClient;
+use crate::processes::wait::{POLL, PollOutcome, RateSchedule, wait_until};
 
 /// Time between two writes.
 pub const PERIOD: Duration = Duration::from_millis(50);
@@ -54,13 +54,13 @@ impl WriteProbe {
     ///
     /// # Errors
     /// If a node accepts no write within `deadline`.
-    pub async fn start(nodes: &[Api], deadline: Duration) -> anyhow::Result<Self> {
+    pub async fn start(nodes: &[TestHttpClient], deadline: Duration) -> anyhow::Result<Self> {
         anyhow::ensure!(!nodes.is_empty(), "no node to write to");
         let probe = Self::at_once(nodes);
         wait_until("every node accepts a write", deadline, POLL, async || {
             let seen = probe.seen.lock();
             let missing = (0..nodes.len()).find(|node| !seen.accepted.iter().any(|a| a.node == *node));
-            Ok(Poll::when(missing.is_none(), (), || {
+            Ok(PollOutcome::when(missing.is_none(), (), || {
                 format!("none at node {missing:?}, last failure: {}", seen.last_failure)
             }))
         })
@@ -70,14 +70,14 @@ impl WriteProbe {
 
     /// Starts a probe without waiting for an accepted write. The first write to each node includes the time to connect.
     #[must_use]
-    pub fn at_once(nodes: &[Api]) -> Self {
+    pub fn at_once(nodes: &[TestHttpClient]) -> Self {
         Self::with_attempt_deadline(nodes, ATTEMPT)
     }
 
     /// Starts a probe like [`Self::at_once`], but with `attempt` as the timeout of each write. Use it for nodes that have a high network
     /// latency between them.
     #[must_use]
-    pub fn with_attempt_deadline(nodes: &[Api], attempt: Duration) -> Self {
+    pub fn with_attempt_deadline(nodes: &[TestHttpClient], attempt: Duration) -> Self {
         let (stop, seen, mut task) = (CancellationToken::new(), Arc::<Mutex<ProbeResults>>::default(), JoinSet::new());
         task.spawn(run(nodes.to_vec(), attempt, stop.clone(), seen.clone()));
         Self { stop, _task: task, seen }
@@ -97,8 +97,8 @@ impl WriteProbe {
     pub async fn accepted_after(&self, from: Instant, what: &str, deadline: Duration) -> anyhow::Result<Duration> {
         let (at, _) = wait_until(what, deadline, POLL, async || {
             Ok(match self.first_accepted(from) {
-                Some(at) => Poll::Ready(at),
-                None => Poll::NotYet(self.seen.lock().last_failure.clone()),
+                Some(at) => PollOutcome::Ready(at),
+                None => PollOutcome::NotYet(self.seen.lock().last_failure.clone()),
             })
         })
         .await?;
@@ -135,11 +135,11 @@ fn key(turn: u64) -> String {
     format!("probe-{}", turn % KEYS)
 }
 
-async fn run(nodes: Vec<Api>, attempt: Duration, stop: CancellationToken, seen: Arc<Mutex<ProbeResults>>) {
-    let mut idle: Vec<VecDeque<Api>> = nodes.iter().map(|_| VecDeque::new()).collect();
+async fn run(nodes: Vec<TestHttpClient>, attempt: Duration, stop: CancellationToken, seen: Arc<Mutex<ProbeResults>>) {
+    let mut idle: Vec<VecDeque<TestHttpClient>> = nodes.iter().map(|_| VecDeque::new()).collect();
     // Each write ends after `attempt` at the latest, so at most `attempt / PERIOD` writes are in flight.
-    let mut on_their_way: JoinSet<(usize, Api)> = JoinSet::new();
-    let (mut pace, mut turn) = (Pace::every(PERIOD), 0_u64);
+    let mut on_their_way: JoinSet<(usize, TestHttpClient)> = JoinSet::new();
+    let (mut pace, mut turn) = (RateSchedule::every(PERIOD), 0_u64);
     loop {
         tokio::select! {
             biased;
@@ -156,7 +156,7 @@ async fn run(nodes: Vec<Api>, attempt: Duration, stop: CancellationToken, seen: 
                 let (key, seen) = (key(turn), seen.clone());
                 on_their_way.spawn(async move {
                     let sent = Instant::now();
-                    match client.put(&path(MESH, &key), &resource(MESH, &key, turn)).await.and_then(crate::client::Answer::success) {
+                    match client.put(&path(MESH, &key), &resource(MESH, &key, turn)).await.and_then(crate::client::TimedResponse::success) {
                         Ok(answer) => seen.lock().accepted.push(Accepted { sent, acked: answer.received, node }),
                         Err(error) => seen.lock().last_failure = super::in_words(&error),
                     }
@@ -177,7 +177,7 @@ mod tests {
     use axum::routing::put;
 
     use super::*;
-    use crate::client::Target;
+    use crate::client::HttpTarget;
 
     const LONG: Duration = Duration::from_secs(30);
 
@@ -190,14 +190,14 @@ mod tests {
     }
 
     /// Starts a fake control plane node that accepts writes only while `takes` is true.
-    async fn node(takes: Arc<AtomicBool>, server: &mut JoinSet<()>) -> Api {
+    async fn node(takes: Arc<AtomicBool>, server: &mut JoinSet<()>) -> TestHttpClient {
         let router = Router::new()
             .route("/meshes/default/meshtrafficpermissions/{name}", put(answer))
             .with_state(takes);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         server.spawn(async move { axum::serve(listener, router).await.unwrap() });
-        Api::new(Target::Tcp(address))
+        TestHttpClient::new(HttpTarget::Tcp(address))
     }
 
     #[tokio::test]
@@ -210,7 +210,7 @@ mod tests {
         let probe = WriteProbe::start(&nodes, LONG).await.unwrap();
         // Simulate a node that accepts connections but never responds.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let hanging = [nodes[0].clone(), Api::new(Target::Tcp(silent.local_addr().unwrap()))];
+        let hanging = [nodes[0].clone(), TestHttpClient::new(HttpTarget::Tcp(silent.local_addr().unwrap()))];
         let refused = WriteProbe::start(&hanging, Duration::from_millis(200)).await.unwrap_err();
         assert!(refused.to_string().contains("none at node Some(1)"), "{refused}");
         probe.stop();

@@ -1,8 +1,8 @@
-//! Constant writes and reads through the REST API, at all nodes of the global control plane. The results are a [`History`] for
+//! Constant writes and reads through the REST API, at all nodes of the global control plane. The results are a [`RegisterHistory`] for
 //! [`crate::oracles::registers`], and the clients' failure counts and latencies.
 //!
 //! Each key has one writer, which sends a value only after the previous one was acknowledged. If an attempt gets no response, the writer
-//! retries it at the next node with the same request id ([`Retry::SameId`]), or abandons the key ([`Retry::Never`]). A register is a
+//! retries it at the next node with the same request id ([`WriteRetry::SameId`]), or abandons the key ([`WriteRetry::Never`]). A register is a
 //! MeshTrafficPermission that selects no proxy, so it is synced to the zones but has no effect there.
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{Answer, Api, Error};
-use crate::oracles::registers::{History, Read, Write};
-use crate::processes::wait::{POLL, Pace, pause_until};
-use crate::times::Times;
+use crate::client::{Error, TestHttpClient, TimedResponse};
+use crate::oracles::registers::{RegisterHistory, RegisterRead, RegisterWrite};
+use crate::processes::wait::{POLL, RateSchedule, pause_until};
+use crate::times::DurationHistogram;
 
 /// Deadline of one attempt. If a node does not answer in time, for example because it has no leader, the next node is tried.
 const ATTEMPT: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const KEEP_REFUSALS: usize = 20;
 
 /// The behaviour of a writer when the outcome of a write is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retry {
+pub enum WriteRetry {
     /// The writer sends the same write again, with the same request id, until it is acknowledged.
     SameId,
     /// The writer abandons the key and continues with a new one.
@@ -36,9 +36,9 @@ pub enum Retry {
 
 /// The configuration of writers and readers.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RegisterLoadPlan {
     /// A client per node, with credentials.
-    pub nodes: Vec<Api>,
+    pub nodes: Vec<TestHttpClient>,
     /// The name of the mesh in which the test resources are written.
     pub mesh: String,
     /// Prefix of all keys.
@@ -50,27 +50,27 @@ pub struct Plan {
     /// Operations per second of each writer and reader.
     pub rate: u32,
     /// Whether a writer retries a write attempt that got no response, or abandons the key.
-    pub retry: Retry,
+    pub retry: WriteRetry,
 }
 
 /// Statistics of the clients that are not part of the history: failures and latencies.
 #[derive(Clone, Debug, Default)]
-pub struct Costs {
+pub struct RegisterClientStats {
     /// Number of write attempts that were not acknowledged. Each retry counts as a separate attempt.
     pub failed_attempts: u64,
     /// Number of reads that were not answered.
     pub failed_reads: u64,
     /// Time from the first attempt to the acknowledgement.
-    pub writes: Times,
+    pub writes: DurationHistogram,
     /// Time from the request to the answer.
-    pub reads: Times,
+    pub reads: DurationHistogram,
     /// Responses that reject a request as invalid. Each is an error, because no fault of a node justifies it.
     pub refusals: Vec<String>,
 }
 
 /// The writer and reader tasks that run in the background. Dropping this value stops them at once.
 #[derive(Debug)]
-pub struct Registers {
+pub struct RegisterClients {
     stop: CancellationToken,
     tasks: JoinSet<()>,
     shared: Arc<Shared>,
@@ -78,17 +78,17 @@ pub struct Registers {
 
 #[derive(Debug)]
 struct Shared {
-    plan: Plan,
+    plan: RegisterLoadPlan,
     /// The present key of each writer.
     keys: Mutex<Vec<String>>,
-    history: Mutex<History>,
-    costs: Mutex<Costs>,
+    history: Mutex<RegisterHistory>,
+    costs: Mutex<RegisterClientStats>,
 }
 
-impl Registers {
+impl RegisterClients {
     /// Starts writing and reading.
     #[must_use]
-    pub fn start(plan: Plan) -> Self {
+    pub fn start(plan: RegisterLoadPlan) -> Self {
         let keys = (0..plan.writers).map(|w| key(&plan.name, w, 0)).collect();
         let shared = Arc::new(Shared {
             plan,
@@ -107,12 +107,12 @@ impl Registers {
     }
 
     /// Calls `look` with the history of the reads and writes so far, and returns its result.
-    pub fn so_far<T>(&self, look: impl FnOnce(&History) -> T) -> T {
+    pub fn so_far<T>(&self, look: impl FnOnce(&RegisterHistory) -> T) -> T {
         look(&self.shared.history.lock())
     }
 
     /// Stops writing, waits for running writes, reads every key once at every node, and returns the whole history.
-    pub async fn stop(mut self) -> (History, Costs) {
+    pub async fn stop(mut self) -> (RegisterHistory, RegisterClientStats) {
         self.stop.cancel();
         while let Some(ended) = self.tasks.join_next().await {
             if let Err(panicked) = ended {
@@ -140,15 +140,15 @@ impl Shared {
     }
 
     /// A client for each node, with connections of its own.
-    fn clients(&self) -> Vec<Api> {
+    fn clients(&self) -> Vec<TestHttpClient> {
         self.plan.nodes.iter().map(|api| api.fork().with_deadline(ATTEMPT)).collect()
     }
 
-    fn pace(&self) -> Pace {
-        Pace::every(Duration::from_secs(1) / self.plan.rate.max(1))
+    fn pace(&self) -> RateSchedule {
+        RateSchedule::every(Duration::from_secs(1) / self.plan.rate.max(1))
     }
 
-    async fn read_once(&self, api: &Api, node: usize, client: &str, key: &str) {
+    async fn read_once(&self, api: &TestHttpClient, node: usize, client: &str, key: &str) {
         let began = Instant::now();
         let value = match api.get(&path(&self.plan.mesh, key)).await {
             Ok(answer) if answer.status == http::StatusCode::NOT_FOUND => Some(0),
@@ -164,7 +164,7 @@ impl Shared {
             return self.refused(format!("GET {key}: no value in the answer"));
         };
         self.costs.lock().reads.record(ended - began);
-        self.history.lock().reads.push(Read {
+        self.history.lock().reads.push(RegisterRead {
             client: client.to_owned(),
             key: key.to_owned(),
             value,
@@ -193,7 +193,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
             attempts += 1;
             node = (node + 1) % nodes.len();
             // Record the write before it is acknowledged, because a read may already return its value.
-            let mut known = Write {
+            let mut known = RegisterWrite {
                 key: key.clone(),
                 value,
                 began,
@@ -217,7 +217,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
                 }
                 Ok(_) | Err(_) => shared.costs.lock().failed_attempts += 1,
             }
-            if shared.plan.retry == Retry::Never || (stop.is_cancelled() && began.elapsed() > SETTLE) {
+            if shared.plan.retry == WriteRetry::Never || (stop.is_cancelled() && began.elapsed() > SETTLE) {
                 break false;
             }
             pause_until(last_began + POLL).await;
@@ -240,7 +240,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
 }
 
 /// Adds the write, or updates its entry.
-fn record(shared: &Shared, write: Write) {
+fn record(shared: &Shared, write: RegisterWrite) {
     let mut history = shared.history.lock();
     // Search from the end, because a writer's last write is among the newest entries.
     let known = history
@@ -281,7 +281,7 @@ async fn read(shared: Arc<Shared>, reader: u32, stop: CancellationToken) {
 
 /// Whether the server refused the request as invalid. The statuses 408, 409 and 429 do not count, because they depend on the
 /// server's state.
-fn is_refusal(answer: &Answer) -> bool {
+fn is_refusal(answer: &TimedResponse) -> bool {
     answer.status.is_client_error()
         && !matches!(
             answer.status,
@@ -321,7 +321,7 @@ pub fn probe(mesh: &str, name: &str) -> (String, Value) {
     (path(mesh, name), resource(mesh, name, 1))
 }
 
-fn value(answer: &Answer) -> Option<u64> {
+fn value(answer: &TimedResponse) -> Option<u64> {
     let resource: Value = answer.json::<Value>().map_err(|_: Error| ()).ok()?;
     let text = resource["spec"]["rules"][0]["default"]["allow"][0]["spiffeID"]["value"].as_str()?;
     text.strip_prefix(VALUE)?.parse().ok()
@@ -339,9 +339,9 @@ mod tests {
     use axum::{Json, http};
 
     use super::*;
-    use crate::client::Target;
-    use crate::oracles::registers::Wrong;
-    use crate::processes::{Poll, wait_until};
+    use crate::client::HttpTarget;
+    use crate::oracles::registers::ReadAnomaly;
+    use crate::processes::{PollOutcome, wait_until};
 
     /// A faulty store for testing the checks. It has three faults. One in every `lie` reads returns an old value. One in every `fail`
     /// writes is applied but not acknowledged. After every `lose` stored writes, the next `lose` writes are acknowledged but lost.
@@ -391,7 +391,7 @@ mod tests {
         }
     }
 
-    async fn judged(store: Store, retry: Retry) -> (History, Costs) {
+    async fn judged(store: Store, retry: WriteRetry) -> (RegisterHistory, RegisterClientStats) {
         let router = Router::new()
             .route("/meshes/default/meshtrafficpermissions/{name}", get(read_one).put(write_one))
             .with_state(Arc::new(store));
@@ -399,8 +399,11 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut server = JoinSet::new();
         server.spawn(async move { axum::serve(listener, router).await.unwrap() });
-        let nodes = vec![Api::new(Target::Tcp(address)), Api::new(Target::Tcp(address))];
-        let registers = Registers::start(Plan {
+        let nodes = vec![
+            TestHttpClient::new(HttpTarget::Tcp(address)),
+            TestHttpClient::new(HttpTarget::Tcp(address)),
+        ];
+        let registers = RegisterClients::start(RegisterLoadPlan {
             nodes,
             mesh: "default".into(),
             name: "register".into(),
@@ -411,7 +414,7 @@ mod tests {
         });
         let enough = async || {
             let done = registers.so_far(|h| (h.acknowledged(), h.reads.len()));
-            Ok(Poll::when(done.0 > 150 && done.1 > 150, (), || format!("{done:?}")))
+            Ok(PollOutcome::when(done.0 > 150 && done.1 > 150, (), || format!("{done:?}")))
         };
         wait_until("enough operations", Duration::from_secs(60), POLL, enough)
             .await
@@ -421,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn correct_store_has_no_violations() {
-        let (history, costs) = judged(Store::default(), Retry::SameId).await;
+        let (history, costs) = judged(Store::default(), WriteRetry::SameId).await;
         assert!(history.violations().is_empty(), "{}", history.violations()[0]);
         assert_eq!(
             (costs.failed_attempts, costs.failed_reads, costs.refusals.len()),
@@ -437,11 +440,11 @@ mod tests {
             fail: 10,
             ..Store::default()
         };
-        let (history, costs) = judged(fails(), Retry::SameId).await;
+        let (history, costs) = judged(fails(), WriteRetry::SameId).await;
         assert!(history.violations().is_empty() && costs.failed_attempts > 0);
         assert_eq!((history.acknowledged(), history.newest().len()), (history.writes.len(), 2));
         assert!(history.writes.iter().any(|w| w.attempts > 1));
-        let (history, _) = judged(fails(), Retry::Never).await;
+        let (history, _) = judged(fails(), WriteRetry::Never).await;
         assert!(history.violations().is_empty());
         assert!(history.acknowledged() < history.writes.len() && history.newest().len() > 2);
     }
@@ -453,17 +456,17 @@ mod tests {
                 lose: 20,
                 ..Store::default()
             },
-            Retry::SameId,
+            WriteRetry::SameId,
         )
         .await;
-        let lost = |v: &crate::oracles::registers::Violation| matches!(v.wrong, Wrong::Missing { .. });
+        let lost = |v: &crate::oracles::registers::LinearizabilityViolation| matches!(v.wrong, ReadAnomaly::Missing { .. });
         assert!(history.violations().iter().any(lost));
         let (history, _) = judged(
             Store {
                 lie: 9,
                 ..Store::default()
             },
-            Retry::SameId,
+            WriteRetry::SameId,
         )
         .await;
         assert!(!history.violations().is_empty());

@@ -8,11 +8,11 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::client::Api;
+use crate::client::TestHttpClient;
 use crate::oracles;
 use crate::oracles::cluster_status::{self, NodeStatus};
-use crate::processes::wait::Pace;
-use crate::report::Report;
+use crate::processes::wait::RateSchedule;
+use crate::report::ScenarioReport;
 
 /// Interval of the requests to each node.
 pub const PERIOD: Duration = Duration::from_millis(500);
@@ -23,32 +23,32 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If the node does not answer as expected, or has not been admitted to the group yet.
-pub async fn read_status(api: &Api) -> anyhow::Result<NodeStatus> {
+pub async fn read_status(api: &TestHttpClient) -> anyhow::Result<NodeStatus> {
     let seen = api.get_json("/cluster").await?;
     NodeStatus::of(&seen).with_context(|| format!("{}/cluster answers {seen}", api.target()))
 }
 
 /// Polls the nodes' cluster status in the background. Dropping it stops the polling.
 #[derive(Debug)]
-pub struct Sightings {
+pub struct ClusterStatusPoller {
     seen: Arc<Mutex<Vec<NodeStatus>>>,
     task: JoinSet<()>,
 }
 
-impl Sightings {
+impl ClusterStatusPoller {
     /// Starts reading from each node.
     #[must_use]
-    pub fn start(nodes: &[Api]) -> Self {
+    pub fn start(nodes: &[TestHttpClient]) -> Self {
         let (seen, mut task) = (Arc::<Mutex<Vec<NodeStatus>>>::default(), JoinSet::new());
         for api in nodes {
             let (api, seen) = (api.fork().with_deadline(REQUEST_TIMEOUT), seen.clone());
             task.spawn(async move {
-                let mut pace = Pace::every(PERIOD);
+                let mut pace = RateSchedule::every(PERIOD);
                 loop {
                     pace.slot().await;
                     match read_status(&api).await {
                         Ok(one) => seen.lock().push(one),
-                        Err(_away) => pace = Pace::every(PERIOD),
+                        Err(_away) => pace = RateSchedule::every(PERIOD),
                     }
                 }
             });
@@ -73,19 +73,19 @@ impl Sightings {
     }
 
     /// Stops and returns the reports.
-    pub async fn stop(mut self) -> SightingLog {
+    pub async fn stop(mut self) -> ClusterStatusLog {
         self.task.shutdown().await;
-        SightingLog(std::mem::take(&mut *self.seen.lock()))
+        ClusterStatusLog(std::mem::take(&mut *self.seen.lock()))
     }
 }
 
 /// All `GET /cluster` status reports that were collected from the nodes.
 #[derive(Debug)]
-pub struct SightingLog(Vec<NodeStatus>);
+pub struct ClusterStatusLog(Vec<NodeStatus>);
 
-impl SightingLog {
+impl ClusterStatusLog {
     /// Checks the collected reports together with the final reports in `last`, and adds the verdict to `report`.
-    pub fn judge(mut self, report: &mut Report, during: &str, last: &[NodeStatus]) {
+    pub fn judge(mut self, report: &mut ScenarioReport, during: &str, last: &[NodeStatus]) {
         self.0.extend_from_slice(last);
         let found = cluster_status::wrong(&self.0);
         let nodes: BTreeMap<u64, usize> = self.0.iter().fold(BTreeMap::new(), |mut counts, one| {

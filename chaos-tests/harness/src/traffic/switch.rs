@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Pool, RequestTemplate, fire, in_words};
-use crate::client::{Answer, Error, Mode};
-use crate::processes::wait::Pace;
+use crate::client::{ConnectionMode, Error, TimedResponse};
+use crate::processes::wait::RateSchedule;
 
 /// Interval between two probe requests. It is much shorter than the propagation times that the probe measures.
 const PERIOD: Duration = Duration::from_millis(1);
@@ -25,7 +25,7 @@ const AFTERWARDS: u32 = 10;
 
 /// Whether a response follows the policy from before the measured change, or the policy from after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum PolicyVersionSeen {
     /// The response follows the policy from before the change.
     Old,
     /// The response follows the policy from after the change.
@@ -36,7 +36,7 @@ pub enum Side {
 
 /// The probe's observations while one policy change took effect.
 #[derive(Clone, Debug, Default)]
-pub struct SwitchOutcome {
+pub struct PolicySwitchOutcome {
     /// Time from sending the policy change until the first response that followed the new policy.
     pub first_new: Duration,
     /// Number of stale responses. A response is stale if it follows the old policy, although an earlier response had shown the new policy
@@ -51,15 +51,15 @@ pub struct SwitchOutcome {
 /// A probe that measures when a policy change takes effect, using either new or kept-alive connections. In kept-alive mode, it uses the
 /// same connection for all changes that it measures.
 #[derive(Debug)]
-pub struct Probe {
-    mode: Mode,
+pub struct PolicySwitchProbe {
+    mode: ConnectionMode,
     pool: Pool,
 }
 
-impl Probe {
+impl PolicySwitchProbe {
     /// A probe that opens a connection for each request, or keeps one.
     #[must_use]
-    pub fn new(mode: Mode) -> Self {
+    pub fn new(mode: ConnectionMode) -> Self {
         Self {
             mode,
             pool: Pool::default(),
@@ -81,12 +81,12 @@ impl Probe {
         template: &RequestTemplate,
         changed: Instant,
         deadline: Duration,
-        side: impl Fn(&Answer) -> Side,
-    ) -> anyhow::Result<SwitchOutcome> {
-        let overlap = if self.mode == Mode::KeptAlive { 1 } else { OVERLAP };
-        let mut pace = Pace::every(PERIOD);
+        side: impl Fn(&TimedResponse) -> PolicyVersionSeen,
+    ) -> anyhow::Result<PolicySwitchOutcome> {
+        let overlap = if self.mode == ConnectionMode::KeptAlive { 1 } else { OVERLAP };
+        let mut pace = RateSchedule::every(PERIOD);
         let mut on_their_way = JoinSet::new();
-        let (mut seen, mut first_new, mut further) = (SwitchOutcome::default(), None, 0);
+        let (mut seen, mut first_new, mut further) = (PolicySwitchOutcome::default(), None, 0);
         while first_new.is_none() || further < AFTERWARDS {
             if changed.elapsed() > deadline && first_new.is_none() {
                 let wrong = seen.wrong.last().map(|w| format!(", last failure: {w}")).unwrap_or_default();
@@ -116,11 +116,11 @@ impl Probe {
 
     fn settle(
         &mut self,
-        (answer, conn): (Result<Answer, Error>, Option<crate::client::Conn>),
-        side: &impl Fn(&Answer) -> Side,
+        (answer, conn): (Result<TimedResponse, Error>, Option<crate::client::TestHttpConnection>),
+        side: &impl Fn(&TimedResponse) -> PolicyVersionSeen,
         changed: Instant,
         first_new: &mut Option<Instant>,
-        seen: &mut SwitchOutcome,
+        seen: &mut PolicySwitchOutcome,
     ) {
         self.pool.put(self.mode, conn);
         let answer = match answer {
@@ -129,13 +129,13 @@ impl Probe {
         };
         seen.requests.push(answer.took());
         match side(&answer) {
-            Side::New => {
+            PolicyVersionSeen::New => {
                 let first = first_new.get_or_insert(answer.received);
                 *first = (*first).min(answer.received);
                 seen.first_new = first.saturating_duration_since(changed);
             }
-            Side::Old => seen.old_after_new += u64::from(first_new.is_some_and(|first| answer.asked > first)),
-            Side::Wrong(why) => seen.wrong.push(why),
+            PolicyVersionSeen::Old => seen.old_after_new += u64::from(first_new.is_some_and(|first| answer.asked > first)),
+            PolicyVersionSeen::Wrong(why) => seen.wrong.push(why),
         }
     }
 }
@@ -145,24 +145,24 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::client::Target;
-    use crate::echo::{Config, Workload};
+    use crate::client::HttpTarget;
+    use crate::echo::{EchoConfig, EchoWorkload};
 
-    /// Returns `Side::New` from the tenth response on, except that the eleventh is a failure and the thirteenth is `Side::Old`.
-    fn turns_at_ten(count: &AtomicUsize) -> Side {
+    /// Returns `PolicyVersionSeen::New` from the tenth response on, except that the eleventh is a failure and the thirteenth is `PolicyVersionSeen::Old`.
+    fn turns_at_ten(count: &AtomicUsize) -> PolicyVersionSeen {
         match count.fetch_add(1, Ordering::Relaxed) + 1 {
-            1..=9 | 13 => Side::Old,
-            11 => Side::Wrong("odd".into()),
-            _ => Side::New,
+            1..=9 | 13 => PolicyVersionSeen::Old,
+            11 => PolicyVersionSeen::Wrong("odd".into()),
+            _ => PolicyVersionSeen::New,
         }
     }
 
     #[tokio::test]
     async fn probe_times_the_first_response_under_the_new_rule() {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let template = RequestTemplate::patient(Target::Tcp(workload.address()));
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
+        let template = RequestTemplate::patient(HttpTarget::Tcp(workload.address()));
         let (count, start) = (AtomicUsize::new(0), Instant::now());
-        let mut probe = Probe::new(Mode::KeptAlive);
+        let mut probe = PolicySwitchProbe::new(ConnectionMode::KeptAlive);
         let seen = probe
             .watch(&template, start, Duration::from_secs(30), |_| turns_at_ten(&count))
             .await
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!((probe.connections(), workload.connections()), (1, 1));
         // A second change must reuse the same connection.
         probe
-            .watch(&template, Instant::now(), Duration::from_secs(30), |_| Side::New)
+            .watch(&template, Instant::now(), Duration::from_secs(30), |_| PolicyVersionSeen::New)
             .await
             .unwrap();
         assert_eq!(workload.connections(), 1);
@@ -180,11 +180,11 @@ mod tests {
 
     #[tokio::test]
     async fn new_connection_mode_opens_one_connection_per_request() {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let template = RequestTemplate::patient(Target::Tcp(workload.address()));
-        let mut probe = Probe::new(Mode::NewConnection);
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
+        let template = RequestTemplate::patient(HttpTarget::Tcp(workload.address()));
+        let mut probe = PolicySwitchProbe::new(ConnectionMode::NewConnection);
         let seen = probe
-            .watch(&template, Instant::now(), Duration::from_secs(30), |_| Side::New)
+            .watch(&template, Instant::now(), Duration::from_secs(30), |_| PolicyVersionSeen::New)
             .await
             .unwrap();
         assert_eq!(workload.connections(), seen.requests.len());
@@ -193,10 +193,10 @@ mod tests {
 
     #[tokio::test]
     async fn change_that_never_takes_effect_is_an_error() {
-        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let template = RequestTemplate::patient(Target::Tcp(workload.address()));
-        let error = Probe::new(Mode::KeptAlive)
-            .watch(&template, Instant::now(), Duration::from_millis(50), |_| Side::Old)
+        let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
+        let template = RequestTemplate::patient(HttpTarget::Tcp(workload.address()));
+        let error = PolicySwitchProbe::new(ConnectionMode::KeptAlive)
+            .watch(&template, Instant::now(), Duration::from_millis(50), |_| PolicyVersionSeen::Old)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("no answer under the new rule"), "{error}");

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::client::Api;
+use crate::client::TestHttpClient;
 use crate::oracles;
-use crate::oracles::replicas::{self, Copy};
-use crate::processes::wait::Pace;
-use crate::report::Report;
+use crate::oracles::replicas::{self, ReplicaContents};
+use crate::processes::wait::RateSchedule;
+use crate::report::ScenarioReport;
 
 /// Interval of the comparisons.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ struct Found {
 
 /// A background task that repeatedly compares the resources of all nodes at the same revision. Dropping this value stops it.
 #[derive(Debug)]
-pub struct Views {
+pub struct ReplicaComparer {
     found: Arc<Mutex<Found>>,
     several: bool,
     task: JoinSet<()>,
@@ -38,7 +38,7 @@ pub struct Views {
 
 /// The results of comparing the resources of all nodes at equal revisions.
 #[derive(Debug)]
-pub struct Compared {
+pub struct ReplicaComparison {
     looks: u64,
     wrong: Vec<String>,
     /// Whether there are several nodes to compare.
@@ -46,27 +46,27 @@ pub struct Compared {
 }
 
 enum Answered {
-    Here(Copy),
+    Here(ReplicaContents),
     /// The node reports that this revision does not exist yet.
     Denied(String),
     Away,
 }
 
-impl Views {
+impl ReplicaComparer {
     /// Starts comparing.
     #[must_use]
-    pub fn start(nodes: &[Api], mesh: &str) -> Self {
+    pub fn start(nodes: &[TestHttpClient], mesh: &str) -> Self {
         let (found, mut task) = (Arc::<Mutex<Found>>::default(), JoinSet::new());
         let (seen, path) = (found.clone(), format!("/meshes/{mesh}/meshtrafficpermissions"));
-        let nodes: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
+        let nodes: Vec<TestHttpClient> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
         let several = nodes.len() > 1;
         task.spawn(async move {
-            let (mut pace, mut turn) = (Pace::every(PERIOD), 0);
+            let (mut pace, mut turn) = (RateSchedule::every(PERIOD), 0);
             loop {
                 pace.slot().await;
                 turn += 1;
                 if read_and_compare(&nodes, turn % nodes.len().max(1), &path, &seen).await.is_none() {
-                    pace = Pace::every(PERIOD);
+                    pace = RateSchedule::every(PERIOD);
                 }
             }
         });
@@ -74,10 +74,10 @@ impl Views {
     }
 
     /// Stops and returns the results.
-    pub async fn stop(mut self) -> Compared {
+    pub async fn stop(mut self) -> ReplicaComparison {
         self.task.shutdown().await;
         let found = self.found.lock();
-        Compared {
+        ReplicaComparison {
             looks: found.compared,
             wrong: found.wrong.clone(),
             several: self.several,
@@ -85,7 +85,7 @@ impl Views {
     }
 }
 
-async fn read_and_compare(nodes: &[Api], first: usize, path: &str, found: &Mutex<Found>) -> Option<()> {
+async fn read_and_compare(nodes: &[TestHttpClient], first: usize, path: &str, found: &Mutex<Found>) -> Option<()> {
     // Every answer to a read has the newest revision in a header.
     let revision = nodes
         .get(first)?
@@ -117,7 +117,7 @@ async fn read_and_compare(nodes: &[Api], first: usize, path: &str, found: &Mutex
     Some(())
 }
 
-async fn at(api: &Api, path: &str, revision: u64) -> Answered {
+async fn at(api: &TestHttpClient, path: &str, revision: u64) -> Answered {
     let Ok(answer) = api.get(&format!("{path}?revision={revision}&size=1000")).await else {
         return Answered::Away;
     };
@@ -128,7 +128,7 @@ async fn at(api: &Api, path: &str, revision: u64) -> Answered {
         (true, Ok(page)) => {
             let items = page["items"].as_array().into_iter().flatten();
             let resources = items.map(|item| (item["name"].as_str().unwrap_or_default().to_owned(), item.clone()));
-            Answered::Here(Copy {
+            Answered::Here(ReplicaContents {
                 revision,
                 resources: resources.collect(),
             })
@@ -137,9 +137,9 @@ async fn at(api: &Api, path: &str, revision: u64) -> Answered {
     }
 }
 
-impl Compared {
+impl ReplicaComparison {
     /// Checks that the nodes had equal resources at each compared revision, and adds the verdict to `report`.
-    pub fn judge(&self, report: &mut Report, during: &str) {
+    pub fn judge(&self, report: &mut ScenarioReport, during: &str) {
         let Self { looks, wrong, several } = self;
         report.verdict(
             oracles::REPLICAS,

@@ -9,11 +9,11 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::client::{Answer, Api};
+use crate::client::{TestHttpClient, TimedResponse};
 use crate::oracles;
-use crate::oracles::applied::{self, Claim, ClaimTally, ZoneSeen};
-use crate::processes::wait::Pace;
-use crate::report::Report;
+use crate::oracles::applied::{self, AppliedClaim, AppliedClaimCounts, ZoneSyncSample};
+use crate::processes::wait::RateSchedule;
+use crate::report::ScenarioReport;
 use crate::traffic::registers;
 use crate::zone_streams;
 
@@ -32,26 +32,26 @@ const NAME: &str = "waiting";
 #[derive(Debug, Default)]
 pub struct WaitResults {
     /// The results of checking the responses that said that all zones had stored the write.
-    said: ClaimTally,
+    said: AppliedClaimCounts,
     /// Number of writes for which the response did not confirm that every zone has stored the write.
     without: u64,
 }
 
 /// A background task that repeatedly sends writes with `?wait`. Dropping this value stops it.
 #[derive(Debug)]
-pub struct Waits {
+pub struct WaitingWriter {
     seen: Arc<Mutex<WaitResults>>,
     task: JoinSet<()>,
 }
 
-impl Waits {
+impl WaitingWriter {
     /// Starts writing, at each node in turn.
     #[must_use]
-    pub fn start(nodes: &[Api], mesh: &str) -> Self {
+    pub fn start(nodes: &[TestHttpClient], mesh: &str) -> Self {
         let (seen, mut task) = (Arc::<Mutex<WaitResults>>::default(), JoinSet::new());
         let (nodes, mesh, to) = (nodes.to_vec(), mesh.to_owned(), seen.clone());
         task.spawn(async move {
-            let (mut pace, mut turn) = (Pace::every(PERIOD), 0_u64);
+            let (mut pace, mut turn) = (RateSchedule::every(PERIOD), 0_u64);
             loop {
                 pace.slot().await;
                 turn += 1;
@@ -62,7 +62,7 @@ impl Waits {
                     Ok(Some(claim)) => to.lock().said.look_into(&claim),
                     Ok(None) | Err(_) => {
                         to.lock().without += 1;
-                        pace = Pace::every(PERIOD);
+                        pace = RateSchedule::every(PERIOD);
                     }
                 }
             }
@@ -79,7 +79,7 @@ impl Waits {
 
 impl WaitResults {
     /// Adds a verdict to `report`: whether the zones had really stored each `?wait` write whose response said so.
-    pub fn judge(&self, report: &mut Report, during: &str) {
+    pub fn judge(&self, report: &mut ScenarioReport, during: &str) {
         let Self { said, without } = self;
         let name = format!("{during}what ?wait says is stored in every zone is stored there");
         let looked = format!(
@@ -108,7 +108,7 @@ pub fn path(mesh: &str) -> String {
     registers::path(mesh, NAME)
 }
 
-async fn once(api: &Api, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> anyhow::Result<Option<Claim>> {
+async fn once(api: &TestHttpClient, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> anyhow::Result<Option<AppliedClaim>> {
     let streams = async || -> anyhow::Result<BTreeMap<String, String>> {
         let open = zone_streams::streams(api).await?;
         Ok(open.into_iter().map(|(zone, stream)| (zone, stream.id)).collect())
@@ -122,7 +122,7 @@ async fn once(api: &Api, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> an
     let online = !stored(1).await?.is_empty();
     seen.lock().said.online |= online;
     let question = format!("{}?wait={WAIT}", path(mesh));
-    let answer: Answer = api.put(&question, &registers::resource(mesh, NAME, turn)).await?.success()?;
+    let answer: TimedResponse = api.put(&question, &registers::resource(mesh, NAME, turn)).await?.success()?;
     if answer.headers.get(APPLIED_HEADER).is_none_or(|value| value != "true") {
         return Ok(None);
     }
@@ -130,9 +130,9 @@ async fn once(api: &Api, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> an
     let stored = stored(revision).await?;
     let after = streams().await?.into_iter().map(|(zone, stream)| {
         let stored = stored.get(&zone).copied();
-        (zone, ZoneSeen { stream, stored })
+        (zone, ZoneSyncSample { stream, stored })
     });
-    Ok(Some(Claim {
+    Ok(Some(AppliedClaim {
         revision,
         before,
         after: after.collect(),

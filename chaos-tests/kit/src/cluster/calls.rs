@@ -1,34 +1,34 @@
 //! A loop of HTTP calls in a Pod, which goes on while the test disturbs something. The caller records each result in a file, so the
 //! results do not depend on a connection to the API server.
-use super::namespace::Namespace;
-use super::polling::{Failure, wait};
+use super::namespace::TestNamespace;
+use super::polling::{CommandFailure, wait};
 
 /// The results of the calls so far.
 #[derive(Debug)]
-pub struct Tally {
+pub struct CallTally {
     pub succeeded: usize,
     /// The time, the caller, the URL and the error message of each failed call.
     pub failures: Vec<String>,
     has_ended: bool,
 }
 
-impl Tally {
+impl CallTally {
     fn total(&self) -> usize {
         self.succeeded + self.failures.len()
     }
 }
 
-/// A running loop of calls, one at a time and at most 10 in a second. It ends with [`Calls::stop`], or with its Pod.
+/// A running loop of calls, one at a time and at most 10 in a second. It ends with [`PodCallLoop::stop`], or with its Pod.
 #[must_use]
-pub struct Calls<'a> {
-    namespace: &'a Namespace<'a>,
+pub struct PodCallLoop<'a> {
+    namespace: &'a TestNamespace<'a>,
     pod: String,
     file: String,
 }
 
-impl Namespace<'_> {
+impl TestNamespace<'_> {
     /// Starts calls to `url` from the container `app` of `pod`, and returns after the first one has ended.
-    pub async fn keep_calling(&self, pod: &str, url: &str) -> Calls<'_> {
+    pub async fn keep_calling(&self, pod: &str, url: &str) -> PodCallLoop<'_> {
         let file = format!("/tmp/calls-{:x}", rand::random::<u32>());
         let call = format!(
             "if said=$(wget -q -O /dev/null '{url}' 2>&1); then echo ok; else echo $(busybox date +%T) {}/{pod} '{url}' $said; fi",
@@ -36,7 +36,7 @@ impl Namespace<'_> {
         );
         let script = format!("(until [ -e {file}.stop ]; do {call}; sleep 0.1; done; echo end) >{file} 2>&1 </dev/null &");
         self.exec(pod, &script).run().await;
-        let calls = Calls {
+        let calls = PodCallLoop {
             namespace: self,
             pod: pod.to_owned(),
             file,
@@ -46,7 +46,7 @@ impl Namespace<'_> {
     }
 }
 
-impl Calls<'_> {
+impl PodCallLoop<'_> {
     /// Waits until `count` calls have ended since the start, whatever their results. The deadline applies to each 100 calls.
     pub async fn at_least(&self, count: usize) {
         for count in (100..count).step_by(100).chain([count]) {
@@ -56,7 +56,7 @@ impl Calls<'_> {
     }
 
     /// Waits for 20 more calls, so that the calls outlast what the test did before. Then it stops the loop, and returns all results.
-    pub async fn stop(self) -> Tally {
+    pub async fn stop(self) -> CallTally {
         let before = self.wait_for("the results of the calls", |_| true).await.total();
         self.at_least(before + 20).await;
         self.namespace.exec(&self.pod, &format!(": >{}.stop", self.file)).run().await;
@@ -65,7 +65,7 @@ impl Calls<'_> {
 
     /// Stops the loop as [`Self::stop`] does, and asserts that no call has failed.
     pub async fn assert_none_failed(self) {
-        let Tally { succeeded, failures, .. } = self.stop().await;
+        let CallTally { succeeded, failures, .. } = self.stop().await;
         assert!(
             failures.is_empty(),
             "{} calls failed, {succeeded} succeeded: {failures:#?}",
@@ -73,12 +73,12 @@ impl Calls<'_> {
         );
     }
 
-    async fn wait_for(&self, what: &str, accept: impl Fn(&Tally) -> bool) -> Tally {
+    async fn wait_for(&self, what: &str, accept: impl Fn(&CallTally) -> bool) -> CallTally {
         let read = self.namespace.exec(&self.pod, &format!("cat {}", self.file));
         let check = async || {
             let results = read.output().await?.stdout;
             let failures = results.lines().filter(|line| !["ok", "end"].contains(line));
-            let tally = Tally {
+            let tally = CallTally {
                 succeeded: results.lines().filter(|line| *line == "ok").count(),
                 failures: failures.map(str::to_owned).collect(),
                 has_ended: results.ends_with("end\n"),
@@ -86,7 +86,7 @@ impl Calls<'_> {
             if accept(&tally) {
                 Ok(tally)
             } else {
-                Err(Failure(format!("{tally:?}")))
+                Err(CommandFailure(format!("{tally:?}")))
             }
         };
         wait(what).until(check).await

@@ -4,11 +4,11 @@ use std::process::Stdio;
 
 use tokio::io::AsyncWriteExt;
 
-use super::polling::{Failure, wait};
+use super::polling::{CommandFailure, wait};
 
 /// The output of a command that has succeeded.
 #[derive(Debug)]
-pub struct Output {
+pub struct CommandOutput {
     pub stdout: String,
     /// The standard error, where `kubectl` prints the warnings of webhooks.
     pub stderr: String,
@@ -17,12 +17,12 @@ pub struct Output {
 /// A command that a test can run once, or until it prints a text.
 #[derive(Clone, Debug)]
 #[must_use]
-pub struct Command {
+pub struct TestCommand {
     words: Vec<String>,
     stdin: String,
 }
 
-impl Command {
+impl TestCommand {
     /// Takes the program and its arguments from `line`, split at white space. No shell reads the line.
     pub fn new(line: &str) -> Self {
         let (words, stdin) = (Vec::new(), String::new());
@@ -54,7 +54,7 @@ impl Command {
     ///
     /// # Panics
     /// If the program cannot start.
-    pub async fn output(&self) -> Result<Output, Failure> {
+    pub async fn output(&self) -> Result<CommandOutput, CommandFailure> {
         let mut command = tokio::process::Command::new(&self.words[0]);
         command.args(&self.words[1..]).kill_on_drop(true);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
@@ -65,9 +65,9 @@ impl Command {
         let ended = tokio::join!(write, child.wait_with_output()).1?;
         let [stdout, stderr] = [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         if ended.status.success() {
-            Ok(Output { stdout, stderr })
+            Ok(CommandOutput { stdout, stderr })
         } else {
-            Err(Failure(format!("{stdout}{stderr}({})", ended.status)))
+            Err(CommandFailure(format!("{stdout}{stderr}({})", ended.status)))
         }
     }
 
@@ -83,7 +83,7 @@ impl Command {
     pub async fn refused(&self, reason: &str) {
         match self.output_in_time().await {
             Ok(output) => panic!("`{self}` was not refused with {reason:?}: {output:?}"),
-            Err(Failure(text)) => assert!(text.contains(reason), "`{self}` failed, but not with {reason:?}: {text}"),
+            Err(CommandFailure(text)) => assert!(text.contains(reason), "`{self}` failed, but not with {reason:?}: {text}"),
         }
     }
 
@@ -91,12 +91,12 @@ impl Command {
     pub async fn prints(&self, text: &str) -> String {
         let check = async || match self.output().await?.stdout {
             stdout if stdout.contains(text) => Ok(stdout),
-            stdout => Err(Failure(stdout)),
+            stdout => Err(CommandFailure(stdout)),
         };
         wait(&format!("`{self}` prints {text:?}")).until(check).await
     }
 
-    async fn output_in_time(&self) -> Result<Output, Failure> {
+    async fn output_in_time(&self) -> Result<CommandOutput, CommandFailure> {
         wait(&format!("`{self}` ends")).within(self.output()).await
     }
 
@@ -114,7 +114,7 @@ impl Command {
     }
 }
 
-impl Display for Command {
+impl Display for TestCommand {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.words.join(" "))
     }
@@ -124,13 +124,13 @@ impl Display for Command {
 mod tests {
     use super::*;
 
-    fn shell(script: &str) -> Command {
-        Command::new("sh -c").arg(script)
+    fn shell(script: &str) -> TestCommand {
+        TestCommand::new("sh -c").arg(script)
     }
 
     #[tokio::test]
     async fn command_gets_stdin_and_its_failure_text_covers_both_outputs() {
-        assert_eq!(Command::new("cat").stdin("text").run().await, "text");
+        assert_eq!(TestCommand::new("cat").stdin("text").run().await, "text");
         shell("echo out; echo err >&2; exit 1").refused("out\nerr").await;
     }
 

@@ -7,10 +7,10 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use kube::{Api, Client, Config};
 use serde_json::json;
 
-use super::command::Command;
-use super::polling::{Failure, wait};
-use super::rest::Rest;
-use crate::at_rest::{self, Ending};
+use super::command::TestCommand;
+use super::polling::{CommandFailure, wait};
+use super::rest::AdminRestClient;
+use crate::at_rest::{self, TeardownAssertions};
 
 /// The name of the zone that the cluster is.
 pub const ZONE: &str = "east";
@@ -24,21 +24,21 @@ pub fn setting(name: &str, default: &str) -> String {
 }
 
 /// The cluster of `KUBECONFIG`. A test holds one from its first line to its end. A failed test prints the zone control plane's log.
-pub struct Cluster {
+pub struct KubeTestCluster {
     pub client: Client,
     /// The namespace of the global control plane.
     pub global_namespace: String,
     /// The namespace of the zone control plane, which also holds the policies for a whole mesh.
     pub zone_namespace: String,
     /// The way out of the [assertions at the end](crate::at_rest).
-    pub ending: Ending,
+    pub ending: TeardownAssertions,
     /// Whether a namespace has made those assertions, while it still had its Pods.
     has_asserted: Cell<bool>,
     lock: File,
     is_shared: bool,
 }
 
-impl Cluster {
+impl KubeTestCluster {
     /// Connects for a test that runs beside others. It must change only its own meshes and namespaces.
     pub async fn shared() -> Self {
         let cluster = Self::connect(true).await;
@@ -80,7 +80,7 @@ impl Cluster {
             client: Client::try_from(config).expect("the kubeconfig is usable"),
             zone_namespace: format!("{global_namespace}-zone"),
             global_namespace,
-            ending: Ending::default(),
+            ending: TeardownAssertions::default(),
             has_asserted: Cell::new(false),
         }
     }
@@ -92,8 +92,8 @@ impl Cluster {
         let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), &self.zone_namespace, &resource);
         let check = async || match api.create(&dry_run(), &invalid).await {
             Err(kube::Error::Api(status)) if status.message.contains("denied the request") => Ok(()),
-            Err(error) => Err(Failure::from(error)),
-            Ok(_) => Err(Failure("it admits an invalid policy".to_owned())),
+            Err(error) => Err(CommandFailure::from(error)),
+            Ok(_) => Err(CommandFailure("it admits an invalid policy".to_owned())),
         };
         wait("the API server asks the zone, which chaos-tests/cluster/run.sh installs")
             .until(check)
@@ -104,19 +104,19 @@ impl Cluster {
     }
 
     /// Returns the REST API of the global control plane.
-    pub async fn global(&self) -> Rest {
+    pub async fn global(&self) -> AdminRestClient {
         let find = async || find_global(&self.client, &self.global_namespace).await;
         wait("the global's Service and token").until(find).await
     }
 
     /// Returns the REST API of the zone control plane. Ask again after installing the chart anew, because the Service is new then.
-    pub async fn zone(&self) -> Rest {
+    pub async fn zone(&self) -> AdminRestClient {
         let find = async || find_zone(&self.client, &self.zone_namespace).await;
         wait("the zone's Service and token").until(find).await
     }
 
     /// Makes the assertions at the end, and then runs `more`. It makes a client, because the test's runtime is blocked meanwhile.
-    pub(super) fn assert_at_rest(&self, more: impl AsyncFnOnce(Client) -> Result<(), Failure> + Send) {
+    pub(super) fn assert_at_rest(&self, more: impl AsyncFnOnce(Client) -> Result<(), CommandFailure> + Send) {
         self.has_asserted.set(true);
         let (global, zone) = (&self.global_namespace, &self.zone_namespace);
         let (lock, is_shared) = (&self.lock, self.is_shared);
@@ -130,9 +130,9 @@ impl Cluster {
                     eprintln!("{state}; checking again when the other tests have ended");
                     lock.unlock()?;
                     lock.lock()?;
-                    is_at_rest().await.map_err(Failure)?;
+                    is_at_rest().await.map_err(CommandFailure)?;
                 }
-                result => result.map_err(Failure)?,
+                result => result.map_err(CommandFailure)?,
             }
             more(client).await
         };
@@ -141,7 +141,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for KubeTestCluster {
     fn drop(&mut self) {
         let _report = ZoneReport(&self.zone_namespace);
         if !self.has_asserted.get() {
@@ -156,7 +156,7 @@ struct ZoneReport<'a>(&'a str);
 impl Drop for ZoneReport<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let kubectl = Command::new("kubectl --request-timeout 20s -n").arg(self.0);
+            let kubectl = TestCommand::new("kubectl --request-timeout 20s -n").arg(self.0);
             kubectl.clone().args("get pods -o wide").report();
             kubectl.args("logs -l app.kubernetes.io/name=ursa-zone --prefix --tail 30").report();
         }
@@ -164,7 +164,7 @@ impl Drop for ZoneReport<'_> {
 }
 
 /// Reads `KUBECONFIG`. It ignores `HTTPS_PROXY`, because kube is built without support for proxies, and then ignores `NO_PROXY`.
-async fn config() -> Result<Config, Failure> {
+async fn config() -> Result<Config, CommandFailure> {
     let mut config = Config::infer().await?;
     config.proxy_url = None;
     Ok(config)
@@ -177,10 +177,10 @@ pub(super) fn dry_run() -> PostParams {
     }
 }
 
-async fn find_global(client: &Client, namespace: &str) -> Result<Rest, Failure> {
-    Rest::find(client, namespace, "ursa-global", "ursa-admin-token", "token").await
+async fn find_global(client: &Client, namespace: &str) -> Result<AdminRestClient, CommandFailure> {
+    AdminRestClient::find(client, namespace, "ursa-global", "ursa-admin-token", "token").await
 }
 
-async fn find_zone(client: &Client, namespace: &str) -> Result<Rest, Failure> {
-    Rest::find(client, namespace, "ursa-zone-cp", "admin-user-token", "value").await
+async fn find_zone(client: &Client, namespace: &str) -> Result<AdminRestClient, CommandFailure> {
+    AdminRestClient::find(client, namespace, "ursa-zone-cp", "admin-user-token", "value").await
 }

@@ -6,10 +6,10 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use super::command::Command;
-use super::connection::{Cluster, ZONE, dry_run, setting};
+use super::command::TestCommand;
+use super::connection::{KubeTestCluster, ZONE, dry_run, setting};
 use super::objects::{condition, wait_for, wait_for_list};
-use super::polling::{Failure, wait};
+use super::polling::{CommandFailure, wait};
 
 const MESH_LABEL: &str = "kuma.io/mesh";
 
@@ -21,30 +21,30 @@ fn shell_image() -> String {
     setting("SHELL_IMAGE", "busybox:1")
 }
 
-impl Cluster {
+impl KubeTestCluster {
     /// Creates a mesh at the global control plane, and waits until the zone has it. It stays until Ursa is removed.
-    pub async fn mesh(&self, name: &str) -> Mesh<'_> {
+    pub async fn mesh(&self, name: &str) -> KubeTestMesh<'_> {
         let mesh = self.planned_mesh(name);
         mesh.create().await;
         mesh
     }
 
-    /// Chooses the name of a mesh, which [`Mesh::create`] creates later.
-    pub fn planned_mesh(&self, name: &str) -> Mesh<'_> {
-        Mesh {
+    /// Chooses the name of a mesh, which [`KubeTestMesh::create`] creates later.
+    pub fn planned_mesh(&self, name: &str) -> KubeTestMesh<'_> {
+        KubeTestMesh {
             cluster: self,
             name: unique(name),
         }
     }
 
     /// Creates a namespace whose Pods get no sidecars. Keep `name` short: it becomes part of a DNS label.
-    pub async fn namespace(&self, name: &str) -> Namespace<'_> {
-        Namespace::create(self, name, None).await
+    pub async fn namespace(&self, name: &str) -> TestNamespace<'_> {
+        TestNamespace::create(self, name, None).await
     }
 
     /// Returns the namespace of the zone control plane. Dropping this value does nothing.
-    pub fn system(&self) -> Namespace<'_> {
-        Namespace {
+    pub fn system(&self) -> TestNamespace<'_> {
+        TestNamespace {
             cluster: self,
             name: self.zone_namespace.clone(),
             mesh: None,
@@ -54,12 +54,12 @@ impl Cluster {
 }
 
 /// A mesh of one test. Its identities and policies do not affect other tests, and its sidecars do not get their services.
-pub struct Mesh<'a> {
-    cluster: &'a Cluster,
+pub struct KubeTestMesh<'a> {
+    cluster: &'a KubeTestCluster,
     pub name: String,
 }
 
-impl<'a> Mesh<'a> {
+impl<'a> KubeTestMesh<'a> {
     /// Creates the mesh at the global control plane, and waits until the zone has it.
     pub async fn create(&self) {
         let (path, mesh) = (self.path(""), json!({"type": "Mesh", "name": self.name}));
@@ -73,13 +73,13 @@ impl<'a> Mesh<'a> {
     }
 
     /// Creates a namespace whose Pods get sidecars of this mesh. Keep `name` short: it becomes part of a DNS label.
-    pub async fn namespace(&self, name: &str) -> Namespace<'a> {
-        Namespace::create(self.cluster, name, Some(&self.name)).await
+    pub async fn namespace(&self, name: &str) -> TestNamespace<'a> {
+        TestNamespace::create(self.cluster, name, Some(&self.name)).await
     }
 
     /// Returns the zone control plane's namespace, for the policies of the whole mesh. Begin their names with `$MESH`, because the meshes
     /// of all tests share that namespace.
-    pub fn system(&self) -> Namespace<'a> {
+    pub fn system(&self) -> TestNamespace<'a> {
         let mut system = self.cluster.system();
         system.mesh = Some(self.name.clone());
         system
@@ -110,18 +110,18 @@ spec: { rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: 'spiffe:
 
 /// A namespace of one test. Dropping it deletes it. If the test has failed, it first prints its Pods, events and logs.
 ///
-/// Dropping a namespace of a [`Mesh`] also makes the [assertions at the end](crate::at_rest), and asserts that none of its Envoys has
+/// Dropping a namespace of a [`KubeTestMesh`] also makes the [assertions at the end](crate::at_rest), and asserts that none of its Envoys has
 /// refused a configuration.
-pub struct Namespace<'a> {
-    cluster: &'a Cluster,
+pub struct TestNamespace<'a> {
+    cluster: &'a KubeTestCluster,
     pub name: String,
     mesh: Option<String>,
     /// A field of its own, so that it is also dropped when the assertions at the end panic.
     removal: Option<Removal>,
 }
 
-impl<'a> Namespace<'a> {
-    async fn create(cluster: &'a Cluster, name: &str, mesh: Option<&str>) -> Self {
+impl<'a> TestNamespace<'a> {
+    async fn create(cluster: &'a KubeTestCluster, name: &str, mesh: Option<&str>) -> Self {
         let name = unique(&format!("{}-{name}", cluster.global_namespace));
         // The removal of Ursa finds the namespaces of interrupted tests by this label.
         let mut labels = json!({"ursa.io/check": cluster.global_namespace});
@@ -144,7 +144,7 @@ impl<'a> Namespace<'a> {
         let pod: Pod = typed(json!({"metadata": {"name": "probe"}, "spec": {"containers": [{"name": "app", "image": shell_image()}]}}));
         let check = async || match namespace.api::<Pod>().create(&dry_run(), &pod).await? {
             pod if pod.labels().get(MESH_LABEL).map(String::as_str) == mesh => Ok(()),
-            pod => Err(Failure(format!("a Pod would get the labels {:?}", pod.labels()))),
+            pod => Err(CommandFailure(format!("a Pod would get the labels {:?}", pod.labels()))),
         };
         wait("the new namespace admits Pods").until(check).await;
         namespace
@@ -163,17 +163,17 @@ impl<'a> Namespace<'a> {
     }
 
     /// Returns `kubectl` for this namespace, with arguments that are split at white space.
-    pub fn kubectl(&self, arguments: &str) -> Command {
-        Command::new("kubectl -n").arg(&self.name).args(&self.expand(arguments))
+    pub fn kubectl(&self, arguments: &str) -> TestCommand {
+        TestCommand::new("kubectl -n").arg(&self.name).args(&self.expand(arguments))
     }
 
     /// Returns the `kubectl apply` of YAML documents in this namespace.
-    pub fn apply(&self, yaml: &str) -> Command {
+    pub fn apply(&self, yaml: &str) -> TestCommand {
         self.kubectl("apply -f -").stdin(self.expand(yaml))
     }
 
     /// Returns the command that runs a shell script in the container `app` of a Pod. `pod` may also be `deployment/NAME`.
-    pub fn exec(&self, pod: &str, script: &str) -> Command {
+    pub fn exec(&self, pod: &str, script: &str) -> TestCommand {
         self.kubectl(&format!("exec {pod} -c app -- sh -c")).arg(self.expand(script))
     }
 
@@ -212,7 +212,7 @@ impl<'a> Namespace<'a> {
         let check = async || {
             let messages = events(self.cluster.client.clone(), &self.name, selector).await?;
             let found = messages.iter().find(|message| message.contains(text)).cloned();
-            found.ok_or_else(|| Failure(format!("{messages:?}")))
+            found.ok_or_else(|| CommandFailure(format!("{messages:?}")))
         };
         wait(&format!("an event with {selector} says {text:?}")).until(check).await
     }
@@ -224,14 +224,14 @@ impl<'a> Namespace<'a> {
     }
 }
 
-impl Drop for Namespace<'_> {
+impl Drop for TestNamespace<'_> {
     fn drop(&mut self) {
         if self.removal.is_some() && self.mesh.is_some() {
             let name = &self.name;
             self.cluster
                 .assert_at_rest(async move |client| match events(client, name, "reason=ConfigRefused").await? {
                     refusals if refusals.is_empty() => Ok(()),
-                    refusals => Err(Failure(format!("an Envoy has refused its configuration: {refusals:?}"))),
+                    refusals => Err(CommandFailure(format!("an Envoy has refused its configuration: {refusals:?}"))),
                 });
         }
     }
@@ -242,7 +242,7 @@ struct Removal(String);
 
 impl Drop for Removal {
     fn drop(&mut self) {
-        let kubectl = |arguments: &str| Command::new("kubectl --request-timeout 20s -n").arg(&self.0).args(arguments);
+        let kubectl = |arguments: &str| TestCommand::new("kubectl --request-timeout 20s -n").arg(&self.0).args(arguments);
         if std::thread::panicking() {
             kubectl("get pods -o wide").report();
             kubectl("events").report();
@@ -256,7 +256,7 @@ impl Drop for Removal {
     }
 }
 
-async fn events(client: Client, namespace: &str, selector: &str) -> Result<Vec<String>, Failure> {
+async fn events(client: Client, namespace: &str, selector: &str) -> Result<Vec<String>, CommandFailure> {
     let api = Api::<Event>::namespaced(client, namespace);
     let events = api.list(&ListParams::default().fields(selector)).await?;
     Ok(events.into_iter().map(|event| event.message.unwrap_or_default()).collect())

@@ -6,7 +6,7 @@ use kube::api::ListParams;
 use kube::{Api, Resource};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::polling::{Failure, wait};
+use super::polling::{CommandFailure, wait};
 
 /// Waits until the object `name` exists and `accept` holds for it, and returns it.
 pub async fn wait_for<K>(api: &Api<K>, name: &str, what: &str, mut accept: impl FnMut(&K) -> bool) -> K
@@ -38,9 +38,9 @@ pub fn condition(pod: &Pod, kind: &str) -> Option<bool> {
     Some(conditions.find(|condition| condition.type_ == kind)?.status == "True")
 }
 
-fn describe<K: Resource + Serialize>(mut objects: Vec<K>) -> Failure {
+fn describe<K: Resource + Serialize>(mut objects: Vec<K>) -> CommandFailure {
     for object in &mut objects {
         object.meta_mut().managed_fields = None;
     }
-    Failure(serde_json::to_string(&objects).expect("an object is JSON"))
+    CommandFailure(serde_json::to_string(&objects).expect("an object is JSON"))
 }

@@ -22,15 +22,15 @@ const MTU: &str = "8000";
 /// Length of the TUN device's queue, in packets. The queue fills while the forwarding thread waits for a processor.
 const DEVICE_QUEUE: &str = "5000";
 
-/// Runs code and programs on one host of a [`Network`](super::Network). Each host has its own ports and its own loopback interface.
+/// Runs code and programs on one host of a [`VirtualNetwork`](super::VirtualNetwork). Each host has its own ports and its own loopback interface.
 #[derive(Clone, Debug)]
-pub struct Host {
+pub struct NamespacedHost {
     address: Ipv4Addr,
     runtime: Handle,
     process_group: i32,
 }
 
-impl Host {
+impl NamespacedHost {
     /// Returns the address at which other hosts reach this one.
     pub fn address(&self) -> Ipv4Addr {
         self.address
@@ -103,8 +103,8 @@ impl Namespace {
         (Self { address, watchdog, worker }, device)
     }
 
-    pub(super) fn host(&self) -> Host {
-        Host {
+    pub(super) fn host(&self) -> NamespacedHost {
+        NamespacedHost {
             address: self.address,
             runtime: self.worker.handle().clone(),
             process_group: self.watchdog.id().cast_signed(),

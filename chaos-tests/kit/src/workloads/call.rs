@@ -7,13 +7,13 @@ use crate::patience;
 
 /// The size of a request or response body, and the pauses between its chunks. All bytes of the body are zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Body {
+pub struct BodyShape {
     pub(super) chunks: usize,
     pub(super) chunk_size: usize,
     pub(super) pause: Duration,
 }
 
-impl Body {
+impl BodyShape {
     /// Describes a body of `size` bytes that is sent at once. In gRPC it is one message.
     pub fn bytes(size: usize) -> Self {
         Self::chunks(1, size, Duration::ZERO)
@@ -31,33 +31,33 @@ impl Body {
 
 /// Describes a call. The default is a GET, a unary gRPC call or one TCP exchange, with an answer of 16 bytes.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct CallSpec {
     pub(super) method: Method,
     pub(super) path: Option<String>,
     pub(super) headers: HeaderMap,
-    pub(super) upload: Body,
-    pub(super) download: Body,
+    pub(super) upload: BodyShape,
+    pub(super) download: BodyShape,
     pub(super) deadline: Duration,
     pub(super) is_stalled: bool,
 }
 
-impl Default for Call {
+impl Default for CallSpec {
     fn default() -> Self {
         Self {
             method: Method::GET,
             path: None,
             headers: HeaderMap::new(),
-            upload: Body::bytes(0),
-            download: Body::bytes(16),
+            upload: BodyShape::bytes(0),
+            download: BodyShape::bytes(16),
             deadline: patience::deadline(),
             is_stalled: false,
         }
     }
 }
 
-impl Call {
+impl CallSpec {
     /// Describes a call that sends a body. In HTTP, the call is a POST.
-    pub fn post(upload: Body) -> Self {
+    pub fn post(upload: BodyShape) -> Self {
         Self {
             method: Method::POST,
             upload,
@@ -66,7 +66,7 @@ impl Call {
     }
 
     /// Asks the server to answer with this body.
-    pub fn download(self, download: Body) -> Self {
+    pub fn download(self, download: BodyShape) -> Self {
         Self { download, ..self }
     }
 
@@ -102,7 +102,7 @@ impl Call {
 
 /// The reason why a caller got no complete answer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Failure {
+pub enum CallFailure {
     /// The connection was refused.
     Refused,
     /// The call's deadline passed.
@@ -121,7 +121,7 @@ pub enum Failure {
 
 /// The result of one call, as the caller saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ObservedCall {
     /// The name of the server that answered. `None` if there was no answer, or if a proxy generated the answer.
     pub instance: Option<String>,
     /// The path that the server saw, after any rewrite. `None` in TCP, and if no server answered.
@@ -131,7 +131,7 @@ pub struct Outcome {
     /// The gRPC status, from the headers or the trailers.
     pub grpc_status: Option<Code>,
     /// The reason why no complete answer arrived. An answer with an error status is complete.
-    pub failure: Option<Failure>,
+    pub failure: Option<CallFailure>,
     /// Number of body bytes that arrived. For gRPC, only the payload of complete messages counts.
     pub bytes: usize,
     /// The time at which the call began.
@@ -140,7 +140,7 @@ pub struct Outcome {
     pub duration: Duration,
 }
 
-impl Outcome {
+impl ObservedCall {
     /// Returns whether the call succeeded: the whole answer arrived, any HTTP status is 2xx, and any gRPC status is OK.
     pub fn is_ok(&self) -> bool {
         self.failure.is_none()

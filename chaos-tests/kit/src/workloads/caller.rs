@@ -11,12 +11,12 @@ use tokio::time::{Duration, Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Connection;
-use super::{Call, Failure, Outcome, Protocol};
+use super::{CallFailure, CallSpec, ObservedCall, WorkloadProtocol};
 
 /// Calls one address in one protocol, and records the result of each call. Clones share the record and the connections.
 #[derive(Clone)]
-pub struct Caller {
-    protocol: Protocol,
+pub struct WorkloadClient {
+    protocol: WorkloadProtocol,
     address: SocketAddr,
     /// The addresses that new connections go to in turn, in place of `address`.
     instances: Arc<Mutex<Vec<SocketAddr>>>,
@@ -24,13 +24,13 @@ pub struct Caller {
     /// The connections that later calls may use. `None` if each call opens its own.
     pool: Option<Arc<Mutex<Vec<Connection>>>>,
     /// The results of the calls so far, or `None` if recording is off.
-    outcomes: Option<Arc<Mutex<Vec<Outcome>>>>,
+    outcomes: Option<Arc<Mutex<Vec<ObservedCall>>>>,
     connections: Arc<AtomicUsize>,
 }
 
-impl Caller {
+impl WorkloadClient {
     /// Creates a caller that opens a new connection for each call. Its calls run on the runtime that awaits this function.
-    pub async fn start(protocol: Protocol, address: SocketAddr) -> Self {
+    pub async fn start(protocol: WorkloadProtocol, address: SocketAddr) -> Self {
         Self {
             protocol,
             address,
@@ -60,7 +60,7 @@ impl Caller {
     }
 
     /// Makes one call, and records and returns its result. Dropping the future cancels the call, which then has no record.
-    pub async fn call(&self, call: Call) -> Outcome {
+    pub async fn call(&self, call: CallSpec) -> ObservedCall {
         self.check(&call);
         let task = AbortOnDropHandle::new(self.runtime.spawn(self.clone().call_and_record(call)));
         task.await.expect("the call's task ends without a panic")
@@ -68,7 +68,7 @@ impl Caller {
 
     /// Starts a call now and then once per `period`, even while earlier calls are still waiting. If the machine stalls, the
     /// missed calls are skipped.
-    pub fn call_steadily(&self, call: Call, period: Duration) -> SteadyCalls {
+    pub fn call_steadily(&self, call: CallSpec, period: Duration) -> SteadyCalls {
         self.check(&call);
         assert!(!period.is_zero(), "steady calls need a period");
         let (stop, mut stopped) = oneshot::channel::<()>();
@@ -93,7 +93,7 @@ impl Caller {
     }
 
     /// Returns the results of all calls that have ended, in the order in which they ended.
-    pub fn outcomes(&self) -> Vec<Outcome> {
+    pub fn outcomes(&self) -> Vec<ObservedCall> {
         self.outcomes.as_ref().map(|all| all.lock().clone()).unwrap_or_default()
     }
 
@@ -102,13 +102,13 @@ impl Caller {
         self.connections.load(Ordering::Relaxed)
     }
 
-    fn check(&self, call: &Call) {
+    fn check(&self, call: &CallSpec) {
         let needs_http = call.path.is_some() || !call.headers.is_empty();
         assert!(!(needs_http && self.protocol.is_tcp()), "a TCP call has no path and no headers");
     }
 
-    async fn call_and_record(self, call: Call) -> Outcome {
-        let mut outcome = Outcome {
+    async fn call_and_record(self, call: CallSpec) -> ObservedCall {
+        let mut outcome = ObservedCall {
             instance: None,
             path: None,
             status: None,
@@ -119,23 +119,23 @@ impl Caller {
             duration: Duration::ZERO,
         };
         let result = timeout(call.deadline, Box::pin(self.exchange(&call, &mut outcome))).await;
-        outcome.failure = result.unwrap_or(Err(Failure::Timeout)).err();
+        outcome.failure = result.unwrap_or(Err(CallFailure::Timeout)).err();
         outcome.duration = outcome.started.elapsed();
         self.outcomes.iter().for_each(|all| all.lock().push(outcome.clone()));
         outcome
     }
 
-    async fn exchange(&self, call: &Call, outcome: &mut Outcome) -> Result<(), Failure> {
+    async fn exchange(&self, call: &CallSpec, outcome: &mut ObservedCall) -> Result<(), CallFailure> {
         let mut connection = self.connection().await?;
         let mut result = connection.call(self.protocol, self.address, call, outcome).await;
         // Clients of HTTP/2 and gRPC repeat such a request by themselves: RFC 9113, section 8.7.
-        if result == Err(Failure::Unprocessed) && self.pool.is_some() {
+        if result == Err(CallFailure::Unprocessed) && self.pool.is_some() {
             connection = self.new_connection().await?;
             result = connection.call(self.protocol, self.address, call, outcome).await;
         }
         result.map_err(|failure| {
-            if failure == Failure::Unprocessed {
-                Failure::Closed
+            if failure == CallFailure::Unprocessed {
+                CallFailure::Closed
             } else {
                 failure
             }
@@ -147,7 +147,7 @@ impl Caller {
     }
 
     /// Returns a connection of the pool, or a new one. An HTTP/2 connection stays in the pool during its calls.
-    async fn connection(&self) -> Result<Connection, Failure> {
+    async fn connection(&self) -> Result<Connection, CallFailure> {
         while let Some(mut connection) = self.take_from_pool() {
             if connection.ready().await {
                 return Ok(connection);
@@ -156,7 +156,7 @@ impl Caller {
         self.new_connection().await
     }
 
-    async fn new_connection(&self) -> Result<Connection, Failure> {
+    async fn new_connection(&self) -> Result<Connection, CallFailure> {
         let (turn, instances) = (self.connections.fetch_add(1, Ordering::Relaxed), self.instances.lock().clone());
         let address = turn.checked_rem(instances.len()).map_or(self.address, |index| instances[index]);
         let connection = Connection::open(self.protocol, address).await?;
@@ -179,12 +179,12 @@ impl Caller {
 #[must_use = "the calls end when this handle is dropped"]
 pub struct SteadyCalls {
     stop: oneshot::Sender<()>,
-    task: AbortOnDropHandle<Vec<Outcome>>,
+    task: AbortOnDropHandle<Vec<ObservedCall>>,
 }
 
 impl SteadyCalls {
     /// Starts no more calls, waits for those in progress, and returns all results in the order in which the calls began.
-    pub async fn stop(self) -> Vec<Outcome> {
+    pub async fn stop(self) -> Vec<ObservedCall> {
         drop(self.stop);
         self.task.await.expect("the task of the steady calls ends without a panic")
     }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use super::wire::{self, HttpBody, PayloadCounter, TcpEnd};
-use super::{Call, Failure, Outcome, Protocol};
+use super::{CallFailure, CallSpec, ObservedCall, WorkloadProtocol};
 
 const GRPC_PATH: &str = "/ursa.test.Workload/Call";
 /// Maximum value of the header `grpc-timeout`, which has at most eight digits.
@@ -38,28 +38,28 @@ pub(super) enum Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(protocol: Protocol, address: SocketAddr) -> Result<Self, Failure> {
+    pub(super) async fn open(protocol: WorkloadProtocol, address: SocketAddr) -> Result<Self, CallFailure> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let mut driver = JoinSet::new();
         match protocol {
-            Protocol::Http1 => {
+            WorkloadProtocol::Http1 => {
                 let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
                 driver.spawn(connection);
                 Ok(Self::Http1 { sender, _driver: driver })
             }
-            Protocol::Http2 | Protocol::Grpc => {
+            WorkloadProtocol::Http2 | WorkloadProtocol::Grpc => {
                 let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
                 driver.spawn(connection);
                 let driver = Arc::new(driver);
                 Ok(Self::Http2 { sender, driver })
             }
-            Protocol::Tcp => Ok(Self::Tcp(TcpEnd::new(stream))),
-            Protocol::TcpServerFirst => {
+            WorkloadProtocol::Tcp => Ok(Self::Tcp(TcpEnd::new(stream))),
+            WorkloadProtocol::TcpServerFirst => {
                 let mut end = TcpEnd::new(stream);
                 match end.read_line().await? {
                     greeting if greeting == wire::GREETING => Ok(Self::Tcp(end)),
-                    other => Err(Failure::Other(format!("unexpected greeting {other:?}"))),
+                    other => Err(CallFailure::Other(format!("unexpected greeting {other:?}"))),
                 }
             }
         }
@@ -97,17 +97,17 @@ impl Connection {
     /// times out.
     pub(super) async fn call(
         &mut self,
-        protocol: Protocol,
+        protocol: WorkloadProtocol,
         address: SocketAddr,
-        call: &Call,
-        outcome: &mut Outcome,
-    ) -> Result<(), Failure> {
-        let is_grpc = protocol == Protocol::Grpc;
+        call: &CallSpec,
+        outcome: &mut ObservedCall,
+    ) -> Result<(), CallFailure> {
+        let is_grpc = protocol == WorkloadProtocol::Grpc;
         let response = match self {
             Self::Http1 { sender, .. } => sender.send_request(build_request(protocol, address, call)).await?,
             Self::Http2 { sender, .. } => match sender.try_send_request(build_request(protocol, address, call)).await {
                 Ok(response) => response,
-                Err(failed) if failed.message().is_some() || is_after_goaway(failed.error()) => return Err(Failure::Unprocessed),
+                Err(failed) if failed.message().is_some() || is_after_goaway(failed.error()) => return Err(CallFailure::Unprocessed),
                 Err(failed) => return Err(failed.into_error().into()),
             },
             Self::Tcp(end) => {
@@ -117,14 +117,16 @@ impl Connection {
                 outcome.instance = Some(end.read_line().await?);
                 stall(call).await;
                 let read = end.read_body(call.download.size(), |bytes| outcome.bytes += bytes).await;
-                return read.map_err(|_| Failure::Incomplete);
+                return read.map_err(|_| CallFailure::Incomplete);
             }
         };
         stall(call).await;
-        read_response(response, is_grpc, outcome).await.map_err(|_| Failure::Incomplete)?;
+        read_response(response, is_grpc, outcome)
+            .await
+            .map_err(|_| CallFailure::Incomplete)?;
         let lacks_something = outcome.bytes != call.download.size() || (is_grpc && outcome.grpc_status.is_none());
         if outcome.is_ok() && lacks_something {
-            return Err(Failure::Incomplete);
+            return Err(CallFailure::Incomplete);
         }
         Ok(())
     }
@@ -136,14 +138,14 @@ fn is_after_goaway(error: &hyper::Error) -> bool {
     cause.is_some_and(|cause| cause.is_go_away() && cause.is_remote() && cause.reason() == Some(h2::Reason::NO_ERROR))
 }
 
-async fn stall(call: &Call) {
+async fn stall(call: &CallSpec) {
     if call.is_stalled {
         std::future::pending().await
     }
 }
 
-fn build_request(protocol: Protocol, address: SocketAddr, call: &Call) -> http::Request<Upload> {
-    let is_grpc = protocol == Protocol::Grpc;
+fn build_request(protocol: WorkloadProtocol, address: SocketAddr, call: &CallSpec) -> http::Request<Upload> {
+    let is_grpc = protocol == WorkloadProtocol::Grpc;
     let mut headers = call.headers.clone();
     let authority = match headers.remove(HOST) {
         Some(host) => String::from_utf8_lossy(host.as_bytes()).into_owned(),
@@ -156,7 +158,7 @@ fn build_request(protocol: Protocol, address: SocketAddr, call: &Call) -> http::
     }
     request = request.header(wire::DOWNLOAD, wire::encode_body(call.download));
     request = match protocol {
-        Protocol::Http1 => request.uri(path).header(HOST, authority),
+        WorkloadProtocol::Http1 => request.uri(path).header(HOST, authority),
         _ => request.uri(format!("http://{authority}{path}")),
     };
     let upload = || Either::Right(wire::http_body(wire::chunks(call.upload, is_grpc).map(Frame::data)));
@@ -175,7 +177,7 @@ fn build_request(protocol: Protocol, address: SocketAddr, call: &Call) -> http::
     request.expect("the call's path and host are valid")
 }
 
-async fn read_response(response: Response<Incoming>, is_grpc: bool, outcome: &mut Outcome) -> hyper::Result<()> {
+async fn read_response(response: Response<Incoming>, is_grpc: bool, outcome: &mut ObservedCall) -> hyper::Result<()> {
     let grpc_status = |headers: &HeaderMap| headers.get(wire::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
     let (head, mut body) = response.into_parts();
     let header = |name| Some(String::from_utf8_lossy(head.headers.get(name)?.as_bytes()).into_owned());
@@ -191,13 +193,13 @@ async fn read_response(response: Response<Incoming>, is_grpc: bool, outcome: &mu
     Ok(())
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CallFailure {
     fn from(error: io::Error) -> Self {
         classify(&error)
     }
 }
 
-impl From<hyper::Error> for Failure {
+impl From<hyper::Error> for CallFailure {
     fn from(error: hyper::Error) -> Self {
         if error.is_parse() || error.is_user() {
             return Self::Other(error.to_string());
@@ -209,11 +211,11 @@ impl From<hyper::Error> for Failure {
     }
 }
 
-fn classify(error: &io::Error) -> Failure {
+fn classify(error: &io::Error) -> CallFailure {
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => Failure::Refused,
-        io::ErrorKind::ConnectionReset => Failure::Reset,
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe => Failure::Closed,
-        _ => Failure::Other(error.to_string()),
+        io::ErrorKind::ConnectionRefused => CallFailure::Refused,
+        io::ErrorKind::ConnectionReset => CallFailure::Reset,
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe => CallFailure::Closed,
+        _ => CallFailure::Other(error.to_string()),
     }
 }

@@ -19,7 +19,7 @@ use tonic::Code;
 
 use super::instance::{Ending, Instance};
 use super::wire::{self, HttpBody, PayloadCounter};
-use super::{Body, Fault, Protocol, Request};
+use super::{BodyShape, ReceivedRequest, ServerFault, WorkloadProtocol};
 
 /// An HTTP response whose body may be [`Empty`]. A gRPC response that has its status in the headers needs the END_STREAM flag on the HTTP/2
 /// HEADERS frame. Hyper sets that flag only if the body is empty.
@@ -57,20 +57,20 @@ async fn answer(
     let content_type = head.headers.get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(wire::GRPC_CONTENT_TYPE.as_bytes()));
     let protocol = match head.version {
-        Version::HTTP_2 if is_grpc => Protocol::Grpc,
-        Version::HTTP_2 => Protocol::Http2,
-        _ => Protocol::Http1,
+        Version::HTTP_2 if is_grpc => WorkloadProtocol::Grpc,
+        Version::HTTP_2 => WorkloadProtocol::Http2,
+        _ => WorkloadProtocol::Http1,
     };
     let download = match head.headers.get(wire::DOWNLOAD) {
         Some(value) => value.to_str().ok().and_then(wire::decode_body),
-        None => Some(Body::bytes(0)),
+        None => Some(BodyShape::bytes(0)),
     };
     let fault = instance.fault_at(head.uri.path());
-    let progress = instance.record(Request {
+    let progress = instance.record(ReceivedRequest {
         method: Some(head.method),
         path: head.uri.path_and_query().map(ToString::to_string),
         headers: head.headers,
-        ..Request::new(protocol, peer)
+        ..ReceivedRequest::new(protocol, peer)
     });
     let mut counter = PayloadCounter::new(is_grpc);
     while let Some(frame) = upload.frame().await {
@@ -94,28 +94,28 @@ async fn answer(
         response.body(Either::Right(body))
     };
     let response = match instance.work(protocol, fault).await {
-        None | Some(Fault::Delay(_)) => with_body(response, whole_body(download, is_grpc, Code::Ok)),
-        Some(Fault::GrpcStatusInTrailers(code)) => with_body(response, whole_body(download, is_grpc, code)),
-        Some(Fault::CutBody) => {
+        None | Some(ServerFault::Delay(_)) => with_body(response, whole_body(download, is_grpc, Code::Ok)),
+        Some(ServerFault::GrpcStatusInTrailers(code)) => with_body(response, whole_body(download, is_grpc, code)),
+        Some(ServerFault::CutBody) => {
             let rest = stream::once(end_connection(end, Ending::Close));
             with_body(
                 response,
                 wire::http_body(wire::first_half(download, is_grpc).chain(rest).map(Frame::data)),
             )
         }
-        Some(Fault::Status(status)) => response.status(status).body(empty()),
-        Some(Fault::GrpcStatus(code)) => response
+        Some(ServerFault::Status(status)) => response.status(status).body(empty()),
+        Some(ServerFault::GrpcStatus(code)) => response
             .header(CONTENT_TYPE, wire::GRPC_CONTENT_TYPE)
             .header(wire::GRPC_STATUS, i32::from(code))
             .body(empty()),
-        Some(Fault::Hang) => pending().await,
-        Some(Fault::Reset) => end_connection(end, Ending::Reset).await,
-        Some(Fault::Close) => end_connection(end, Ending::Close).await,
+        Some(ServerFault::Hang) => pending().await,
+        Some(ServerFault::Reset) => end_connection(end, Ending::Reset).await,
+        Some(ServerFault::Close) => end_connection(end, Ending::Close).await,
     };
     response.map_err(io::Error::other)
 }
 
-fn whole_body(download: Body, is_grpc: bool, code: Code) -> HttpBody {
+fn whole_body(download: BodyShape, is_grpc: bool, code: Code) -> HttpBody {
     let trailers = is_grpc.then(|| {
         let mut trailers = HeaderMap::new();
         trailers.insert(wire::GRPC_STATUS, i32::from(code).into());

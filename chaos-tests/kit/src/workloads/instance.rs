@@ -10,11 +10,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Duration, Instant, sleep};
 use tonic::Code;
 
-use super::{Call, Caller, Protocol};
+use super::{CallSpec, WorkloadClient, WorkloadProtocol};
 
-/// A way in which a [`Server`](super::Server) fails. The server reads and records each request first.
+/// A way in which a [`WorkloadServer`](super::WorkloadServer) fails. The server reads and records each request first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum ServerFault {
     /// Answers with this HTTP status and no body.
     Status(u16),
     /// Answers with this gRPC status in the headers, and no message.
@@ -23,7 +23,7 @@ pub enum Fault {
     GrpcStatusInTrailers(Code),
     /// Answers correctly after this delay.
     Delay(Duration),
-    /// Never answers. With [`Protocol::TcpServerFirst`], new connections get no greeting.
+    /// Never answers. With [`WorkloadProtocol::TcpServerFirst`], new connections get no greeting.
     Hang,
     /// Resets the TCP connection without an answer. In HTTP/2 this ends all calls on the connection.
     Reset,
@@ -33,11 +33,11 @@ pub enum Fault {
     CutBody,
 }
 
-/// A request, as a [`Server`](super::Server) received it.
+/// A request, as a [`WorkloadServer`](super::WorkloadServer) received it.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct ReceivedRequest {
     /// The protocol in which the request arrived.
-    pub protocol: Protocol,
+    pub protocol: WorkloadProtocol,
     /// The other end of the connection. Requests on one connection have the same peer.
     pub peer: SocketAddr,
     /// The HTTP method. `None` in TCP.
@@ -52,8 +52,8 @@ pub struct Request {
     pub received: Instant,
 }
 
-impl Request {
-    pub(super) fn new(protocol: Protocol, peer: SocketAddr) -> Self {
+impl ReceivedRequest {
+    pub(super) fn new(protocol: WorkloadProtocol, peer: SocketAddr) -> Self {
         Self {
             protocol,
             peer,
@@ -73,14 +73,14 @@ pub(super) enum Ending {
     Reset,
 }
 
-/// The state that a [`Server`](super::Server) shares with its connections.
+/// The state that a [`WorkloadServer`](super::WorkloadServer) shares with its connections.
 pub(super) struct Instance {
     pub(super) name: String,
-    pub(super) protocol: Protocol,
-    pub(super) fault: Mutex<Option<Fault>>,
+    pub(super) protocol: WorkloadProtocol,
+    pub(super) fault: Mutex<Option<ServerFault>>,
     /// The faults of single paths, each with its prefix. `fault` ranks above them.
-    pub(super) path_faults: Mutex<Vec<(String, Fault)>>,
-    pub(super) dependency: Mutex<Option<(Caller, Call)>>,
+    pub(super) path_faults: Mutex<Vec<(String, ServerFault)>>,
+    pub(super) dependency: Mutex<Option<(WorkloadClient, CallSpec)>>,
     /// The free workers, and how long a request occupies one. `None` if there is no limit.
     pub(super) workers: Mutex<Option<(Arc<Semaphore>, Duration)>>,
     /// The delays of the next requests.
@@ -88,35 +88,35 @@ pub(super) struct Instance {
     /// Whether the server is finishing its requests in order to stop.
     pub(super) is_draining: watch::Sender<bool>,
     /// The requests received so far, or `None` if recording is off.
-    pub(super) requests: Mutex<Option<Vec<Request>>>,
+    pub(super) requests: Mutex<Option<Vec<ReceivedRequest>>>,
 }
 
 impl Instance {
     /// Records a request. Returns a function that the caller calls as the request body arrives, to add the number of received bytes to the
     /// record.
-    pub(super) fn record(&self, request: Request) -> impl Fn(usize) + Send + Sync + '_ {
+    pub(super) fn record(&self, request: ReceivedRequest) -> impl Fn(usize) + Send + Sync + '_ {
         let mut requests = self.requests.lock();
         let index = requests.as_ref().map_or(0, Vec::len);
         requests.iter_mut().for_each(|requests| requests.push(request.clone()));
         move |bytes| self.requests.lock().iter_mut().for_each(|requests| requests[index].bytes += bytes)
     }
 
-    pub(super) fn fault(&self) -> Option<Fault> {
+    pub(super) fn fault(&self) -> Option<ServerFault> {
         *self.fault.lock()
     }
 
     /// Returns the fault for an HTTP or gRPC request.
-    pub(super) fn fault_at(&self, path: &str) -> Option<Fault> {
-        let of_path = |(prefix, fault): &(String, Fault)| path.starts_with(prefix).then_some(*fault);
+    pub(super) fn fault_at(&self, path: &str) -> Option<ServerFault> {
+        let of_path = |(prefix, fault): &(String, ServerFault)| path.starts_with(prefix).then_some(*fault);
         self.fault().or_else(|| self.path_faults.lock().iter().find_map(of_path))
     }
 
     /// Simulates the processing of a request. Sleeps if `fault` is a delay, and calls the service that this server depends on, if any.
     /// Returns the fault that the response must show, if any. The returned fault is never a delay, because the delay has already been
     /// applied.
-    pub(super) async fn work(&self, protocol: Protocol, fault: Option<Fault>) -> Option<Fault> {
+    pub(super) async fn work(&self, protocol: WorkloadProtocol, fault: Option<ServerFault>) -> Option<ServerFault> {
         let delay = match fault {
-            Some(Fault::Delay(delay)) => Some(delay),
+            Some(ServerFault::Delay(delay)) => Some(delay),
             Some(fault) => return Some(fault),
             None => self.delays.lock().pop(),
         };
@@ -142,9 +142,9 @@ impl Instance {
             return None;
         }
         Some(match protocol {
-            Protocol::Http1 | Protocol::Http2 => Fault::Status(502),
-            Protocol::Grpc => Fault::GrpcStatus(Code::Unavailable),
-            Protocol::Tcp | Protocol::TcpServerFirst => Fault::Close,
+            WorkloadProtocol::Http1 | WorkloadProtocol::Http2 => ServerFault::Status(502),
+            WorkloadProtocol::Grpc => ServerFault::GrpcStatus(Code::Unavailable),
+            WorkloadProtocol::Tcp | WorkloadProtocol::TcpServerFirst => ServerFault::Close,
         })
     }
 }

@@ -16,12 +16,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::instance::{Ending, Instance};
 use super::wire::TcpEnd;
-use super::{Call, Caller, Fault, Protocol, Request, http_server, tcp_server};
+use super::{CallSpec, ReceivedRequest, ServerFault, WorkloadClient, WorkloadProtocol, http_server, tcp_server};
 
 /// One named instance of an application. Each answer carries its name. Dropping the server stops it.
 ///
-/// Any HTTP client can call the server. The response body is empty unless the request asks for one, as a [`Call`] does.
-pub struct Server {
+/// Any HTTP client can call the server. The response body is empty unless the request asks for one, as a [`CallSpec`] does.
+pub struct WorkloadServer {
     instance: Arc<Instance>,
     address: SocketAddr,
     runtime: Handle,
@@ -33,12 +33,12 @@ struct Running {
     task: AbortOnDropHandle<()>,
 }
 
-impl Server {
+impl WorkloadServer {
     /// Starts a server on the current runtime. Port 0 chooses a free port.
     ///
     /// # Panics
     /// If the server cannot listen at `address`.
-    pub async fn start(name: impl Into<String>, protocol: Protocol, address: SocketAddr) -> Self {
+    pub async fn start(name: impl Into<String>, protocol: WorkloadProtocol, address: SocketAddr) -> Self {
         let instance = Instance {
             name: name.into(),
             protocol,
@@ -66,7 +66,7 @@ impl Server {
         self
     }
 
-    /// Returns the name that callers see in [`Outcome::instance`](super::Outcome::instance).
+    /// Returns the name that callers see in [`ObservedCall::instance`](super::ObservedCall::instance).
     pub fn name(&self) -> &str {
         &self.instance.name
     }
@@ -76,23 +76,25 @@ impl Server {
         self.address
     }
 
-    /// Makes all requests that arrive from now on fail in this way, until [`Server::recover`].
+    /// Makes all requests that arrive from now on fail in this way, until [`WorkloadServer::recover`].
     ///
     /// # Panics
     /// If the fault's status is not valid in the server's protocol.
-    pub fn fail(&self, fault: Fault) {
+    pub fn fail(&self, fault: ServerFault) {
         let protocol = self.instance.protocol;
         let fits = match fault {
-            Fault::Status(status) => !protocol.is_tcp() && StatusCode::from_u16(status).is_ok_and(|status| !status.is_informational()),
-            Fault::GrpcStatus(_) | Fault::GrpcStatusInTrailers(_) => protocol == Protocol::Grpc,
-            Fault::Delay(_) | Fault::Hang | Fault::Reset | Fault::Close | Fault::CutBody => true,
+            ServerFault::Status(status) => {
+                !protocol.is_tcp() && StatusCode::from_u16(status).is_ok_and(|status| !status.is_informational())
+            }
+            ServerFault::GrpcStatus(_) | ServerFault::GrpcStatusInTrailers(_) => protocol == WorkloadProtocol::Grpc,
+            ServerFault::Delay(_) | ServerFault::Hang | ServerFault::Reset | ServerFault::Close | ServerFault::CutBody => true,
         };
         assert!(fits, "a server of {protocol:?} cannot fail with {fault:?}");
         *self.instance.fault.lock() = Some(fault);
     }
 
-    /// Makes all HTTP and gRPC requests whose path begins with `prefix` fail in this way. [`Server::recover`] does not end that.
-    pub fn fail_below(&self, prefix: &str, fault: Fault) {
+    /// Makes all HTTP and gRPC requests whose path begins with `prefix` fail in this way. [`WorkloadServer::recover`] does not end that.
+    pub fn fail_below(&self, prefix: &str, fault: ServerFault) {
         self.instance.path_faults.lock().push((prefix.to_owned(), fault));
     }
 
@@ -103,17 +105,17 @@ impl Server {
 
     /// Makes the server call another service for each request. If that call fails, the server answers with 502 in HTTP and UNAVAILABLE in
     /// gRPC, and closes the connection in TCP.
-    pub fn depend_on(&self, caller: &Caller, call: Call) {
+    pub fn depend_on(&self, caller: &WorkloadClient, call: CallSpec) {
         *self.instance.dependency.lock() = Some((caller.clone(), call));
     }
 
-    /// Gives the server this many workers. Each request waits for one, and occupies it for `work`, or for its [`Fault::Delay`]. As in a server
+    /// Gives the server this many workers. Each request waits for one, and occupies it for `work`, or for its [`ServerFault::Delay`]. As in a server
     /// with threads, a request keeps its place when its caller gives up.
     pub fn limit_workers(&self, workers: usize, work: Duration) {
         *self.instance.workers.lock() = Some((Arc::new(Semaphore::new(workers)), work));
     }
 
-    /// Gives only the next `requests` a [`Fault::Delay`].
+    /// Gives only the next `requests` a [`ServerFault::Delay`].
     pub fn delay_next(&self, requests: usize, delay: Duration) {
         *self.instance.delays.lock() = vec![delay; requests];
     }
@@ -126,7 +128,7 @@ impl Server {
     }
 
     /// Returns all requests so far, in the order of their arrival. A request counts as soon as its headers have arrived.
-    pub fn requests(&self) -> Vec<Request> {
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
         self.instance.requests.lock().clone().unwrap_or_default()
     }
 

@@ -4,23 +4,23 @@ use std::net::SocketAddr;
 
 use super::instance::{Ending, Instance};
 use super::wire::{self, TcpEnd};
-use super::{Fault, Protocol, Request};
+use super::{ReceivedRequest, ServerFault, WorkloadProtocol};
 
 /// Answers requests until the peer leaves or a fault ends the connection.
 pub(super) async fn serve(instance: &Instance, mut connection: TcpEnd, peer: SocketAddr) -> io::Result<Ending> {
     let protocol = instance.protocol;
-    if protocol == Protocol::TcpServerFirst {
-        if let Some(fault @ (Fault::Hang | Fault::Reset | Fault::Close)) = instance.fault() {
+    if protocol == WorkloadProtocol::TcpServerFirst {
+        if let Some(fault @ (ServerFault::Hang | ServerFault::Reset | ServerFault::Close)) = instance.fault() {
             // Record the connection itself as a request. In this protocol the client sends nothing before the server's greeting, so no real
             // request will arrive.
-            let _ = instance.record(Request::new(protocol, peer));
+            let _ = instance.record(ReceivedRequest::new(protocol, peer));
             return Ok(end_without_answer(fault, connection).await);
         }
         connection.write_line(wire::GREETING).await?;
     }
     loop {
         let line = connection.read_line().await?;
-        let (fault, progress) = (instance.fault(), instance.record(Request::new(protocol, peer)));
+        let (fault, progress) = (instance.fault(), instance.record(ReceivedRequest::new(protocol, peer)));
         let parse = |(upload, download): (&str, &str)| Some((upload.parse::<usize>().ok()?, wire::decode_body(download)?));
         let (upload, download) = line.split_once(' ').and_then(parse).ok_or(io::ErrorKind::InvalidData)?;
         connection.read_body(upload, progress).await?;
@@ -29,7 +29,7 @@ pub(super) async fn serve(instance: &Instance, mut connection: TcpEnd, peer: Soc
                 connection.write_line(&instance.name).await?;
                 connection.write_body(wire::chunks(download, false)).await?;
             }
-            Some(Fault::CutBody) => {
+            Some(ServerFault::CutBody) => {
                 connection.write_line(&instance.name).await?;
                 connection.write_body(wire::first_half(download, false)).await?;
                 return Ok(Ending::Close);
@@ -39,9 +39,13 @@ pub(super) async fn serve(instance: &Instance, mut connection: TcpEnd, peer: Soc
     }
 }
 
-async fn end_without_answer(fault: Fault, mut connection: TcpEnd) -> Ending {
-    if fault == Fault::Hang {
+async fn end_without_answer(fault: ServerFault, mut connection: TcpEnd) -> Ending {
+    if fault == ServerFault::Hang {
         connection.drain().await;
     }
-    if fault == Fault::Reset { Ending::Reset } else { Ending::Close }
+    if fault == ServerFault::Reset {
+        Ending::Reset
+    } else {
+        Ending::Close
+    }
 }

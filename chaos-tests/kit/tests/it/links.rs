@@ -7,47 +7,47 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Duration, sleep};
-use ursa_test_kit::links::{Host, Link, Network};
+use ursa_test_kit::links::{LinkProfile, NamespacedHost, VirtualNetwork};
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Protocol, Server};
+use ursa_test_kit::workloads::{BodyShape, CallFailure, CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 const MS: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn two_hosts() -> (Network, Host, Host) {
-    let mut network = Network::new(1);
+fn two_hosts() -> (VirtualNetwork, NamespacedHost, NamespacedHost) {
+    let mut network = VirtualNetwork::new(1);
     let (east, west) = (network.add_host(), network.add_host());
     (network, east, west)
 }
 
 /// Starts a server on `to`, and a caller on `from` that keeps its connections.
-async fn workload(protocol: Protocol, from: &Host, to: &Host) -> (Server, Caller) {
-    let server = to.run(Server::start("server", protocol, to.socket(0))).await;
-    let caller = from.run(Caller::start(protocol, server.address())).await;
+async fn workload(protocol: WorkloadProtocol, from: &NamespacedHost, to: &NamespacedHost) -> (WorkloadServer, WorkloadClient) {
+    let server = to.run(WorkloadServer::start("server", protocol, to.socket(0))).await;
+    let caller = from.run(WorkloadClient::start(protocol, server.address())).await;
     (server, caller.reuse_connections())
 }
 
-async fn times_out(caller: &Caller) -> bool {
-    caller.call(Call::default().deadline(100 * MS)).await.failure == Some(Failure::Timeout)
+async fn times_out(caller: &WorkloadClient) -> bool {
+    caller.call(CallSpec::default().deadline(100 * MS)).await.failure == Some(CallFailure::Timeout)
 }
 
 /// Sends numbered UDP packets from east to west. UDP does not retransmit, so west sees exactly which packets the link dropped.
 struct Datagrams {
-    network: Network,
-    hosts: [Host; 3],
+    network: VirtualNetwork,
+    hosts: [NamespacedHost; 3],
     sockets: [UdpSocket; 3],
 }
 
 impl Datagrams {
     async fn new(seed: u64) -> Self {
-        let mut network = Network::new(seed);
+        let mut network = VirtualNetwork::new(seed);
         let hosts = [(); 3].map(|()| network.add_host());
-        let bind = async |host: &Host| host.run(UdpSocket::bind(host.socket(7))).await.unwrap();
+        let bind = async |host: &NamespacedHost| host.run(UdpSocket::bind(host.socket(7))).await.unwrap();
         let sockets = [bind(&hosts[0]).await, bind(&hosts[1]).await, bind(&hosts[2]).await];
         Self { network, hosts, sockets }
     }
 
-    fn set_link(&self, link: Link) {
+    fn set_link(&self, link: LinkProfile) {
         self.network.set_link(&self.hosts[0], &self.hosts[1], link);
     }
 
@@ -65,7 +65,7 @@ impl Datagrams {
 
     /// Returns the numbers of the packets that arrived. An end marker, sent over a link without loss, shows when all have arrived.
     async fn received(&self) -> Vec<u8> {
-        self.set_link(Link::default());
+        self.set_link(LinkProfile::default());
         self.send(254..255).await;
         let mut numbers = Vec::new();
         loop {
@@ -84,22 +84,25 @@ async fn call_in_each_protocol_takes_at_least_the_round_trip() {
     let (network, east, west) = two_hosts();
     let check = async |protocol| {
         let (server, caller) = workload(protocol, &east, &west).await;
-        let (cold, warm) = (caller.call(Call::default()).await, caller.call(Call::default()).await);
+        let (cold, warm) = (caller.call(CallSpec::default()).await, caller.call(CallSpec::default()).await);
         assert!(cold.is_ok() && cold.duration >= 160 * MS, "{protocol:?}: {cold:?}");
         assert!(warm.is_ok() && warm.duration >= 80 * MS, "{protocol:?}: {warm:?}");
         assert_eq!(server.requests()[0].peer.ip(), east.address());
     };
-    network.set_link(&west, &east, Link::new(80 * MS));
-    futures::future::join_all(Protocol::ALL.map(check)).await;
+    network.set_link(&west, &east, LinkProfile::new(80 * MS));
+    futures::future::join_all(WorkloadProtocol::ALL.map(check)).await;
 }
 
 #[tokio::test]
 async fn new_rate_slows_both_directions_of_an_open_connection() {
     let (network, east, west) = two_hosts();
-    let (_server, caller) = workload(Protocol::Http1, &east, &west).await;
-    assert!(caller.call(Call::default()).await.is_ok());
-    network.set_link(&east, &west, Link::default().megabits(8));
-    for call in [Call::post(Body::bytes(100_000)), Call::default().download(Body::bytes(100_000))] {
+    let (_server, caller) = workload(WorkloadProtocol::Http1, &east, &west).await;
+    assert!(caller.call(CallSpec::default()).await.is_ok());
+    network.set_link(&east, &west, LinkProfile::default().megabits(8));
+    for call in [
+        CallSpec::post(BodyShape::bytes(100_000)),
+        CallSpec::default().download(BodyShape::bytes(100_000)),
+    ] {
         let outcome = caller.call(call).await;
         assert!(outcome.is_ok() && outcome.duration >= 100 * MS, "{outcome:?}");
     }
@@ -108,7 +111,7 @@ async fn new_rate_slows_both_directions_of_an_open_connection() {
 #[tokio::test]
 async fn packets_keep_their_order_when_the_round_trip_shrinks() {
     let datagrams = Datagrams::new(1).await;
-    datagrams.set_link(Link::new(200 * MS));
+    datagrams.set_link(LinkProfile::new(200 * MS));
     datagrams.send(0..3).await;
     assert_eq!(datagrams.received().await, [0, 1, 2]);
 }
@@ -117,7 +120,7 @@ async fn packets_keep_their_order_when_the_round_trip_shrinks() {
 async fn same_seed_loses_the_same_packets() {
     let received = async |seed| {
         let datagrams = Datagrams::new(seed).await;
-        datagrams.set_link(Link::default().loss(0.5));
+        datagrams.set_link(LinkProfile::default().loss(0.5));
         datagrams.send(0..60).await;
         datagrams.received().await
     };
@@ -132,7 +135,7 @@ async fn cut_drops_the_packets_of_one_link_until_it_is_restored() {
     let datagrams = Datagrams::new(1).await;
     let [east, west, _] = &datagrams.hosts;
     datagrams.network.cut(west, east);
-    datagrams.set_link(Link::new(MS));
+    datagrams.set_link(LinkProfile::new(MS));
     datagrams.send(0..3).await;
     datagrams.network.restore(east, west);
     datagrams.send(3..5).await;
@@ -145,10 +148,10 @@ async fn only_hosts_inside_a_nat_open_connections_through_it() {
     let neighbour = network.add_host();
     network.add_nat(&[&inside, &neighbour], HOUR);
     for (from, to) in [(&inside, &outside), (&neighbour, &inside)] {
-        let (_server, caller) = workload(Protocol::Tcp, from, to).await;
-        assert!(caller.call(Call::default()).await.is_ok());
+        let (_server, caller) = workload(WorkloadProtocol::Tcp, from, to).await;
+        assert!(caller.call(CallSpec::default()).await.is_ok());
     }
-    let (server, caller) = workload(Protocol::Tcp, &outside, &inside).await;
+    let (server, caller) = workload(WorkloadProtocol::Tcp, &outside, &inside).await;
     assert!(times_out(&caller).await);
     assert!(server.requests().is_empty());
 }
@@ -157,12 +160,12 @@ async fn only_hosts_inside_a_nat_open_connections_through_it() {
 async fn call_on_a_forgotten_connection_hangs_and_a_new_connection_works() {
     let (network, inside, outside) = two_hosts();
     let nat = network.add_nat(&[&inside], HOUR);
-    let (server, caller) = workload(Protocol::Grpc, &inside, &outside).await;
-    assert!(caller.call(Call::default()).await.is_ok());
+    let (server, caller) = workload(WorkloadProtocol::Grpc, &inside, &outside).await;
+    assert!(caller.call(CallSpec::default()).await.is_ok());
     nat.forget_connections();
     assert!(times_out(&caller).await);
     assert_eq!(server.requests().len(), 1);
-    assert!(caller.reuse_connections().call(Call::default()).await.is_ok());
+    assert!(caller.reuse_connections().call(CallSpec::default()).await.is_ok());
 }
 
 #[tokio::test]
@@ -201,11 +204,11 @@ async fn hosts_and_networks_share_no_ports_and_no_route_leads_out() {
 #[tokio::test]
 async fn server_starts_again_on_its_host() {
     let (_network, east, west) = two_hosts();
-    let (mut server, caller) = workload(Protocol::Http1, &east, &west).await;
+    let (mut server, caller) = workload(WorkloadProtocol::Http1, &east, &west).await;
     server.stop().await;
-    assert_eq!(caller.call(Call::default()).await.failure, Some(Failure::Refused));
+    assert_eq!(caller.call(CallSpec::default()).await.failure, Some(CallFailure::Refused));
     server.start_again().await;
-    assert!(caller.call(Call::default()).await.is_ok());
+    assert!(caller.call(CallSpec::default()).await.is_ok());
 }
 
 /// Returns a command that starts a shell with a child process. Both processes keep their standard output open until they exit.

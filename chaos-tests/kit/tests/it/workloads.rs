@@ -6,38 +6,42 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Duration;
 use tonic_prost::ProstCodec;
-use ursa_test_kit::workloads::{Body, Call, Caller, Code, Failure, Fault, Outcome, Protocol, Server};
+use ursa_test_kit::workloads::{
+    BodyShape, CallFailure, CallSpec, Code, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer,
+};
 use ursa_test_kit::{network, wait};
 
 const MS: Duration = Duration::from_millis(1);
 
-async fn workload(protocol: Protocol) -> (Server, Caller) {
-    let server = Server::start("a", protocol, network::next_address()).await;
-    let caller = Caller::start(protocol, server.address()).await;
+async fn workload(protocol: WorkloadProtocol) -> (WorkloadServer, WorkloadClient) {
+    let server = WorkloadServer::start("a", protocol, network::next_address()).await;
+    let caller = WorkloadClient::start(protocol, server.address()).await;
     (server, caller)
 }
 
 /// Runs a check for all protocols at the same time, each with its own server and caller.
-async fn in_each_protocol(check: impl AsyncFn(Protocol, Server, Caller)) {
+async fn in_each_protocol(check: impl AsyncFn(WorkloadProtocol, WorkloadServer, WorkloadClient)) {
     let run = async |protocol| {
         let (server, caller) = workload(protocol).await;
         check(protocol, server, caller).await;
     };
-    join_all(Protocol::ALL.map(run)).await;
+    join_all(WorkloadProtocol::ALL.map(run)).await;
 }
 
-async fn requests_arrive(server: &Server, count: usize) {
+async fn requests_arrive(server: &WorkloadServer, count: usize) {
     wait::for_state("requests at the server", async || server.requests().len(), |found| *found >= count).await;
 }
 
 #[tokio::test]
 async fn caller_and_server_both_record_a_call() {
     in_each_protocol(async |protocol, server, caller| {
-        let outcome = caller.call(Call::post(Body::bytes(300_000)).download(Body::bytes(5_000_000))).await;
-        let expected = Outcome {
+        let outcome = caller
+            .call(CallSpec::post(BodyShape::bytes(300_000)).download(BodyShape::bytes(5_000_000)))
+            .await;
+        let expected = ObservedCall {
             instance: Some("a".to_owned()),
             status: (!protocol.is_tcp()).then_some(200),
-            grpc_status: (protocol == Protocol::Grpc).then_some(Code::Ok),
+            grpc_status: (protocol == WorkloadProtocol::Grpc).then_some(Code::Ok),
             failure: None,
             bytes: 5_000_000,
             ..outcome.clone()
@@ -52,26 +56,29 @@ async fn caller_and_server_both_record_a_call() {
 
 #[tokio::test]
 async fn get_carries_its_path_and_headers() {
-    for protocol in [Protocol::Http1, Protocol::Http2] {
+    for protocol in [WorkloadProtocol::Http1, WorkloadProtocol::Http2] {
         let (server, caller) = workload(protocol).await;
-        let call = Call::default().path("/cart?id=1").header("x-user", "ann").header("host", "shop");
+        let call = CallSpec::default()
+            .path("/cart?id=1")
+            .header("x-user", "ann")
+            .header("host", "shop");
         assert!(caller.call(call).await.is_ok());
         let request = server.requests().remove(0);
         assert_eq!((request.method, request.path.as_deref()), (Some(Method::GET), Some("/cart?id=1")));
         assert_eq!(request.headers["x-user"], "ann");
-        assert!(protocol == Protocol::Http2 || request.headers["host"] == "shop");
+        assert!(protocol == WorkloadProtocol::Http2 || request.headers["host"] == "shop");
     }
 }
 
 #[tokio::test]
 async fn slow_bodies_and_delays_take_their_time() {
     in_each_protocol(async |protocol, server, caller| {
-        let slow = Body::chunks(4, 10, 20 * MS);
-        let upload = caller.call(Call::post(slow)).await;
-        let download = caller.call(Call::default().download(slow)).await;
+        let slow = BodyShape::chunks(4, 10, 20 * MS);
+        let upload = caller.call(CallSpec::post(slow)).await;
+        let download = caller.call(CallSpec::default().download(slow)).await;
         assert_eq!((server.requests()[0].bytes, download.bytes), (40, 40), "{protocol:?}");
-        server.fail(Fault::Delay(80 * MS));
-        for outcome in [upload, download, caller.call(Call::default()).await] {
+        server.fail(ServerFault::Delay(80 * MS));
+        for outcome in [upload, download, caller.call(CallSpec::default()).await] {
             assert!(outcome.is_ok() && outcome.duration >= 80 * MS, "{protocol:?}: {outcome:?}");
         }
     })
@@ -81,15 +88,15 @@ async fn slow_bodies_and_delays_take_their_time() {
 #[tokio::test]
 async fn caller_sees_how_the_connection_ended() {
     in_each_protocol(async |protocol, server, caller| {
-        for (fault, failure) in [(Fault::Reset, Failure::Reset), (Fault::Close, Failure::Closed)] {
+        for (fault, failure) in [(ServerFault::Reset, CallFailure::Reset), (ServerFault::Close, CallFailure::Closed)] {
             server.fail(fault);
-            let outcome = caller.call(Call::default()).await;
+            let outcome = caller.call(CallSpec::default()).await;
             assert!(!outcome.is_ok());
             assert_eq!((outcome.failure, outcome.instance), (Some(failure), None), "{protocol:?}");
         }
         assert_eq!(server.requests().len(), 2, "{protocol:?}: callers do not retry");
         server.recover();
-        assert!(caller.call(Call::default()).await.is_ok(), "{protocol:?}");
+        assert!(caller.call(CallSpec::default()).await.is_ok(), "{protocol:?}");
     })
     .await;
 }
@@ -97,13 +104,16 @@ async fn caller_sees_how_the_connection_ended() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_body_has_its_headers_and_half_of_its_bytes() {
     in_each_protocol(async |protocol, server, caller| {
-        server.fail(Fault::CutBody);
+        server.fail(ServerFault::CutBody);
         // An incomplete gRPC message does not count as payload.
-        let half_of_one = if protocol == Protocol::Grpc { 0 } else { 50 };
-        for (body, bytes) in [(Body::chunks(4, 100, Duration::ZERO), 200), (Body::bytes(100), half_of_one)] {
-            let outcome = caller.call(Call::default().download(body)).await;
+        let half_of_one = if protocol == WorkloadProtocol::Grpc { 0 } else { 50 };
+        for (body, bytes) in [
+            (BodyShape::chunks(4, 100, Duration::ZERO), 200),
+            (BodyShape::bytes(100), half_of_one),
+        ] {
+            let outcome = caller.call(CallSpec::default().download(body)).await;
             let seen = (outcome.failure, outcome.instance.as_deref(), outcome.bytes);
-            assert_eq!(seen, (Some(Failure::Incomplete), Some("a"), bytes), "{protocol:?}");
+            assert_eq!(seen, (Some(CallFailure::Incomplete), Some("a"), bytes), "{protocol:?}");
         }
     })
     .await;
@@ -112,9 +122,9 @@ async fn cut_body_has_its_headers_and_half_of_its_bytes() {
 #[tokio::test]
 async fn caller_gives_up_on_a_server_that_hangs() {
     in_each_protocol(async |protocol, server, caller| {
-        server.fail(Fault::Hang);
-        let outcome = caller.call(Call::default().deadline(100 * MS)).await;
-        assert_eq!(outcome.failure, Some(Failure::Timeout), "{protocol:?}");
+        server.fail(ServerFault::Hang);
+        let outcome = caller.call(CallSpec::default().deadline(100 * MS)).await;
+        assert_eq!(outcome.failure, Some(CallFailure::Timeout), "{protocol:?}");
         assert!(outcome.duration >= 100 * MS);
     })
     .await;
@@ -123,13 +133,19 @@ async fn caller_gives_up_on_a_server_that_hangs() {
 #[tokio::test]
 async fn error_status_is_a_complete_answer_that_is_not_ok() {
     for (protocol, fault, status, grpc_status, bytes) in [
-        (Protocol::Http1, Fault::Status(500), 500, None, 0),
-        (Protocol::Http2, Fault::Status(503), 503, None, 0),
-        (Protocol::Grpc, Fault::Status(503), 503, None, 0),
-        (Protocol::Grpc, Fault::GrpcStatus(Code::Internal), 200, Some(Code::Internal), 0),
+        (WorkloadProtocol::Http1, ServerFault::Status(500), 500, None, 0),
+        (WorkloadProtocol::Http2, ServerFault::Status(503), 503, None, 0),
+        (WorkloadProtocol::Grpc, ServerFault::Status(503), 503, None, 0),
         (
-            Protocol::Grpc,
-            Fault::GrpcStatusInTrailers(Code::DataLoss),
+            WorkloadProtocol::Grpc,
+            ServerFault::GrpcStatus(Code::Internal),
+            200,
+            Some(Code::Internal),
+            0,
+        ),
+        (
+            WorkloadProtocol::Grpc,
+            ServerFault::GrpcStatusInTrailers(Code::DataLoss),
             200,
             Some(Code::DataLoss),
             16,
@@ -137,7 +153,7 @@ async fn error_status_is_a_complete_answer_that_is_not_ok() {
     ] {
         let (server, caller) = workload(protocol).await;
         server.fail(fault);
-        let outcome = caller.call(Call::default()).await;
+        let outcome = caller.call(CallSpec::default()).await;
         assert!(!outcome.is_ok(), "{fault:?}");
         let seen = (outcome.status, outcome.grpc_status, outcome.bytes, outcome.failure);
         assert_eq!(seen, (Some(status), grpc_status, bytes, None), "{fault:?}");
@@ -147,26 +163,30 @@ async fn error_status_is_a_complete_answer_that_is_not_ok() {
 #[tokio::test]
 #[should_panic(expected = "a server of Tcp cannot fail with Status(500)")]
 async fn server_refuses_a_fault_that_its_protocol_lacks() {
-    workload(Protocol::Tcp).await.0.fail(Fault::Status(500));
+    workload(WorkloadProtocol::Tcp).await.0.fail(ServerFault::Status(500));
 }
 
 #[tokio::test]
 async fn stopped_server_ends_its_calls_and_refuses_new_ones_until_it_starts_again() {
     in_each_protocol(async |protocol, mut server, caller| {
-        server.fail(Fault::Hang);
+        server.fail(ServerFault::Hang);
         let stop = async {
             requests_arrive(&server, 1).await;
             server.stop().await;
         };
-        let (outcome, ()) = tokio::join!(caller.call(Call::default()), stop);
+        let (outcome, ()) = tokio::join!(caller.call(CallSpec::default()), stop);
         assert!(
-            matches!(outcome.failure, Some(Failure::Closed | Failure::Reset)),
+            matches!(outcome.failure, Some(CallFailure::Closed | CallFailure::Reset)),
             "{protocol:?}: {outcome:?}"
         );
-        assert_eq!(caller.call(Call::default()).await.failure, Some(Failure::Refused), "{protocol:?}");
+        assert_eq!(
+            caller.call(CallSpec::default()).await.failure,
+            Some(CallFailure::Refused),
+            "{protocol:?}"
+        );
         server.recover();
         server.start_again().await;
-        assert!(caller.call(Call::default()).await.is_ok(), "{protocol:?}");
+        assert!(caller.call(CallSpec::default()).await.is_ok(), "{protocol:?}");
         assert_eq!(server.requests().len(), 2);
     })
     .await;
@@ -177,7 +197,7 @@ async fn caller_reuses_connections_only_on_request_and_replaces_closed_ones() {
     in_each_protocol(async |protocol, mut server, caller| {
         let reusing = caller.clone().reuse_connections();
         for caller in [&reusing, &reusing, &caller] {
-            assert!(caller.call(Call::default()).await.is_ok(), "{protocol:?}");
+            assert!(caller.call(CallSpec::default()).await.is_ok(), "{protocol:?}");
         }
         let peers: Vec<_> = server.requests().iter().map(|request| request.peer).collect();
         assert!(peers[0] == peers[1] && peers[1] != peers[2], "{protocol:?}: {peers:?}");
@@ -185,8 +205,8 @@ async fn caller_reuses_connections_only_on_request_and_replaces_closed_ones() {
         server.start_again().await;
         wait::for_state(
             "a call on a new connection",
-            async || reusing.call(Call::default()).await,
-            Outcome::is_ok,
+            async || reusing.call(CallSpec::default()).await,
+            ObservedCall::is_ok,
         )
         .await;
     })
@@ -195,14 +215,14 @@ async fn caller_reuses_connections_only_on_request_and_replaces_closed_ones() {
 
 #[tokio::test]
 async fn instances_have_their_own_names_and_faults() {
-    let (sick, sick_caller) = workload(Protocol::Http1).await;
-    let healthy = Server::start("b", Protocol::Http1, network::next_address()).await;
-    sick.fail(Fault::Status(500));
+    let (sick, sick_caller) = workload(WorkloadProtocol::Http1).await;
+    let healthy = WorkloadServer::start("b", WorkloadProtocol::Http1, network::next_address()).await;
+    sick.fail(ServerFault::Status(500));
     for (caller, name, status) in [
         (sick_caller, "a", 500),
-        (Caller::start(Protocol::Http1, healthy.address()).await, "b", 200),
+        (WorkloadClient::start(WorkloadProtocol::Http1, healthy.address()).await, "b", 200),
     ] {
-        let outcome = caller.call(Call::default()).await;
+        let outcome = caller.call(CallSpec::default()).await;
         assert_eq!((outcome.instance.as_deref(), outcome.status), (Some(name), Some(status)));
     }
 }
@@ -210,15 +230,15 @@ async fn instances_have_their_own_names_and_faults() {
 #[tokio::test]
 async fn server_fails_when_its_dependency_fails() {
     in_each_protocol(async |protocol, server, caller| {
-        let (database, database_caller) = workload(Protocol::Tcp).await;
-        server.depend_on(&database_caller, Call::default());
-        assert!(caller.call(Call::default()).await.is_ok(), "{protocol:?}");
-        database.fail(Fault::Reset);
-        let outcome = caller.call(Call::default()).await;
+        let (database, database_caller) = workload(WorkloadProtocol::Tcp).await;
+        server.depend_on(&database_caller, CallSpec::default());
+        assert!(caller.call(CallSpec::default()).await.is_ok(), "{protocol:?}");
+        database.fail(ServerFault::Reset);
+        let outcome = caller.call(CallSpec::default()).await;
         let expected = match protocol {
-            Protocol::Http1 | Protocol::Http2 => (Some(502), None, None),
-            Protocol::Grpc => (Some(200), Some(Code::Unavailable), None),
-            Protocol::Tcp | Protocol::TcpServerFirst => (None, None, Some(Failure::Closed)),
+            WorkloadProtocol::Http1 | WorkloadProtocol::Http2 => (Some(502), None, None),
+            WorkloadProtocol::Grpc => (Some(200), Some(Code::Unavailable), None),
+            WorkloadProtocol::Tcp | WorkloadProtocol::TcpServerFirst => (None, None, Some(CallFailure::Closed)),
         };
         assert_eq!((outcome.status, outcome.grpc_status, outcome.failure), expected);
         assert_eq!(database.requests().len(), 2);
@@ -229,11 +249,11 @@ async fn server_fails_when_its_dependency_fails() {
 #[tokio::test]
 async fn steady_calls_go_on_beside_a_hung_one_and_each_is_recorded() {
     in_each_protocol(async |protocol, mut server, caller| {
-        server.fail(Fault::Hang);
-        let steady = caller.call_steadily(Call::default(), 10 * MS);
+        server.fail(ServerFault::Hang);
+        let steady = caller.call_steadily(CallSpec::default(), 10 * MS);
         requests_arrive(&server, 3).await;
         server.recover();
-        wait::until("a good call", async || caller.outcomes().iter().any(Outcome::is_ok)).await;
+        wait::until("a good call", async || caller.outcomes().iter().any(ObservedCall::is_ok)).await;
         // `steady.stop()` waits for the hanging calls, which end only when the server stops. So stop both concurrently.
         let (outcomes, ()) = tokio::join!(steady.stop(), server.stop());
         assert!(
@@ -249,7 +269,7 @@ async fn steady_calls_go_on_beside_a_hung_one_and_each_is_recorded() {
 
 #[tokio::test]
 async fn server_that_speaks_first_greets_a_silent_client() {
-    let (server, _) = workload(Protocol::TcpServerFirst).await;
+    let (server, _) = workload(WorkloadProtocol::TcpServerFirst).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
     let mut greeting = [0; 6];
     wait::within("the greeting", stream.read_exact(&mut greeting)).await.unwrap();
@@ -258,7 +278,7 @@ async fn server_that_speaks_first_greets_a_silent_client() {
 
 #[tokio::test]
 async fn server_answers_any_http_client() {
-    let (server, _) = workload(Protocol::Http1).await;
+    let (server, _) = workload(WorkloadProtocol::Http1).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
     stream.write_all(b"PUT /x HTTP/1.0\r\ncontent-length: 2\r\n\r\nhi").await.unwrap();
     let mut answer = String::new();
@@ -273,7 +293,7 @@ async fn server_answers_any_http_client() {
 /// valid gRPC.
 #[tokio::test]
 async fn tonic_reads_the_messages_and_statuses_of_a_server() {
-    let (server, _) = workload(Protocol::Grpc).await;
+    let (server, _) = workload(WorkloadProtocol::Grpc).await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", server.address())).unwrap();
     let mut client = tonic::client::Grpc::new(endpoint.connect().await.unwrap());
     let mut call = async || -> Result<Vec<usize>, Code> {
@@ -290,7 +310,10 @@ async fn tonic_reads_the_messages_and_statuses_of_a_server() {
     };
     assert_eq!(call().await, Ok(vec![200; 3]));
     assert_eq!(server.requests()[0].bytes, 8);
-    for fault in [Fault::GrpcStatus(Code::NotFound), Fault::GrpcStatusInTrailers(Code::NotFound)] {
+    for fault in [
+        ServerFault::GrpcStatus(Code::NotFound),
+        ServerFault::GrpcStatusInTrailers(Code::NotFound),
+    ] {
         server.fail(fault);
         assert_eq!(call().await, Err(Code::NotFound));
     }
@@ -317,8 +340,8 @@ async fn call_after_a_goaway_takes_a_new_connection() {
             }
         })
     };
-    let caller = Caller::start(Protocol::Http2, address).await.reuse_connections();
-    let call = || caller.call(Call::default().download(Body::bytes(0)));
+    let caller = WorkloadClient::start(WorkloadProtocol::Http2, address).await.reuse_connections();
+    let call = || caller.call(CallSpec::default().download(BodyShape::bytes(0)));
     let later = async {
         is_held.await.unwrap();
         [call().await.failure, call().await.failure]

@@ -3,8 +3,8 @@
 use rand::RngExt;
 use tokio_stream::StreamExt;
 
-use super::Client;
-use crate::world::Running;
+use super::SimulatedClient;
+use crate::world::RunningStore;
 use crate::{ms, pause};
 
 /// Interval at which a client checks which node is the Raft leader, in milliseconds.
@@ -18,7 +18,7 @@ const KEPT: u64 = 8000;
 
 /// The moment at which a client writes, relative to a change of the Raft leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Caller {
+pub enum FailoverWriteTiming {
     /// The client writes as soon as its node leads, possibly before that node has applied everything that the previous leader committed.
     First,
     /// The client reads its node's state after the node has lost leadership. As soon as the node leads again, the client sends a write that
@@ -26,9 +26,9 @@ pub enum Caller {
     Returning,
 }
 
-impl Client {
+impl SimulatedClient {
     /// Writes at this node whenever it becomes the leader, also after restarts. Runs until the future is dropped.
-    pub async fn work_at_changes(mut self, node: u64, caller: Caller) {
+    pub async fn work_at_changes(mut self, node: u64, caller: FailoverWriteTiming) {
         let Some(mut processes) = self.world.processes(node) else { return };
         while let Some(running) = processes.next().await {
             let process = running.process.clone();
@@ -38,20 +38,20 @@ impl Client {
 
     /// Sends a write each time this node becomes the Raft leader, in the way that `caller` specifies. Returns `None` once the node's store
     /// has shut down.
-    async fn attend(&mut self, running: Running, caller: Caller) -> Option<()> {
+    async fn attend(&mut self, running: RunningStore, caller: FailoverWriteTiming) -> Option<()> {
         let mut leads = running.store.leader();
         let me = Some(running.process.node);
         loop {
             leads.wait_for(|leader| *leader == me).await.ok()?;
             match caller {
-                Caller::First => {
+                FailoverWriteTiming::First => {
                     let name = self.any_key();
                     let own_view = self.own_view(&running, &name).await;
                     self.recorder.called_first();
                     self.write(running.clone(), &name, false, own_view).await;
                     leads.wait_for(|leader| *leader != me).await.ok()?;
                 }
-                Caller::Returning => {
+                FailoverWriteTiming::Returning => {
                     tokio::select! {
                         biased;
                         changed = leads.wait_for(|leader| *leader != me) => { changed.ok()?; continue }
@@ -80,8 +80,8 @@ impl Client {
     }
 
     /// Waits until another node is the leader, in a higher term than this node's term.
-    async fn is_deposed(&self, running: &Running) {
-        let later = |other: &Running| other.store.is_leader() && other.store.status().term > running.store.status().term;
+    async fn is_deposed(&self, running: &RunningStore) {
+        let later = |other: &RunningStore| other.store.is_leader() && other.store.status().term > running.store.status().term;
         while !self.world.all_running().iter().any(later) {
             pause(ms(POLL_INTERVAL_MS)).await;
         }

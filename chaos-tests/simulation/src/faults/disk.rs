@@ -7,26 +7,26 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use super::{any_node, leader_of};
-use crate::world::{End, World};
+use crate::world::{CrashKind, SimulatedCluster};
 use crate::{ms, note, pause};
 
 const SNAPSHOTS: &str = "/node/snapshots";
 
 /// Makes a sync fail and drops what it should have written. The node must stop.
-pub async fn sync_fails(world: World, mut rng: StdRng) {
+pub async fn sync_fails(world: SimulatedCluster, mut rng: StdRng) {
     let id = any_node(&world, &mut rng);
     let Some(disk) = world.disk(id) else { return };
     world.disk_is_bad(id, true);
     disk.fail_sync_in(rng.random_range(0..20));
     pause(ms(rng.random_range(500..3000))).await;
     // Restart the node on the same disk, whether or not a sync has failed by now.
-    let how = if rng.random() { End::Kill } else { End::PowerLoss };
+    let how = if rng.random() { CrashKind::Kill } else { CrashKind::PowerLoss };
     world.end(id, how, ms(rng.random_range(10..500)));
     world.disk_is_bad(id, false);
 }
 
 /// Makes a disk refuse writes for a while because it is full or read-only. The node must not stop, and must continue by itself afterwards.
-pub async fn refuses(world: World, mut rng: StdRng) {
+pub async fn refuses(world: SimulatedCluster, mut rng: StdRng) {
     let any = any_node(&world, &mut rng);
     let id = if rng.random() { leader_of(&world).unwrap_or(any) } else { any };
     let Some(disk) = world.disk(id) else { return };
@@ -46,7 +46,7 @@ pub async fn refuses(world: World, mut rng: StdRng) {
 }
 
 /// Makes syncs slow.
-pub async fn slow(world: World, mut rng: StdRng) {
+pub async fn slow(world: SimulatedCluster, mut rng: StdRng) {
     let id = any_node(&world, &mut rng);
     let Some(disk) = world.disk(id) else { return };
     world.disk_is_bad(id, true);
@@ -60,7 +60,7 @@ pub async fn slow(world: World, mut rng: StdRng) {
 }
 
 /// Makes a random node take a snapshot now.
-pub async fn snapshot(world: World, mut rng: StdRng) {
+pub async fn snapshot(world: SimulatedCluster, mut rng: StdRng) {
     let id = any_node(&world, &mut rng);
     if let Some(running) = world.running(id) {
         let _ = running.store.snapshot().await;
@@ -68,7 +68,7 @@ pub async fn snapshot(world: World, mut rng: StdRng) {
 }
 
 /// Rotates the data key of one node: everything on its disk is encrypted again while it keeps running.
-pub async fn new_key(world: World, mut rng: StdRng) {
+pub async fn new_key(world: SimulatedCluster, mut rng: StdRng) {
     let id = any_node(&world, &mut rng);
     if let Some(running) = world.running(id)
         && running.store.rotate_key().await.is_ok()
@@ -78,14 +78,14 @@ pub async fn new_key(world: World, mut rng: StdRng) {
 }
 
 /// Kills a node and damages its newest snapshot. The node must recover from the previous snapshot and the log, or from the log alone.
-pub async fn snapshot_damaged(world: World, mut rng: StdRng) {
+pub async fn snapshot_damaged(world: SimulatedCluster, mut rng: StdRng) {
     let mut ids = world.ids();
     ids.shuffle(&mut rng);
     // Chooses a node that has a snapshot and can recover without it.
     let Some((id, newest, length)) = ids.into_iter().find_map(|id| dispensable(&world, id)) else {
         return;
     };
-    world.end(id, End::Kill, ms(500));
+    world.end(id, CrashKind::Kill, ms(500));
     let Some(disk) = world.disk(id) else { return };
     let at = rng.random_range(0..length);
     let damaged = disk.damage(&Path::new(SNAPSHOTS).join(newest), |bytes| {
@@ -96,7 +96,7 @@ pub async fn snapshot_damaged(world: World, mut rng: StdRng) {
 
 /// Returns the node's ID, and the file name and size of its newest snapshot. Returns `None` unless the node is running and could recover
 /// without that snapshot.
-fn dispensable(world: &World, id: u64) -> Option<(u64, String, usize)> {
+fn dispensable(world: &SimulatedCluster, id: u64) -> Option<(u64, String, usize)> {
     let running = world.running(id).filter(|_| world.is_disk_well(id))?;
     let purged = running.store.status().purged;
     let files = world.disk(id)?.files(Path::new(SNAPSHOTS)).ok()?;

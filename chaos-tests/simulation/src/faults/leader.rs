@@ -7,14 +7,14 @@ use super::leader_of;
 use super::links::around;
 use super::members::{Outcome, change};
 use crate::network::LinkFault;
-use crate::world::World;
+use crate::world::SimulatedCluster;
 use crate::{ms, pause};
 
 /// Number of attempts to transfer leadership back to the old leader.
 const TRIES: usize = 3;
 
 /// Transfers leadership away from the leader, which continues as a follower.
-pub async fn hand_over(world: World, _: StdRng) {
+pub async fn hand_over(world: SimulatedCluster, _: StdRng) {
     let leader = leader_of(&world).and_then(|id| world.running(id));
     if let Some(running) = leader {
         world.hand_over(&running, ms(2000)).await;
@@ -23,7 +23,7 @@ pub async fn hand_over(world: World, _: StdRng) {
 
 /// Isolates the leader for one to three seconds, during which another node usually takes over. Then transfers leadership back to the old
 /// leader.
-pub async fn returns(world: World, mut rng: StdRng) {
+pub async fn returns(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let Some(leader) = leader_of(&world) else { return };
     let cut = world.network.disturb(&around(&world, leader), LinkFault::cut());

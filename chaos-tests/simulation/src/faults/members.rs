@@ -11,7 +11,7 @@ use ursa_runtime::lease::Deadline;
 use ursa_store::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError};
 
 use super::any_node;
-use crate::world::{World, address};
+use crate::world::{SimulatedCluster, address};
 use crate::{ms, note, pause};
 
 /// Timeout of one request for a membership change.
@@ -34,7 +34,7 @@ pub(super) enum Outcome {
 }
 
 /// Requests a membership change at random nodes until one of them reports the outcome, or until `REQUESTS` attempts are used up.
-pub(super) async fn change(world: &World, rng: &mut StdRng, wanted: &MemberChange) -> Outcome {
+pub(super) async fn change(world: &SimulatedCluster, rng: &mut StdRng, wanted: &MemberChange) -> Outcome {
     let mut doubt = false;
     for _ in 0..REQUESTS {
         if let Some(running) = world.running(any_node(world, rng)) {
@@ -62,7 +62,7 @@ pub(super) async fn change(world: &World, rng: &mut StdRng, wanted: &MemberChang
 }
 
 /// Adds a node and waits until all members know it. Returns its id if it joined in time.
-pub(super) async fn arrive(world: &World, rng: &mut StdRng) -> Option<u64> {
+pub(super) async fn arrive(world: &SimulatedCluster, rng: &mut StdRng) -> Option<u64> {
     let new = world.new_id()?;
     let invite = MemberChange::Invite {
         node: Some(new),
@@ -88,7 +88,7 @@ pub(super) async fn arrive(world: &World, rng: &mut StdRng) -> Option<u64> {
 }
 
 /// Adds a node and promotes it to a voter, unless that takes too long.
-pub async fn joins(world: World, mut rng: StdRng) {
+pub async fn joins(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let Some(new) = arrive(&world, &mut rng).await else { return };
     if rng.random_range(0..4_u8) > 0 {
@@ -103,7 +103,7 @@ pub async fn joins(world: World, mut rng: StdRng) {
 }
 
 /// Removes a node permanently, often the leader.
-pub async fn leaves(world: World, mut rng: StdRng) {
+pub async fn leaves(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let ids = world.ids();
     // Do not remove a node while another node is joining. The joining node needs all members that are listed in its configuration.
@@ -129,7 +129,7 @@ pub async fn leaves(world: World, mut rng: StdRng) {
 }
 
 /// Changes the address of a node in the member list. The simulated network routes by node ID, so delivery is not affected.
-pub async fn moves(world: World, mut rng: StdRng) {
+pub async fn moves(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let node = any_node(&world, &mut rng);
     let address = format!("node-{node}:{}", rng.random_range(2..100_u8));
@@ -139,7 +139,7 @@ pub async fn moves(world: World, mut rng: StdRng) {
 }
 
 /// Requests a leadership transfer.
-pub async fn transfer(world: World, mut rng: StdRng) {
+pub async fn transfer(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let to = Some(any_node(&world, &mut rng)).filter(|_| rng.random());
     world.elections_are_asked_for(true);

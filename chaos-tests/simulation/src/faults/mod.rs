@@ -16,11 +16,11 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ursa_runtime::tasks::OnExit;
 
-use crate::world::World;
+use crate::world::SimulatedCluster;
 use crate::{ms, note, pause};
 
 /// A function that injects one fault. The fault is over when the returned future completes.
-type Fault = fn(World, StdRng) -> BoxFuture<'static, ()>;
+type Fault = fn(SimulatedCluster, StdRng) -> BoxFuture<'static, ()>;
 
 /// All faults, each with its name and its weight for the random choice.
 const FAULTS: [(&str, u32, Fault); 29] = [
@@ -63,7 +63,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Injects faults for `how_long`, then waits until all of them are over.
-pub async fn play(world: World, seed: u64, how_long: Duration) {
+pub async fn play(world: SimulatedCluster, seed: u64, how_long: Duration) {
     let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9).wrapping_add(17));
     // The average pause between faults differs between runs.
     let gap = rng.random_range(100..2500_u64);
@@ -89,12 +89,12 @@ pub async fn play(world: World, seed: u64, how_long: Duration) {
     all.idle().await;
 }
 
-fn any_node(world: &World, rng: &mut StdRng) -> u64 {
+fn any_node(world: &SimulatedCluster, rng: &mut StdRng) -> u64 {
     world.ids().choose(rng).copied().unwrap_or(1)
 }
 
 /// The leader, if any node knows it.
-fn leader_of(world: &World) -> Option<u64> {
+fn leader_of(world: &SimulatedCluster) -> Option<u64> {
     let up = world.all_running();
     up.iter()
         .find(|running| running.store.is_leader())

@@ -4,7 +4,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{any_node, leader_of};
-use crate::world::World;
+use crate::world::SimulatedCluster;
 use crate::{ms, note, pause};
 
 /// For this many milliseconds after a paused process continues, an election is still expected. Votes or a leadership transfer that were
@@ -12,7 +12,7 @@ use crate::{ms, note, pause};
 const OLD_NEWS: u64 = 1000;
 
 /// Pauses one process, often the leader.
-pub async fn process_pause(world: World, mut rng: StdRng) {
+pub async fn process_pause(world: SimulatedCluster, mut rng: StdRng) {
     let any = any_node(&world, &mut rng);
     let id = if rng.random() { leader_of(&world).unwrap_or(any) } else { any };
     let longest = if rng.random() { 700 } else { 5000 };

@@ -9,11 +9,11 @@ use ursa_store::MemberChange;
 
 use super::leader_of;
 use super::members::{Outcome, arrive, change};
-use crate::world::World;
+use crate::world::SimulatedCluster;
 use crate::{ms, pause};
 
 /// Whether a majority of the voters remains if this node is lost permanently.
-fn may_be_lost(world: &World, node: u64) -> bool {
+fn may_be_lost(world: &SimulatedCluster, node: u64) -> bool {
     let dead = world.wiped_ids();
     let configs = world.all_running().into_iter().flat_map(|running| running.store.status().voters);
     let mut seen = 0;
@@ -28,7 +28,7 @@ fn may_be_lost(world: &World, node: u64) -> bool {
 }
 
 /// Deletes the data folder of one node.
-pub async fn wiped(world: World, mut rng: StdRng) {
+pub async fn wiped(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let ids = world.ids();
     // Skip the fault unless all nodes run and no membership change is pending. A removal with an unknown outcome could still remove a node

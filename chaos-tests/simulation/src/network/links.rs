@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// How messages travel in one direction of a link.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Link {
+pub struct SimulatedLink {
     /// No message gets through.
     pub cut: bool,
     pub delay: Range<Duration>,
@@ -41,14 +41,14 @@ impl LinkFault {
 /// All active link faults.
 #[derive(Debug)]
 pub(super) struct Links {
-    usual: Link,
+    usual: SimulatedLink,
     /// The active faults by direction, then by fault number. No inner map is empty.
     put: BTreeMap<(u64, u64), BTreeMap<u64, LinkFault>>,
     last: u64,
 }
 
 impl Links {
-    pub(super) fn new(usual: Link) -> Self {
+    pub(super) fn new(usual: SimulatedLink) -> Self {
         Self {
             usual,
             put: BTreeMap::new(),
@@ -73,7 +73,7 @@ impl Links {
     }
 
     /// The current behaviour of one direction.
-    pub(super) fn now(&self, from: u64, to: u64) -> Link {
+    pub(super) fn now(&self, from: u64, to: u64) -> SimulatedLink {
         let (mut link, mut distance) = (self.usual.clone(), Duration::ZERO);
         for fault in self.put.get(&(from, to)).into_iter().flat_map(BTreeMap::values) {
             link.cut |= fault.cut;
@@ -103,7 +103,7 @@ mod tests {
     use crate::ms;
 
     fn links() -> Links {
-        Links::new(Link {
+        Links::new(SimulatedLink {
             cut: false,
             delay: ms(1)..ms(3),
             loss: 0.0,

@@ -7,24 +7,24 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ursa_state::{HistoryId, ResourceChange, Revision, RevisionChanges, StoreView};
 
-use super::conditions::Step;
-use crate::judge::Judge;
+use super::conditions::KeyTransition;
+use crate::judge::ViolationCollector;
 
 /// The changes of one store revision, as the nodes reported them.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct ReportedRevision {
     /// Id of the operation that made the revision.
     pub actor: String,
     /// The revision's effect on each key that it changed.
-    pub steps: Vec<Step>,
+    pub steps: Vec<KeyTransition>,
     hash: u64,
     first: u64,
 }
 
 /// The oracle that compares the states and changes of all replicas. Clones share the observations.
 #[derive(Clone, Debug)]
-pub struct Agreement {
-    judge: Judge,
+pub struct AgreementOracle {
+    judge: ViolationCollector,
     seen: Arc<Mutex<ReplicaObservations>>,
 }
 
@@ -33,7 +33,7 @@ struct ReplicaObservations {
     history: Option<HistoryId>,
     /// For each revision: the hash of the whole state, and the ID of the first node that published it.
     states: BTreeMap<Revision, (u64, u64)>,
-    changes: BTreeMap<Revision, Entry>,
+    changes: BTreeMap<Revision, ReportedRevision>,
 }
 
 fn hash_of(value: &impl serde::Serialize) -> u64 {
@@ -43,8 +43,8 @@ fn hash_of(value: &impl serde::Serialize) -> u64 {
     hasher.finish()
 }
 
-fn step(change: &ResourceChange) -> Step {
-    Step {
+fn step(change: &ResourceChange) -> KeyTransition {
+    KeyTransition {
         key: change.key.clone(),
         before: change.before.as_ref().map(|resource| resource.version),
         after: change.after.as_ref().map(|resource| resource.version),
@@ -57,8 +57,8 @@ pub fn state_hash(view: &StoreView) -> u64 {
     hash_of(&(view.revision(), view.time(), resources))
 }
 
-impl Agreement {
-    pub fn new(judge: Judge) -> Self {
+impl AgreementOracle {
+    pub fn new(judge: ViolationCollector) -> Self {
         Self {
             judge,
             seen: Arc::default(),
@@ -92,7 +92,7 @@ impl Agreement {
     pub fn told(&self, node: u64, changes: &RevisionChanges) {
         let hash = hash_of(changes);
         let mut seen = self.seen.lock();
-        let entry = seen.changes.entry(changes.revision).or_insert_with(|| Entry {
+        let entry = seen.changes.entry(changes.revision).or_insert_with(|| ReportedRevision {
             actor: changes.actor.clone(),
             steps: changes.changes.iter().map(step).collect(),
             hash,
@@ -108,7 +108,7 @@ impl Agreement {
     }
 
     /// All reported changes.
-    pub fn changes(&self) -> BTreeMap<Revision, Entry> {
+    pub fn changes(&self) -> BTreeMap<Revision, ReportedRevision> {
         self.seen.lock().changes.clone()
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp};
 
     use super::*;
-    use crate::trace::Trace;
+    use crate::trace::SimulationTrace;
 
     fn state(values: &[u64]) -> StoreState {
         let mut state = StoreState::default();
@@ -140,8 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn oracle_detects_diverging_states_at_one_revision() {
-        let judge = Judge::new(Trace::new(9));
-        let agreement = Agreement::new(judge.clone());
+        let judge = ViolationCollector::new(SimulationTrace::new(9));
+        let agreement = AgreementOracle::new(judge.clone());
         let (one, other) = (state(&[1, 2]), state(&[1, 3]));
         for (node, state) in [(1, &one), (2, &one)] {
             agreement.showed(node, state.view());

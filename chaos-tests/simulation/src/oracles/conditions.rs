@@ -8,35 +8,35 @@ use std::collections::BTreeMap;
 use ursa_model::ResourceKey;
 use ursa_state::{Revision, WritePrecondition};
 
-use super::agreement::Entry;
+use super::agreement::ReportedRevision;
 use super::writes::WriteOutcome;
-use crate::judge::Judge;
+use crate::judge::ViolationCollector;
 
 /// Precondition of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct WriteCondition {
     pub key: ResourceKey,
     pub expect: WritePrecondition,
 }
 
 /// Version of a resource; `None` if it does not exist.
-pub type StoredVersion = Option<u64>;
+pub type KeyVersion = Option<u64>;
 
 /// Effect of one revision on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct KeyTransition {
     pub key: ResourceKey,
-    pub before: StoredVersion,
-    pub after: StoredVersion,
+    pub before: KeyVersion,
+    pub after: KeyVersion,
 }
 
 /// Checks the precondition of every write in a run against the stored versions. Revisions up to `kept_from` may have been compacted.
 pub fn judge(
-    conditions: &BTreeMap<String, Condition>,
+    conditions: &BTreeMap<String, WriteCondition>,
     writes: &BTreeMap<String, WriteOutcome>,
-    revisions: &BTreeMap<Revision, Entry>,
+    revisions: &BTreeMap<Revision, ReportedRevision>,
     kept_from: Revision,
-    judge: &Judge,
+    judge: &ViolationCollector,
 ) {
     let order = Order::new(revisions, kept_from);
     for wrong in order.gaps() {
@@ -70,7 +70,7 @@ pub fn judge(
     }
 }
 
-fn fits(expect: WritePrecondition, stored: StoredVersion) -> bool {
+fn fits(expect: WritePrecondition, stored: KeyVersion) -> bool {
     match expect {
         WritePrecondition::Any => true,
         WritePrecondition::Absent => stored.is_none(),
@@ -81,12 +81,12 @@ fn fits(expect: WritePrecondition, stored: StoredVersion) -> bool {
 
 /// For each key, its changes in the order of their revisions.
 struct Order<'a> {
-    steps: BTreeMap<&'a ResourceKey, BTreeMap<Revision, &'a Step>>,
+    steps: BTreeMap<&'a ResourceKey, BTreeMap<Revision, &'a KeyTransition>>,
     kept_from: Revision,
 }
 
 impl<'a> Order<'a> {
-    fn new(revisions: &'a BTreeMap<Revision, Entry>, kept_from: Revision) -> Self {
+    fn new(revisions: &'a BTreeMap<Revision, ReportedRevision>, kept_from: Revision) -> Self {
         let mut steps: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for (revision, entry) in revisions {
             for step in &entry.steps {
@@ -97,7 +97,7 @@ impl<'a> Order<'a> {
     }
 
     /// Returns the version of a key at a revision. The outer `None` means that the version is unknown because of compaction.
-    fn stored(&self, key: &ResourceKey, at: Revision) -> Option<StoredVersion> {
+    fn stored(&self, key: &ResourceKey, at: Revision) -> Option<KeyVersion> {
         let steps = self.steps.get(key);
         let before = steps.and_then(|steps| steps.range(..=at).next_back());
         let next = steps.and_then(|steps| steps.range(at + 1..).next());
@@ -132,9 +132,9 @@ mod tests {
     use ursa_model::Timestamp;
     use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp};
 
-    use super::super::agreement::Agreement;
+    use super::super::agreement::AgreementOracle;
     use super::*;
-    use crate::trace::Trace;
+    use crate::trace::SimulationTrace;
 
     fn key() -> ResourceKey {
         ResourceKey::mesh_itself("a").unwrap()
@@ -153,8 +153,8 @@ mod tests {
 
     /// Applies four writes to one key of a real `StoreState`, and returns the resulting changes. The key is created at revision 1, updated at 2,
     /// deleted at 3, and created again at 4. The writes have the IDs `w1` to `w4`.
-    fn revisions(judge: &Judge) -> BTreeMap<Revision, Entry> {
-        let (mut state, agreement) = (StoreState::default(), Agreement::new(judge.clone()));
+    fn revisions(judge: &ViolationCollector) -> BTreeMap<Revision, ReportedRevision> {
+        let (mut state, agreement) = (StoreState::default(), AgreementOracle::new(judge.clone()));
         let ops = [put(1), put(2), WriteOp::delete(key()), put(4)];
         for (op, index) in ops.into_iter().zip(1_u64..) {
             let mut set = Changeset::atomic(RequestId(index.into()), Timestamp(index), vec![op]);
@@ -172,8 +172,8 @@ mod tests {
 
     /// Returns the number of findings if the write `id` has the precondition `expect`, and its client got the response `told`.
     fn findings(id: &str, expect: WritePrecondition, told: WriteOutcome, kept_from: Revision) -> usize {
-        let found = Judge::new(Trace::new(9));
-        let conditions = BTreeMap::from([(id.to_owned(), Condition { key: key(), expect })]);
+        let found = ViolationCollector::new(SimulationTrace::new(9));
+        let conditions = BTreeMap::from([(id.to_owned(), WriteCondition { key: key(), expect })]);
         let writes = BTreeMap::from([(id.to_owned(), told)]);
         judge(&conditions, &writes, &revisions(&found), kept_from, &found);
         found.findings().len()
@@ -249,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn oracle_detects_a_change_to_an_absent_key() {
-        let found = Judge::new(Trace::new(9));
+        let found = ViolationCollector::new(SimulationTrace::new(9));
         let mut revisions = revisions(&found);
         revisions.remove(&2);
         judge(&BTreeMap::new(), &BTreeMap::new(), &revisions, 2, &found);

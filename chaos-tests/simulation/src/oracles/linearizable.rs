@@ -5,23 +5,23 @@
 //! "Testing for linearizability" (2017).
 use std::collections::{BTreeMap, HashSet};
 
-use crate::judge::Judge;
+use crate::judge::ViolationCollector;
 
 /// Content of a register; `None` if it does not exist.
-pub type Value = Option<u64>;
+pub type RegisterValue = Option<u64>;
 
 /// Kind of operation, with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum RegisterAction {
     /// A delete is a write of `None`.
-    Write(Value),
-    Read(Value),
+    Write(RegisterValue),
+    Read(RegisterValue),
 }
 
 /// One read or write of one key. Its call and return times come from one counter for the whole run, so no two times are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Operation {
-    pub action: Action,
+pub struct RegisterOperation {
+    pub action: RegisterAction,
     pub called: u64,
     /// When the operation returned, or `None` if its outcome is unknown.
     pub returned: Option<u64>,
@@ -33,7 +33,7 @@ const MAX_STEPS: u64 = 1_000_000;
 
 /// Result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LinearizabilityResult {
     Linearizable,
     Not,
     /// The search took too many steps.
@@ -41,39 +41,39 @@ pub enum Verdict {
 }
 
 /// Judges the histories of all keys.
-pub fn judge(histories: BTreeMap<String, Vec<Operation>>, judge: &Judge) {
+pub fn judge(histories: BTreeMap<String, Vec<RegisterOperation>>, judge: &ViolationCollector) {
     for (key, history) in histories {
         let all = history.len();
         match check(history.clone()) {
-            Verdict::Linearizable => {}
-            Verdict::Not => {
+            LinearizabilityResult::Linearizable => {}
+            LinearizabilityResult::Not => {
                 let window = smallest_prefix(&history);
                 judge.report(
                     "linearizable",
                     format!("{key}: no order explains its {all} operations; the last of the shortest prefix: {window:?}"),
                 );
             }
-            Verdict::Undecided => judge.report("linearizable", format!("{key}: undecided after {MAX_STEPS} steps")),
+            LinearizabilityResult::Undecided => judge.report("linearizable", format!("{key}: undecided after {MAX_STEPS} steps")),
         }
     }
 }
 
 /// Returns the last operations of the shortest prefix of the history that is not linearizable. Operations are ordered by their time of
 /// return.
-fn smallest_prefix(history: &[Operation]) -> Vec<Operation> {
+fn smallest_prefix(history: &[RegisterOperation]) -> Vec<RegisterOperation> {
     let mut ends: Vec<u64> = history.iter().filter_map(|op| op.returned).collect();
     ends.sort_unstable();
-    let cut = |end: u64| -> Vec<Operation> {
+    let cut = |end: u64| -> Vec<RegisterOperation> {
         let known = history.iter().filter(|op| op.called <= end);
         known
             .map(|op| match (op.action, op.returned) {
                 (_, Some(at)) if at <= end => *op,
-                _ => Operation { returned: None, ..*op },
+                _ => RegisterOperation { returned: None, ..*op },
             })
-            .filter(|op| op.returned.is_some() || matches!(op.action, Action::Write(_)))
+            .filter(|op| op.returned.is_some() || matches!(op.action, RegisterAction::Write(_)))
             .collect()
     };
-    let bad = ends.partition_point(|end| check(cut(*end)) == Verdict::Linearizable);
+    let bad = ends.partition_point(|end| check(cut(*end)) == LinearizabilityResult::Linearizable);
     let mut shown = ends.get(bad).map(|end| cut(*end)).unwrap_or_default();
     shown.sort_by_key(|op| op.returned.unwrap_or(op.called));
     shown.split_off(shown.len().saturating_sub(8))
@@ -81,24 +81,24 @@ fn smallest_prefix(history: &[Operation]) -> Vec<Operation> {
 
 /// Removes the operations that cannot affect the verdict: reads without a response, and writes without a response whose value was never
 /// read.
-fn prune(history: Vec<Operation>) -> Vec<Operation> {
-    let read: HashSet<Value> = history
+fn prune(history: Vec<RegisterOperation>) -> Vec<RegisterOperation> {
+    let read: HashSet<RegisterValue> = history
         .iter()
         .filter_map(|op| match op.action {
-            Action::Read(value) if op.returned.is_some() => Some(value),
+            RegisterAction::Read(value) if op.returned.is_some() => Some(value),
             _ => None,
         })
         .collect();
-    let matters = |op: &Operation| match (op.action, op.returned) {
+    let matters = |op: &RegisterOperation| match (op.action, op.returned) {
         (_, Some(_)) => true,
-        (Action::Write(value), None) => read.contains(&value),
-        (Action::Read(_), None) => false,
+        (RegisterAction::Write(value), None) => read.contains(&value),
+        (RegisterAction::Read(_), None) => false,
     };
     history.into_iter().filter(matters).collect()
 }
 
 /// Checks whether the history of one register is linearizable. The register does not exist at the start of the history.
-pub fn check(history: Vec<Operation>) -> Verdict {
+pub fn check(history: Vec<RegisterOperation>) -> LinearizabilityResult {
     let mut history = prune(history);
     history.sort_by_key(|op| op.called);
     let ends: Vec<u64> = history.iter().map(|op| op.returned.unwrap_or(u64::MAX)).collect();
@@ -114,13 +114,13 @@ pub fn check(history: Vec<Operation>) -> Verdict {
 
 struct Search {
     /// The operations, sorted by the time of their call.
-    history: Vec<Operation>,
+    history: Vec<RegisterOperation>,
     ends: Vec<u64>,
     /// One bit per operation: whether the search has put it into the linear order.
     done: Vec<u64>,
     /// All operations before this index are already in the linear order.
     first: usize,
-    seen: HashSet<(Vec<u64>, Value)>,
+    seen: HashSet<(Vec<u64>, RegisterValue)>,
 }
 
 impl Search {
@@ -161,28 +161,28 @@ impl Search {
     }
 
     /// Depth-first search without recursion, because histories are long.
-    fn run(&mut self) -> Verdict {
+    fn run(&mut self) -> LinearizabilityResult {
         let open = self.ends.iter().filter(|end| **end != u64::MAX).count();
         let (mut value, mut left, mut steps) = (None, open, 0_u64);
         // The search stack: `chosen` holds each linearized operation and the register's value before it, and `choices` holds the
         // alternatives.
-        let mut chosen: Vec<(usize, Value)> = Vec::new();
+        let mut chosen: Vec<(usize, RegisterValue)> = Vec::new();
         let mut choices = vec![self.next()];
         loop {
             if left == 0 {
-                return Verdict::Linearizable;
+                return LinearizabilityResult::Linearizable;
             }
             steps += 1;
             if steps > MAX_STEPS {
-                return Verdict::Undecided;
+                return LinearizabilityResult::Undecided;
             }
             let mut step = None;
             if let Some(candidates) = choices.last_mut() {
                 candidates.reverse();
                 while let Some(nth) = candidates.pop() {
                     let after = match self.history.get(nth).map(|op| op.action) {
-                        Some(Action::Write(new)) => new,
-                        Some(Action::Read(read)) if read == value => value,
+                        Some(RegisterAction::Write(new)) => new,
+                        Some(RegisterAction::Read(read)) if read == value => value,
                         _ => continue,
                     };
                     step = Some((nth, after));
@@ -204,7 +204,9 @@ impl Search {
                 }
                 None => {
                     choices.pop();
-                    let Some((nth, before)) = chosen.pop() else { return Verdict::Not };
+                    let Some((nth, before)) = chosen.pop() else {
+                        return LinearizabilityResult::Not;
+                    };
                     self.flip(nth);
                     value = before;
                     left += usize::from(self.ends.get(nth) != Some(&u64::MAX));
@@ -218,29 +220,29 @@ impl Search {
 mod tests {
     use super::*;
 
-    fn op(action: Action, called: u64, returned: u64) -> Operation {
-        Operation {
+    fn op(action: RegisterAction, called: u64, returned: u64) -> RegisterOperation {
+        RegisterOperation {
             action,
             called,
             returned: (returned != 0).then_some(returned),
         }
     }
 
-    fn write(value: u64, called: u64, returned: u64) -> Operation {
-        op(Action::Write(Some(value)), called, returned)
+    fn write(value: u64, called: u64, returned: u64) -> RegisterOperation {
+        op(RegisterAction::Write(Some(value)), called, returned)
     }
 
-    fn delete(called: u64, returned: u64) -> Operation {
-        op(Action::Write(None), called, returned)
+    fn delete(called: u64, returned: u64) -> RegisterOperation {
+        op(RegisterAction::Write(None), called, returned)
     }
 
-    fn read(value: u64, called: u64, returned: u64) -> Operation {
-        op(Action::Read((value != 0).then_some(value)), called, returned)
+    fn read(value: u64, called: u64, returned: u64) -> RegisterOperation {
+        op(RegisterAction::Read((value != 0).then_some(value)), called, returned)
     }
 
     #[test]
     fn linearizable_histories_pass() {
-        let good: [Vec<Operation>; 9] = [
+        let good: [Vec<RegisterOperation>; 9] = [
             vec![],
             vec![read(0, 1, 2), write(1, 3, 4), read(1, 5, 6)],
             // A read that is concurrent with a write may return the old or the new value.
@@ -255,13 +257,13 @@ mod tests {
             vec![write(1, 1, 2), delete(3, 4), read(0, 5, 6), write(2, 7, 8), read(2, 9, 10)],
         ];
         for history in good {
-            assert_eq!(check(history.clone()), Verdict::Linearizable, "{history:?}");
+            assert_eq!(check(history.clone()), LinearizabilityResult::Linearizable, "{history:?}");
         }
     }
 
     #[test]
     fn non_linearizable_histories_fail() {
-        let bad: [Vec<Operation>; 9] = [
+        let bad: [Vec<RegisterOperation>; 9] = [
             // A value that was never written.
             vec![read(7, 1, 2)],
             // An acknowledged write that was lost.
@@ -280,7 +282,7 @@ mod tests {
             vec![read(1, 1, 2), write(1, 3, 4)],
         ];
         for history in bad {
-            assert_eq!(check(history.clone()), Verdict::Not, "{history:?}");
+            assert_eq!(check(history.clone()), LinearizabilityResult::Not, "{history:?}");
             assert!(!smallest_prefix(&history).is_empty());
         }
     }
@@ -299,25 +301,25 @@ mod tests {
                 let called = (100 * n).saturating_sub(rng.random_range(1..400)) * 1000 + n;
                 let returned = (100 * n + rng.random_range(1..400)) * 1000 + n;
                 let action = match rng.random_range(0..10_u8) {
-                    0 => Action::Write(None),
-                    1..4 => Action::Write(Some(n)),
-                    _ => Action::Read(value),
+                    0 => RegisterAction::Write(None),
+                    1..4 => RegisterAction::Write(Some(n)),
+                    _ => RegisterAction::Read(value),
                 };
-                if let Action::Write(new) = action {
+                if let RegisterAction::Write(new) = action {
                     value = new;
                 }
-                let unknown = matches!(action, Action::Write(_)) && rng.random_range(0..30_u8) == 0;
-                history.push(Operation {
+                let unknown = matches!(action, RegisterAction::Write(_)) && rng.random_range(0..30_u8) == 0;
+                history.push(RegisterOperation {
                     action,
                     called,
                     returned: (!unknown).then_some(returned),
                 });
             }
-            assert_eq!(check(history.clone()), Verdict::Linearizable, "seed {seed}");
-            let nth = history.iter().rposition(|op| matches!(op.action, Action::Read(_))).unwrap();
-            history[nth].action = Action::Read(Some(1_000_000));
+            assert_eq!(check(history.clone()), LinearizabilityResult::Linearizable, "seed {seed}");
+            let nth = history.iter().rposition(|op| matches!(op.action, RegisterAction::Read(_))).unwrap();
+            history[nth].action = RegisterAction::Read(Some(1_000_000));
             // Accept `Undecided` too: the oracle also reports a search that gave up as a failure.
-            assert_ne!(check(history), Verdict::Linearizable, "seed {seed}");
+            assert_ne!(check(history), LinearizabilityResult::Linearizable, "seed {seed}");
         }
     }
 }

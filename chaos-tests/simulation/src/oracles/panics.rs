@@ -2,7 +2,7 @@
 use std::cell::RefCell;
 use std::sync::Once;
 
-use crate::judge::Judge;
+use crate::judge::ViolationCollector;
 
 thread_local! {
     static SEEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
@@ -29,7 +29,7 @@ thread_local! {
 }
 
 /// Reports the panics of this thread.
-pub fn report(judge: &Judge) {
+pub fn report(judge: &ViolationCollector) {
     for text in SEEN.with_borrow_mut(std::mem::take) {
         judge.report("panics", text);
     }
@@ -38,11 +38,11 @@ pub fn report(judge: &Judge) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::Trace;
+    use crate::trace::SimulationTrace;
 
     #[tokio::test]
     async fn oracle_detects_a_caught_panic() {
-        let judge = Judge::new(Trace::new(1));
+        let judge = ViolationCollector::new(SimulationTrace::new(1));
         watch();
         let _ = std::panic::catch_unwind(|| panic!("of this test"));
         report(&judge);

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use ursa_store::{RaftRole, RaftTimings};
 
 use crate::note;
-use crate::world::{Running, World};
+use crate::world::{RunningStore, SimulatedCluster};
 use crate::{ms, pause};
 
 /// Interval between samples.
@@ -28,7 +28,7 @@ const SETTLED: Duration = Duration::from_secs(1);
 
 /// State of one running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub struct NodeSample {
     /// Number of the node's process.
     pub process: u32,
     pub term: u64,
@@ -45,8 +45,8 @@ pub struct Sample {
 
 /// All running nodes and the links between them at one time.
 #[derive(Clone, Debug, Default)]
-pub struct Observation {
-    pub nodes: BTreeMap<u64, Sample>,
+pub struct ClusterObservation {
+    pub nodes: BTreeMap<u64, NodeSample>,
     /// Pairs (smaller id first) that are connected in both directions, without faults.
     pub links: Vec<(u64, u64)>,
     /// Whether a change of leader was requested.
@@ -58,7 +58,7 @@ pub struct Observation {
 /// Checks a sequence of observations for two failures: too long without a leader, and an election without a cause. It does no I/O and reads
 /// no clock.
 #[derive(Debug)]
-pub struct Rules {
+pub struct LivenessOracle {
     /// The connected majorities, each with the time at which it became connected. A majority is a list of node ids with process numbers.
     groups: BTreeMap<Vec<(u64, u32)>, Instant>,
     led: Instant,
@@ -78,7 +78,7 @@ pub struct Rules {
     reported: bool,
 }
 
-impl Rules {
+impl LivenessOracle {
     pub fn new(now: Instant) -> Self {
         Self {
             groups: BTreeMap::new(),
@@ -99,7 +99,7 @@ impl Rules {
 
     /// Records each node's Raft term. Among the nodes whose term has increased, returns the ID and term of the one with the highest term.
     /// Restarted nodes are ignored, because their term may have increased before the restart.
-    fn rose(&mut self, observation: &Observation) -> Option<(u64, u64)> {
+    fn rose(&mut self, observation: &ClusterObservation) -> Option<(u64, u64)> {
         let mut furthest: Option<(u64, u64)> = None;
         for (id, sample) in &observation.nodes {
             let before = self.terms.insert(*id, (sample.process, sample.term));
@@ -113,7 +113,7 @@ impl Rules {
     }
 
     /// Records which disks have faults.
-    fn look_at_disks(&mut self, now: Instant, observation: &Observation) {
+    fn look_at_disks(&mut self, now: Instant, observation: &ClusterObservation) {
         let ill = observation.nodes.iter().filter(|(_, sample)| sample.ill);
         let ill: BTreeSet<(u64, u32)> = ill.map(|(id, sample)| (*id, sample.process)).collect();
         self.ill.retain(|node, _| ill.contains(node));
@@ -138,7 +138,7 @@ impl Rules {
     }
 
     /// Checks the next observation. Returns a description of the failure, if there is one.
-    pub fn next(&mut self, now: Instant, observation: &Observation) -> Option<String> {
+    pub fn next(&mut self, now: Instant, observation: &ClusterObservation) -> Option<String> {
         self.look_at_disks(now, observation);
         let groups = groups(observation);
         self.groups.retain(|group, _| groups.contains(group));
@@ -193,9 +193,9 @@ impl Rules {
 
 /// Returns the connected majorities. In such a set of nodes, all can reach each other, and each node regards the set as a majority of the
 /// voters.
-fn groups(observation: &Observation) -> Vec<Vec<(u64, u32)>> {
+fn groups(observation: &ClusterObservation) -> Vec<Vec<(u64, u32)>> {
     let linked = |a: u64, b: u64| a == b || observation.links.contains(&(a.min(b), a.max(b)));
-    let votes = |id: &u64, sample: &Sample| sample.admitted && !sample.ill && sample.voters.iter().flatten().any(|voter| voter == id);
+    let votes = |id: &u64, sample: &NodeSample| sample.admitted && !sample.ill && sample.voters.iter().flatten().any(|voter| voter == id);
     let voters = observation.nodes.iter().filter(|(id, sample)| votes(id, sample));
     let up: Vec<(u64, u32)> = voters.map(|(id, sample)| (*id, sample.process)).collect();
     let decides = |group: &[(u64, u32)]| {
@@ -215,9 +215,9 @@ fn groups(observation: &Observation) -> Vec<Vec<(u64, u32)>> {
         .collect()
 }
 
-fn sample(world: &World, running: &Running) -> Sample {
+fn sample(world: &SimulatedCluster, running: &RunningStore) -> NodeSample {
     let status = running.store.status();
-    Sample {
+    NodeSample {
         process: running.process.number,
         term: status.term,
         leads: status.role == RaftRole::Leader && status.quorum,
@@ -228,20 +228,20 @@ fn sample(world: &World, running: &Running) -> Sample {
     }
 }
 
-fn scale(running: &Running) -> u32 {
+fn scale(running: &RunningStore) -> u32 {
     let factor = running.store.timings().heartbeat.as_millis() / RaftTimings::default().heartbeat.as_millis();
     u32::try_from(factor).unwrap_or(u32::MAX)
 }
 
-fn observation(world: &World) -> Observation {
+fn observation(world: &SimulatedCluster) -> ClusterObservation {
     let up = world.all_running();
-    let nodes: BTreeMap<u64, Sample> = up.iter().map(|running| (running.process.node, sample(world, running))).collect();
+    let nodes: BTreeMap<u64, NodeSample> = up.iter().map(|running| (running.process.node, sample(world, running))).collect();
     let pairs = nodes
         .keys()
         .flat_map(|a| nodes.keys().map(move |b| (*a, *b)))
         .filter(|(a, b)| a < b);
     let links = pairs.filter(|(a, b)| world.network.is_usual(*a, *b)).collect();
-    Observation {
+    ClusterObservation {
         nodes,
         links,
         handing_over: world.is_handing_over(),
@@ -250,9 +250,9 @@ fn observation(world: &World) -> Observation {
 }
 
 /// Samples the nodes for as long as the run lasts.
-pub async fn watch(world: World) {
+pub async fn watch(world: SimulatedCluster) {
     pause(ms(1)).await;
-    let mut rules = Rules::new(Instant::now());
+    let mut rules = LivenessOracle::new(Instant::now());
     let (mut known, mut last) = (None, None);
     loop {
         let observation = observation(&world);
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn election_after_a_disk_delayed_vote_is_allowed() {
-        let ill = |mut shot: Observation| {
+        let ill = |mut shot: ClusterObservation| {
             shot.nodes.get_mut(&3).unwrap().ill = true;
             shot
         };
@@ -323,9 +323,9 @@ mod tests {
         assert_eq!(findings(5, false), 1, "the leader is older than a lease");
     }
 
-    fn shot(leader: Option<u64>, term: u64, links: &[(u64, u64)]) -> Observation {
+    fn shot(leader: Option<u64>, term: u64, links: &[(u64, u64)]) -> ClusterObservation {
         let nodes = (1..=3).map(|id| {
-            let sample = Sample {
+            let sample = NodeSample {
                 process: 1,
                 term,
                 leads: leader == Some(id),
@@ -336,7 +336,7 @@ mod tests {
             };
             (id, sample)
         });
-        Observation {
+        ClusterObservation {
             nodes: nodes.collect(),
             links: links.to_vec(),
             handing_over: false,
@@ -347,9 +347,9 @@ mod tests {
     const ALL: [(u64, u64); 3] = [(1, 2), (1, 3), (2, 3)];
 
     /// Applies the rules to observations that are 100 ms apart.
-    fn judge(observations: impl IntoIterator<Item = Observation>) -> Vec<String> {
+    fn judge(observations: impl IntoIterator<Item = ClusterObservation>) -> Vec<String> {
         let start = Instant::now();
-        let mut rules = Rules::new(start);
+        let mut rules = LivenessOracle::new(start);
         let times = (0..).map(|n| start + Duration::from_millis(100) * n);
         times
             .zip(observations)

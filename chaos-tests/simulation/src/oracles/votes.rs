@@ -15,12 +15,12 @@ use ursa_proto::peer::{Answer, Call};
 use ursa_store::StoreStatus;
 use ursa_store::log::PersistedVote;
 
-use crate::judge::Judge;
+use crate::judge::ViolationCollector;
 
 /// The oracle that checks votes and leaders per term. Clones share the observations.
 #[derive(Clone, Debug)]
-pub struct Votes {
-    judge: Judge,
+pub struct VoteOracle {
+    judge: ViolationCollector,
     records: Arc<Mutex<VoteRecords>>,
 }
 
@@ -59,8 +59,8 @@ fn parse_head<T: for<'a> Deserialize<'a>>(payload: &[u8]) -> Option<T> {
     serde_json::Deserializer::from_slice(payload.get(5..)?).into_iter().next()?.ok()
 }
 
-impl Votes {
-    pub fn new(judge: Judge) -> Self {
+impl VoteOracle {
+    pub fn new(judge: ViolationCollector) -> Self {
         Self {
             judge,
             records: Arc::default(),
@@ -154,12 +154,12 @@ impl Votes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::Trace;
+    use crate::trace::SimulationTrace;
 
     #[tokio::test]
     async fn oracle_detects_double_votes_and_two_leaders_per_term() {
-        let judge = Judge::new(Trace::new(9));
-        let votes = Votes::new(judge.clone());
+        let judge = ViolationCollector::new(SimulationTrace::new(9));
+        let votes = VoteOracle::new(judge.clone());
         votes.voted(1, 4, 2);
         votes.voted(1, 4, 2);
         votes.voted(1, 5, 3);
@@ -177,8 +177,8 @@ mod tests {
 
     #[tokio::test]
     async fn oracle_detects_a_vote_after_data_loss() {
-        let judge = Judge::new(Trace::new(9));
-        let votes = Votes::new(judge.clone());
+        let judge = ViolationCollector::new(SimulationTrace::new(9));
+        let votes = VoteOracle::new(judge.clone());
         votes.voted(1, 4, 2);
         votes.lost(1);
         votes.voted(2, 5, 2);

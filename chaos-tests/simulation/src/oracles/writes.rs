@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use ursa_state::Revision;
 
-use super::agreement::Entry;
-use crate::judge::Judge;
+use super::agreement::ReportedRevision;
+use crate::judge::ViolationCollector;
 
 /// The response that a client got for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,12 @@ pub enum WriteOutcome {
 }
 
 /// Checks the response to every write in a run against the committed revisions. Revisions up to `kept_from` may have been compacted.
-pub fn judge(writes: &BTreeMap<String, WriteOutcome>, revisions: &BTreeMap<Revision, Entry>, kept_from: Revision, judge: &Judge) {
+pub fn judge(
+    writes: &BTreeMap<String, WriteOutcome>,
+    revisions: &BTreeMap<Revision, ReportedRevision>,
+    kept_from: Revision,
+    judge: &ViolationCollector,
+) {
     let mut by_actor: BTreeMap<&str, Vec<Revision>> = BTreeMap::new();
     for (revision, entry) in revisions {
         by_actor.entry(&entry.actor).or_default().push(*revision);
@@ -49,13 +54,13 @@ pub fn judge(writes: &BTreeMap<String, WriteOutcome>, revisions: &BTreeMap<Revis
 mod tests {
     use ursa_state::RevisionChanges;
 
-    use super::super::agreement::Agreement;
+    use super::super::agreement::AgreementOracle;
     use super::*;
-    use crate::trace::Trace;
+    use crate::trace::SimulationTrace;
 
     fn findings(told: WriteOutcome, revisions: &[u64]) -> usize {
-        let found = Judge::new(Trace::new(9));
-        let agreement = Agreement::new(found.clone());
+        let found = ViolationCollector::new(SimulationTrace::new(9));
+        let agreement = AgreementOracle::new(found.clone());
         for revision in revisions {
             let changes = RevisionChanges {
                 revision: *revision,

@@ -11,14 +11,14 @@ const FOLDERS: [&str; 3] = ["/node", "/node/log", "/node/snapshots"];
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum CrashKind {
     /// The process is killed. Everything that it wrote is still there.
     Kill,
     /// The machine loses power. What was not synced may be missing.
     PowerLoss,
 }
 
-impl End {
+impl CrashKind {
     /// Returns the disk in the state in which the node's next process finds it.
     pub(super) fn of(self, disk: &SimDisk, effects: &EffectCounter) -> SimDisk {
         // If the power failed during a disk call, the machine is already off.
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn only_power_loss_drops_unsynced_data() {
-        let lost = |sync, how: End| {
+        let lost = |sync, how: CrashKind| {
             let (disk, effects) = with(sync);
             // Try several times, because a single power loss may happen to lose nothing.
             let found = (0..20).fold(disk, |disk, _| {
@@ -79,8 +79,8 @@ mod tests {
             });
             (effects.seen().unsynced_lost > 0, found.is_on())
         };
-        assert_eq!(lost(true, End::PowerLoss), (false, true));
-        assert_eq!(lost(false, End::PowerLoss), (true, true));
-        assert_eq!(lost(false, End::Kill), (false, true));
+        assert_eq!(lost(true, CrashKind::PowerLoss), (false, true));
+        assert_eq!(lost(false, CrashKind::PowerLoss), (true, true));
+        assert_eq!(lost(false, CrashKind::Kill), (false, true));
     }
 }

@@ -10,9 +10,9 @@ use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_store::testing::SimDisk;
 use ursa_store::{ClusterConfig, FirstStart, RaftRole, Store, StoreConfig};
 
-use super::{End, NodeState, Running, StartOptions, World};
+use super::{CrashKind, NodeState, RunningStore, SimulatedCluster, StartOptions};
 use crate::disk::NodeDisk;
-use crate::network::Process;
+use crate::network::NodeProcess;
 use crate::note;
 use crate::pause;
 use crate::process_pause::ProcessPause;
@@ -22,7 +22,7 @@ const AGAIN: Duration = Duration::from_millis(1500);
 /// Interval of the checks that a node without its data folder stays out of the Raft group.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl World {
+impl SimulatedCluster {
     pub(super) async fn run_processes(&self, id: u64, first: Duration) {
         pause(first).await;
         loop {
@@ -36,7 +36,7 @@ impl World {
                 Some(Err(error)) if process.is_over() => note!(self.trace, "n{id} does not open: {error}"),
                 Some(Err(error)) if !self.is_disk_well(id) => {
                     note!(self.trace, "n{id} does not open: {error}");
-                    self.end(id, End::Kill, Duration::from_millis(200));
+                    self.end(id, CrashKind::Kill, Duration::from_millis(200));
                 }
                 Some(Err(error)) => {
                     self.judge.report("opens", format!("node {id} does not open: {error}"));
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    fn begin(&self, id: u64) -> (Process, TaskGroup) {
+    fn begin(&self, id: u64) -> (NodeProcess, TaskGroup) {
         let mut nodes = self.nodes.lock();
         let tasks = TaskGroup::new();
         let (number, disk) = match nodes.get_mut(&id) {
@@ -64,7 +64,7 @@ impl World {
             }
             None => (0, SimDisk::new(0)),
         };
-        let process = Process {
+        let process = NodeProcess {
             node: id,
             number,
             disk,
@@ -82,7 +82,7 @@ impl World {
         (process, tasks)
     }
 
-    async fn open(&self, process: &Process, tasks: &TaskGroup) -> Result<Store, String> {
+    async fn open(&self, process: &NodeProcess, tasks: &TaskGroup) -> Result<Store, String> {
         let id = process.node;
         let transport = self.network.plug(process, tasks);
         let start_options = self.nodes.lock().get(&id).map(|node| node.start_options.clone());
@@ -107,7 +107,7 @@ impl World {
         opened.map_err(|error| ErrorChain(&error).to_string())
     }
 
-    fn up(&self, process: &Process, store: Store) {
+    fn up(&self, process: &NodeProcess, store: Store) {
         if process.is_over() {
             return;
         }
@@ -127,7 +127,7 @@ impl World {
         if self.is(process.node, NodeState::Wiped) {
             return self.must_stay_out(process, store);
         }
-        let running = Running {
+        let running = RunningStore {
             store,
             process: process.clone(),
         };
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// Handles a store that stopped by itself.
-    async fn stopped(&self, process: &Process, tasks: &TaskGroup) {
+    async fn stopped(&self, process: &NodeProcess, tasks: &TaskGroup) {
         if process.is_over() {
             // The machine is off. The fault that cut the power will end the process.
             process.ended.cancelled().await;
@@ -152,13 +152,13 @@ impl World {
             Some(NodeState::Joining) if reason.contains("is not let into the group") => return self.gone(id),
             Some(NodeState::Wiped) if reason.contains("with another data folder") => {
                 self.count(|changes| changes.refused += 1);
-                return self.end(id, End::Kill, AGAIN);
+                return self.end(id, CrashKind::Kill, AGAIN);
             }
             Some(NodeState::Gone) => {}
             _ if self.has_bad_disk(id) => {}
             _ => self.judge.report("stops", format!("node {id} stops: {reason}")),
         }
-        self.end(id, End::Kill, Duration::from_millis(200));
+        self.end(id, CrashKind::Kill, Duration::from_millis(200));
     }
 
     pub(super) fn is(&self, id: u64, state: NodeState) -> bool {
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Watches a node that lost its data folder. It may run and wait, but must not take part in the Raft group.
-    fn must_stay_out(&self, process: &Process, store: Store) {
+    fn must_stay_out(&self, process: &NodeProcess, store: Store) {
         let (world, process) = (self.clone(), process.clone());
         let tasks = self.nodes.lock().get(&process.node).map(|node| node.tasks.clone());
         let Some(tasks) = tasks else { return };

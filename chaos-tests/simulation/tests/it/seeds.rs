@@ -2,19 +2,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ursa_simulation::children::Batch;
+use ursa_simulation::children::SeedBatch;
 use ursa_simulation::recorder::RunCounters;
-use ursa_simulation::run::{Options, Report};
+use ursa_simulation::run::{SimulationOptions, SimulationReport};
 
-fn batch(seeds: std::ops::Range<u64>, seconds: u64, jobs: usize) -> Batch {
-    Batch {
+fn batch(seeds: std::ops::Range<u64>, seconds: u64, jobs: usize) -> SeedBatch {
+    SeedBatch {
         program: PathBuf::from(env!("CARGO_BIN_EXE_simulate")),
         seeds,
         jobs,
-        options: Options {
+        options: SimulationOptions {
             faults_for: Duration::from_secs(seconds),
             keep: 80,
-            ..Options::default()
+            ..SimulationOptions::default()
         },
         defect: None,
     }
@@ -24,7 +24,7 @@ fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, Into::into)
 }
 
-fn failure(report: &Report, seconds: u64) -> String {
+fn failure(report: &SimulationReport, seconds: u64) -> String {
     let findings: Vec<String> = report
         .findings
         .iter()

@@ -5,19 +5,19 @@ use std::time::Duration;
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::json;
-use ursa_harness::clouds::balancer::Balancer;
-use ursa_harness::clouds::proxies::{Destination, PORTS, resource};
-use ursa_harness::clouds::{Clouds, until};
+use ursa_harness::clouds::balancer::TcpLoadBalancer;
+use ursa_harness::clouds::proxies::{BackendDestination, PORTS, resource};
+use ursa_harness::clouds::{TestMesh, until};
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Outcome, Protocol};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol};
 
 use super::{clouds, link};
 
-pub(super) const DESTINATIONS: [Destination; 2] = [Destination::West, Destination::AllZones];
+pub(super) const DESTINATIONS: [BackendDestination; 2] = [BackendDestination::West, BackendDestination::AllZones];
 
 /// Starts the control planes and the frontend.
-pub(super) async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
+pub(super) async fn mesh(data: &tempfile::TempDir) -> Option<TestMesh> {
     let mut clouds = clouds(data, 1)?;
     clouds.start_global(port::KDS).await.unwrap();
     clouds.start_zones().await.unwrap();
@@ -26,7 +26,7 @@ pub(super) async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
 
 /// Makes the calls concurrently, and returns how many of them each backend instance served. Failed calls are counted under the key
 /// `failed`.
-pub(super) async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -> BTreeMap<String, usize> {
+pub(super) async fn shares(caller: &WorkloadClient, calls: impl Iterator<Item = CallSpec>) -> BTreeMap<String, usize> {
     let mut shares = BTreeMap::new();
     for outcome in join_all(calls.map(|call| caller.call(call))).await {
         let instance = outcome.instance.clone().filter(|_| outcome.is_ok());
@@ -35,12 +35,12 @@ pub(super) async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -
     shares
 }
 
-pub(super) fn calls(count: usize) -> impl Iterator<Item = Call> {
-    std::iter::repeat_n(Call::default(), count)
+pub(super) fn calls(count: usize) -> impl Iterator<Item = CallSpec> {
+    std::iter::repeat_n(CallSpec::default(), count)
 }
 
 /// Stores a policy for the backend of zone west.
-async fn apply(clouds: &Clouds, kind: &str, default: serde_json::Value) {
+async fn apply(clouds: &TestMesh, kind: &str, default: serde_json::Value) {
     let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}});
     let policy = resource(kind, "backend", json!({"to": [{"targetRef": target, "default": default}]}));
     clouds.node(1).unwrap().put(policy).await.unwrap();
@@ -74,7 +74,7 @@ async fn remote_instances_are_balanced_hashed_and_ejected_individually() {
     apply(&clouds, "MeshCircuitBreaker", json!({"outlierDetection": outliers})).await;
     let hash = json!({"loadBalancer": {"type": "RingHash"}, "hashPolicies": [{"type": "Header", "header": {"name": "x-user"}}]});
     apply(&clouds, "MeshLoadBalancingStrategy", hash).await;
-    let of_user = |user: usize| Call::default().header("x-user", &user.to_string());
+    let of_user = |user: usize| CallSpec::default().header("x-user", &user.to_string());
     let one_user = async |user| shares(http, std::iter::repeat_n(of_user(user), 12)).await;
     wait::for_state(
         "a user stays with one instance",
@@ -87,7 +87,7 @@ async fn remote_instances_are_balanced_hashed_and_ejected_individually() {
     let reached = BTreeSet::from_iter(each.iter().flat_map(BTreeMap::keys).map(String::as_str));
     assert_eq!(reached, ["backend-1", "backend-2", "backend-3"].into());
 
-    backends[1][0].fail(Fault::Status(500));
+    backends[1][0].fail(ServerFault::Status(500));
     let all_users = async || shares(http, (0..24).map(of_user)).await;
     let only_healthy = |shares: &BTreeMap<String, usize>| shares.keys().eq(["backend-1", "backend-3"]);
     wait::for_state("the sick instance is ejected", all_users, only_healthy).await;
@@ -107,15 +107,15 @@ async fn calls_pass_at_280_ms_and_after_a_nat_has_forgotten_their_connections() 
     let all = DESTINATIONS
         .iter()
         .flat_map(|to| PORTS.map(|(_, protocol, _)| clouds.caller(*to, protocol)));
-    let callers: Vec<Caller> = join_all(all).await.into_iter().map(Result::unwrap).collect();
+    let callers: Vec<WorkloadClient> = join_all(all).await.into_iter().map(Result::unwrap).collect();
     let none_fails = async |caller| shares(caller, calls(8)).await == [("backend-1".to_owned(), 8)].into();
     assert_eq!(join_all(callers.iter().map(none_fails)).await, [true; 6]);
 
     nat.forget_connections();
     // Keep-alive pings must detect the connection that the NAT dropped. Otherwise every call would wait on it until the call times out.
-    let recovers = async |caller: &Caller| {
-        let call = async || caller.call(Call::default()).await;
-        wait::for_state("a call passes on a new connection", call, Outcome::is_ok).await;
+    let recovers = async |caller: &WorkloadClient| {
+        let call = async || caller.call(CallSpec::default()).await;
+        wait::for_state("a call passes on a new connection", call, ObservedCall::is_ok).await;
     };
     join_all(callers.iter().map(recovers)).await;
 }
@@ -125,15 +125,15 @@ async fn ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     clouds.link_zones(link(20));
-    let balancer = Balancer::start(&clouds.west, port::INGRESS, 11_001).await.unwrap();
+    let balancer = TcpLoadBalancer::start(&clouds.west, port::INGRESS, 11_001).await.unwrap();
     clouds.start_ingress(1, 11_001).await.unwrap();
     clouds.start_ingress(2, 11_002).await.unwrap();
     let _backend = clouds.start_backend(1).await.unwrap();
     // Use slow downloads, because a retry cannot hide a failure once the answer has begun.
-    let slow = Call::post(Body::bytes(100)).download(Body::chunks(4, 100, Duration::from_millis(100)));
+    let slow = CallSpec::post(BodyShape::bytes(100)).download(BodyShape::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
     for to in DESTINATIONS {
-        for protocol in [Protocol::Http1, Protocol::Grpc] {
+        for protocol in [WorkloadProtocol::Http1, WorkloadProtocol::Grpc] {
             let caller = clouds.caller(to, protocol).await.unwrap();
             load.push(caller.call_steadily(slow.clone(), Duration::from_millis(100)));
         }
@@ -155,7 +155,7 @@ async fn ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     wait::within("the ingress stops", stopping.wait()).await.unwrap();
 
     let outcomes = join_all(load.into_iter().map(|calls| calls.stop())).await.concat();
-    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
+    let failed: Vec<&ObservedCall> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
     assert!(failed.is_empty() && outcomes.len() > 20, "of {}: {failed:?}", outcomes.len());
     let log = clouds.log("ingress-1");
     assert!(log.contains("drained: nobody is connected"), "{log}");

@@ -9,16 +9,16 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use ursa_harness::clouds::{Clouds, node_name, until};
+use ursa_harness::clouds::{TestMesh, node_name, until};
 use ursa_harness::mesh::topology::port;
-use ursa_test_kit::links::Host;
+use ursa_test_kit::links::NamespacedHost;
 use ursa_test_kit::wait;
 
 use super::zone_checks::says;
 use super::{clouds, link};
 
 /// Runs `ursactl` on a host against node 1. Returns what it printed.
-async fn ursactl(clouds: &Clouds, host: &Host, arguments: &[&str], environment: &[(&str, &str)]) -> String {
+async fn ursactl(clouds: &TestMesh, host: &NamespacedHost, arguments: &[&str], environment: &[(&str, &str)]) -> String {
     let mut command = clouds.command("ursactl");
     command.args(arguments).envs(environment.iter().copied());
     command.args(["--address", &clouds.nodes[0].socket(port::API).to_string()]);
@@ -29,7 +29,7 @@ async fn ursactl(clouds: &Clouds, host: &Host, arguments: &[&str], environment: 
 }
 
 /// Creates a mesh at one node, and repeats that until it is acknowledged.
-async fn create(clouds: &Clouds, node: usize, name: &str) {
+async fn create(clouds: &TestMesh, node: usize, name: &str) {
     let mesh = json!({"type": "Mesh", "name": name});
     until(name, async || clouds.node(node)?.put(mesh.clone()).await).await.unwrap();
 }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use ursa_harness::clouds::Clouds;
+use ursa_harness::clouds::TestMesh;
 use ursa_harness::clouds::proxies::resource;
 use ursa_test_kit::wait;
 
@@ -55,7 +55,7 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
     }
 }
 
-async fn start(data: &tempfile::TempDir) -> Option<Clouds> {
+async fn start(data: &tempfile::TempDir) -> Option<TestMesh> {
     let mut clouds = Box::pin(super::builder(data)?.start()).await.unwrap();
     let listener = clouds.west.run(TcpListener::bind(SocketAddr::from(APPLICATION))).await.unwrap();
     tokio::spawn(async move {
@@ -117,12 +117,12 @@ async fn start(data: &tempfile::TempDir) -> Option<Clouds> {
     Some(clouds)
 }
 
-async fn connect(clouds: &Clouds, address: ([u8; 4], u16)) -> std::io::Result<TcpStream> {
+async fn connect(clouds: &TestMesh, address: ([u8; 4], u16)) -> std::io::Result<TcpStream> {
     clouds.west.run(TcpStream::connect(SocketAddr::from(address))).await
 }
 
 /// Writes a whole request on a new connection, and only then reads. Returns the response's status, or the error.
-async fn status(clouds: &Clouds, address: ([u8; 4], u16), request: &[u8]) -> String {
+async fn status(clouds: &TestMesh, address: ([u8; 4], u16), request: &[u8]) -> String {
     let exchange = async {
         let (mut stream, mut start) = (connect(clouds, address).await?, [0; 12]);
         stream.write_all(request).await?;
@@ -132,7 +132,7 @@ async fn status(clouds: &Clouds, address: ([u8; 4], u16), request: &[u8]) -> Str
     wait::within("a response", exchange).await.unwrap_or_else(|error| error.to_string())
 }
 
-async fn get(clouds: &Clouds, address: ([u8; 4], u16), headers: &str) -> String {
+async fn get(clouds: &TestMesh, address: ([u8; 4], u16), headers: &str) -> String {
     status(clouds, address, format!("GET / HTTP/1.1\r\nhost: a\r\n{headers}\r\n").as_bytes()).await
 }
 
@@ -147,7 +147,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Sends these frames on a new HTTP/2 connection, and then a request. Returns whether the request gets a response.
-async fn survives(clouds: &Clouds, address: ([u8; 4], u16), frames: &[u8]) -> bool {
+async fn survives(clouds: &TestMesh, address: ([u8; 4], u16), frames: &[u8]) -> bool {
     const LAST: u32 = 1_000_001;
     let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, b"")].concat();
     let all = [&preface, frames, &frame(HEADERS, END_HEADERS | END_STREAM, LAST, POST)].concat();
@@ -179,7 +179,7 @@ fn cancelled_streams(count: u32) -> Vec<u8> {
     (0..count).flat_map(|index| cancelled(2 * index + 1)).flatten().collect()
 }
 
-async fn only_strangers_lose_their_connection_for_a_flood(clouds: &Clouds) {
+async fn only_strangers_lose_their_connection_for_a_flood(clouds: &TestMesh) {
     let empty_frames = [frame(HEADERS, END_HEADERS, 1, POST), frame(DATA, 0, 1, b"").repeat(5)].concat();
     let capital_letter = frame(HEADERS, END_HEADERS | END_STREAM, 1, &[POST, b"\x00\x01X\x011"].concat());
     for (what, frames) in [
@@ -195,7 +195,7 @@ async fn only_strangers_lose_their_connection_for_a_flood(clouds: &Clouds) {
     assert!(!survives(clouds, GATEWAY, &cancelled_streams(600)).await);
 }
 
-async fn uploading_client_reads_an_early_response(clouds: &Clouds) {
+async fn uploading_client_reads_an_early_response(clouds: &TestMesh) {
     let (size, head) = (8 << 20, "POST / HTTP/1.1\r\nhost: a\r\n");
     let with_length = format!("{head}content-length: {size}\r\n\r\n{}", "a".repeat(size));
     let chunked = format!(
@@ -229,7 +229,7 @@ async fn uploading_client_reads_an_early_response(clouds: &Clouds) {
     );
 }
 
-async fn client_that_never_reads_loses_its_connection(clouds: &Clouds) {
+async fn client_that_never_reads_loses_its_connection(clouds: &TestMesh) {
     let open = async || stat(clouds, "guest", "^http.kri.*downstream_cx_active").await;
     wait::until("earlier connections have ended", async || open().await == 0).await;
     let mut stream = connect(clouds, GUEST).await.unwrap();
@@ -238,7 +238,7 @@ async fn client_that_never_reads_loses_its_connection(clouds: &Clouds) {
     wait::until("the sidecar closes the connection", async || open().await == 0).await;
 }
 
-async fn login_of_a_connection_stays_with_its_caller(clouds: &Clouds) {
+async fn login_of_a_connection_stays_with_its_caller(clouds: &TestMesh) {
     for headers in ["", "authorization: NTLM guess\r\n"] {
         for address in [GUEST, INBOUND, GATEWAY] {
             assert_eq!(get(clouds, SHOP, "authorization: NTLM secret\r\n").await, "200");

@@ -9,13 +9,13 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
-use ursa_harness::clouds::Clouds;
-use ursa_harness::clouds::balancer::Balancer;
-use ursa_harness::clouds::proxies::{Destination, PORTS, resource};
+use ursa_harness::clouds::TestMesh;
+use ursa_harness::clouds::balancer::TcpLoadBalancer;
+use ursa_harness::clouds::proxies::{BackendDestination, PORTS, resource};
 use ursa_harness::mesh::topology::port;
-use ursa_test_kit::links::Nat;
+use ursa_test_kit::links::NatControl;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, WorkloadClient, WorkloadProtocol};
 
 use super::calls::{DESTINATIONS, calls, mesh, shares};
 use super::control_plane::serve_tunnels;
@@ -26,16 +26,16 @@ const RELAY_PORTS: [u16; 2] = [11_001, 11_002];
 const HIDDEN: [&str; 2] = ["--relay", "hub"];
 
 /// Starts the relay's `ingress-1` or `ingress-2`.
-async fn start_relay(clouds: &mut Clouds, number: u8) {
+async fn start_relay(clouds: &mut TestMesh, number: u8) {
     let port = RELAY_PORTS[usize::from(number) - 1].to_string();
     let flags = ["--port", &port, "--advertised-port", "443"];
     clouds.start_ingress_in("hub", number, &flags).await.unwrap();
 }
 
 /// Starts the zone `hub` with `ingress-1`, and the zone `west` behind a NAT with `ingress-3`.
-async fn hide_west(clouds: &mut Clouds) -> (Balancer, Nat) {
+async fn hide_west(clouds: &mut TestMesh) -> (TcpLoadBalancer, NatControl) {
     clouds.start_zone("hub", port::KDS, &[]).await.unwrap();
-    let balancer = Balancer::start(&clouds.hub, 443, RELAY_PORTS[0]).await.unwrap();
+    let balancer = TcpLoadBalancer::start(&clouds.hub, 443, RELAY_PORTS[0]).await.unwrap();
     let nat = clouds.network.add_nat(&[&clouds.west], Duration::from_secs(350));
     clouds.network.cut(&clouds.east, &clouds.west);
     clouds.network.set_link(&clouds.hub, &clouds.west, link(20));
@@ -44,24 +44,29 @@ async fn hide_west(clouds: &mut Clouds) -> (Balancer, Nat) {
     (balancer, nat)
 }
 
-async fn check_says(clouds: &Clouds, text: &str) {
+async fn check_says(clouds: &TestMesh, text: &str) {
     let check = async || clouds.ursactl(&["check"]).await.unwrap().1;
     wait::for_state(&format!("`check` says {text:?}"), check, |output| output.contains(text)).await;
 }
 
-async fn recovers(caller: &Caller) {
-    wait::for_state("a call passes", async || caller.call(Call::default()).await, Outcome::is_ok).await;
+async fn recovers(caller: &WorkloadClient) {
+    wait::for_state(
+        "a call passes",
+        async || caller.call(CallSpec::default()).await,
+        ObservedCall::is_ok,
+    )
+    .await;
 }
 
 /// Returns the frontend's counters that tell which connections broke, and whether a ping ended them.
-async fn broken_connections(clouds: &Clouds) -> String {
+async fn broken_connections(clouds: &TestMesh) -> String {
     let (_, stats) = clouds.ursactl(&["inspect", "proxy", "frontend", "--type", "stats"]).await.unwrap();
     let names = ["_timeout", "_with_active_rq", "_reset", "_connect_fail"];
     let tells = |line: &&str| names.iter().any(|name| line.contains(name)) && !line.ends_with(": 0");
     Vec::from_iter(stats.lines().filter(tells)).join("\n")
 }
 
-fn tunnels_of(clouds: &Clouds, ingress: &str, zone: &str) -> usize {
+fn tunnels_of(clouds: &TestMesh, ingress: &str, zone: &str) -> usize {
     let is_opened = |line: &&str| line.contains("a hidden zone has opened a tunnel") && line.contains(zone);
     clouds.log(ingress).lines().filter(is_opened).count()
 }
@@ -76,7 +81,10 @@ async fn hidden_zone_gets_its_share_and_comes_back_after_faults() {
         backends.push(clouds.start_backend_in(zone, number).await.unwrap());
     }
     let (mut of_west, mut of_all) = (Vec::new(), Vec::new());
-    for (to, instances, callers) in [(Destination::West, 2, &mut of_west), (Destination::AllZones, 3, &mut of_all)] {
+    for (to, instances, callers) in [
+        (BackendDestination::West, 2, &mut of_west),
+        (BackendDestination::AllZones, 3, &mut of_all),
+    ] {
         for (_, protocol, _) in PORTS {
             let caller = clouds.caller(to, protocol).await.unwrap();
             let is_even = |shares: &BTreeMap<String, usize>| shares.len() == instances && shares.values().all(|n| (9..=11).contains(n));
@@ -85,7 +93,7 @@ async fn hidden_zone_gets_its_share_and_comes_back_after_faults() {
             callers.push(caller);
         }
     }
-    let large = Call::post(Body::bytes(20_000_000)).download(Body::bytes(20_000_000));
+    let large = CallSpec::post(BodyShape::bytes(20_000_000)).download(BodyShape::bytes(20_000_000));
     let outcome = of_west[0].call(large).await;
     assert!(outcome.is_ok() && outcome.bytes == 20_000_000, "{outcome:?}");
     check_says(&clouds, "Hidden zone west is called through hub").await;
@@ -118,8 +126,8 @@ async fn hidden_zone_gets_its_share_and_comes_back_after_faults() {
 }
 
 /// Delays the tunnel for longer than a ping may take on a direct path, while a quiet stream is open.
-async fn a_congested_tunnel_breaks_no_stream(clouds: &Clouds) {
-    let caller = clouds.caller(Destination::AllZones, Protocol::Grpc).await.unwrap();
+async fn a_congested_tunnel_breaks_no_stream(clouds: &TestMesh) {
+    let caller = clouds.caller(BackendDestination::AllZones, WorkloadProtocol::Grpc).await.unwrap();
     // The relay's address can reach Envoy before the cluster that has the longer pings.
     let socket = ursa_test_kit::at_rest::admin_socket(&clouds.paths.data.join("frontend"));
     ursa_harness::at_rest::check(&[clouds.zone("east").unwrap()], &[], &[socket])
@@ -127,7 +135,7 @@ async fn a_congested_tunnel_breaks_no_stream(clouds: &Clouds) {
         .unwrap();
     recovers(&caller).await;
     clouds.network.set_link(&clouds.hub, &clouds.west, link(700));
-    let quiet = Call::post(Body::bytes(100)).download(Body::chunks(2, 100, Duration::from_secs(3)));
+    let quiet = CallSpec::post(BodyShape::bytes(100)).download(BodyShape::chunks(2, 100, Duration::from_secs(3)));
     let outcome = caller.call(quiet).await;
     clouds.network.set_link(&clouds.hub, &clouds.west, link(20));
     assert!(outcome.is_ok(), "{outcome:?}\n{}", broken_connections(clouds).await);
@@ -142,7 +150,7 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
     wait::until("both tunnels are open", async || tunnels_of(&clouds, "ingress-1", "west") == 2).await;
     a_congested_tunnel_breaks_no_stream(&clouds).await;
     // Use slow downloads, because a retry cannot hide a failure once the response has begun.
-    let slow = Call::post(Body::bytes(100)).download(Body::chunks(4, 100, Duration::from_millis(100)));
+    let slow = CallSpec::post(BodyShape::bytes(100)).download(BodyShape::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
     for to in DESTINATIONS {
         for (_, protocol, _) in PORTS {
@@ -153,7 +161,7 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
 
     start_relay(&mut clouds, 2).await;
     balancer.send_to(RELAY_PORTS[1]);
-    let tcp = clouds.caller(Destination::West, Protocol::Tcp).await.unwrap();
+    let tcp = clouds.caller(BackendDestination::West, WorkloadProtocol::Tcp).await.unwrap();
     assert_eq!(shares(&tcp, calls(5)).await, [("backend-1".to_owned(), 5)].into());
     assert_eq!(
         tunnels_of(&clouds, "ingress-2", "west"),
@@ -169,7 +177,7 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
     wait::within("the hidden ingress stops", stopping.wait()).await.unwrap();
 
     let outcomes = join_all(load.into_iter().map(|calls| calls.stop())).await.concat();
-    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
+    let failed: Vec<&ObservedCall> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
     assert!(
         failed.is_empty() && outcomes.len() > 50,
         "of {}: {failed:?}\n{}\n{}{}",
@@ -245,7 +253,7 @@ async fn two_hidden_zones_call_each_other_through_an_http_proxy_and_neither_can_
     // A proxy in zone east has the same IP address as this sidecar in zone west.
     let ip = Ipv4Addr::new(127, 0, 2, 1);
     clouds.start_sidecar("west", ("till", "till"), ip, networking).await.unwrap();
-    let till = Caller::start(Protocol::Http1, (Ipv4Addr::LOCALHOST, 20_080).into());
+    let till = WorkloadClient::start(WorkloadProtocol::Http1, (Ipv4Addr::LOCALHOST, 20_080).into());
     let till = clouds.west.run(till).await;
     recovers(&till).await;
     assert_eq!(shares(&till, calls(5)).await, [("backend-2".to_owned(), 5)].into());

@@ -10,23 +10,23 @@ mod zone_checks;
 
 use std::time::Duration;
 
-use ursa_harness::builder::{MeshBuilder, Paths};
-use ursa_harness::clouds::Clouds;
-use ursa_test_kit::links::Link;
+use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
+use ursa_harness::clouds::TestMesh;
+use ursa_test_kit::links::LinkProfile;
 
-pub fn link(round_trip_ms: u64) -> Link {
-    Link::new(Duration::from_millis(round_trip_ms))
+pub fn link(round_trip_ms: u64) -> LinkProfile {
+    LinkProfile::new(Duration::from_millis(round_trip_ms))
 }
 
 /// Creates the hosts. Skips the test if a program is missing.
-pub fn clouds(data: &tempfile::TempDir, nodes: usize) -> Option<Clouds> {
+pub fn clouds(data: &tempfile::TempDir, nodes: usize) -> Option<TestMesh> {
     Some(builder(data)?.nodes(nodes).hosts())
 }
 
 /// Returns the builder of a mesh. Skips the test if a program is missing.
 pub fn builder(data: &tempfile::TempDir) -> Option<MeshBuilder> {
     ursa_test_kit::network::isolate();
-    let paths = Paths {
+    let paths = TestMeshPaths {
         bin: crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "ursactl"])?.to_owned(),
         envoy: ursa_test_kit::envoy::find()?,
         data: data.path().to_owned(),

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use ursa_harness::builder::{Part, port};
-use ursa_harness::clouds::Clouds;
-use ursa_harness::clouds::proxies::{Destination, PORTS};
+use ursa_harness::builder::{MeshComponent, port};
+use ursa_harness::clouds::TestMesh;
+use ursa_harness::clouds::proxies::{BackendDestination, PORTS};
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::Call;
+use ursa_test_kit::workloads::CallSpec;
 
 use super::{builder, link};
 
@@ -25,9 +25,9 @@ async fn calls_to_a_distant_hidden_zone_cross_both_links_of_its_relay() {
     clouds.start_ingress_in("west", 2, &[]).await.unwrap();
     let _backend = clouds.start_backend(1).await.unwrap();
     for (_, protocol, _) in PORTS {
-        let caller = clouds.caller(Destination::West, protocol).await.unwrap();
+        let caller = clouds.caller(BackendDestination::West, protocol).await.unwrap();
         let began = Instant::now();
-        let outcome = caller.call(Call::default()).await;
+        let outcome = caller.call(CallSpec::default()).await;
         assert!(
             outcome.is_ok() && began.elapsed() >= Duration::from_millis(2 * ROUND_TRIP_MS),
             "{outcome:?}"
@@ -41,7 +41,7 @@ async fn calls_to_a_distant_hidden_zone_cross_both_links_of_its_relay() {
 }
 
 /// Returns the folder from which a running program was started.
-fn folder_of(clouds: &Clouds, name: &str) -> PathBuf {
+fn folder_of(clouds: &TestMesh, name: &str) -> PathBuf {
     let command = std::fs::read_to_string(format!("/proc/{}/cmdline", clouds.pid(name).unwrap())).unwrap();
     Path::new(command.split('\0').next().unwrap()).parent().unwrap().to_owned()
 }
@@ -54,8 +54,10 @@ async fn only_the_named_parts_run_the_older_version_until_they_are_upgraded() {
     let (built, older) = (crate::programs(&[]).unwrap(), data.path().join("older"));
     let programs = std::env::var_os("OLDER_PROGRAMS").map_or_else(|| built.to_owned(), PathBuf::from);
     std::os::unix::fs::symlink(programs, &older).unwrap();
-    let builder = builder.older(Part::Global, &older).older(Part::zone("east"), &older);
-    let mut clouds = builder.older(Part::proxies("west"), &older).start().await.unwrap();
+    let builder = builder
+        .older(MeshComponent::Global, &older)
+        .older(MeshComponent::zone("east"), &older);
+    let mut clouds = builder.older(MeshComponent::proxies("west"), &older).start().await.unwrap();
     clouds.start_zones().await.unwrap();
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
     let _backend = clouds.start_backend(1).await.unwrap();
@@ -63,10 +65,10 @@ async fn only_the_named_parts_run_the_older_version_until_they_are_upgraded() {
         assert_eq!(folder_of(&clouds, name), older, "{name}");
     }
     for (_, protocol, _) in PORTS {
-        clouds.caller(Destination::West, protocol).await.unwrap();
+        clouds.caller(BackendDestination::West, protocol).await.unwrap();
     }
 
-    clouds.use_built_programs(&Part::zone("east"));
+    clouds.use_built_programs(&MeshComponent::zone("east"));
     clouds.signal("east", Signal::SIGTERM).unwrap().wait().await.unwrap();
     clouds.start_zone("east", port::KDS, &[]).await.unwrap();
     for name in ["east", "west", "frontend"] {

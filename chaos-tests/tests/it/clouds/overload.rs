@@ -5,17 +5,17 @@ use std::time::Duration;
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::json;
-use ursa_harness::client::{Api, Target};
-use ursa_harness::clouds::Clouds;
+use ursa_harness::client::{HttpTarget, TestHttpClient};
+use ursa_harness::clouds::TestMesh;
 use ursa_harness::clouds::proxies::{PORTS, resource};
 use ursa_test_kit::at_rest::admin_socket;
-use ursa_test_kit::wait::{self, Wait};
-use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Server};
+use ursa_test_kit::wait::{self, ConditionWaiter};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ServerFault, WorkloadClient, WorkloadServer};
 
 use super::calls::{calls, shares};
 
 /// Starts a zone in which `shop` calls two backends. Returns its HTTP and gRPC callers, and the servers of each backend.
-async fn zone(data: &tempfile::TempDir) -> Option<(Clouds, Vec<Caller>, [Vec<Server>; 2])> {
+async fn zone(data: &tempfile::TempDir) -> Option<(TestMesh, Vec<WorkloadClient>, [Vec<WorkloadServer>; 2])> {
     let mut clouds = Box::pin(super::builder(data)?.start()).await.unwrap();
     let allow =
         json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default.west.mesh.local/"}}]}}]});
@@ -38,7 +38,7 @@ async fn zone(data: &tempfile::TempDir) -> Option<(Clouds, Vec<Caller>, [Vec<Ser
     for (port, protocol, _) in &PORTS[..2] {
         let caller = clouds
             .west
-            .run(Caller::start(*protocol, (Ipv4Addr::LOCALHOST, 20_000 + port).into()))
+            .run(WorkloadClient::start(*protocol, (Ipv4Addr::LOCALHOST, 20_000 + port).into()))
             .await;
         wait::until("both answer", async || {
             shares(&caller, calls(4)).await.keys().eq(["backend-1", "backend-2"])
@@ -49,13 +49,13 @@ async fn zone(data: &tempfile::TempDir) -> Option<(Clouds, Vec<Caller>, [Vec<Ser
     Some((clouds, callers, backends))
 }
 
-async fn admin(clouds: &Clouds, proxy: &str, path: &str) -> String {
-    let api = Api::new(Target::Unix(admin_socket(&clouds.paths.data.join(proxy))));
+async fn admin(clouds: &TestMesh, proxy: &str, path: &str) -> String {
+    let api = TestHttpClient::new(HttpTarget::Unix(admin_socket(&clouds.paths.data.join(proxy))));
     api.get(path).await.unwrap().text().to_string()
 }
 
 /// Sums the statistics of an Envoy whose names contain `name`.
-pub(super) async fn stat(clouds: &Clouds, proxy: &str, name: &str) -> u64 {
+pub(super) async fn stat(clouds: &TestMesh, proxy: &str, name: &str) -> u64 {
     let text = admin(clouds, proxy, &format!("/stats?filter={name}")).await;
     text.lines().filter_map(|line| line.rsplit_once(": ")?.1.parse::<u64>().ok()).sum()
 }
@@ -66,7 +66,7 @@ async fn deploy_shifts_calls_while_the_zone_control_plane_is_down() {
     let Some((mut clouds, callers, [mut first, mut second])) = zone(&data).await else {
         return;
     };
-    join_all(first.iter_mut().map(Server::stop)).await;
+    join_all(first.iter_mut().map(WorkloadServer::stop)).await;
     for caller in &callers {
         assert_eq!(shares(caller, calls(20)).await, [("backend-2".to_owned(), 20)].into());
     }
@@ -86,10 +86,10 @@ async fn deploy_shifts_calls_while_the_zone_control_plane_is_down() {
     wait::for_state("`traffic` shows the retries", traffic, |text| text.contains("RETRIES")).await;
 
     clouds.signal("west", Signal::SIGKILL).unwrap().wait().await.unwrap();
-    join_all(first.iter_mut().map(Server::start_again)).await;
-    join_all(second.iter_mut().map(Server::stop)).await;
+    join_all(first.iter_mut().map(WorkloadServer::start_again)).await;
+    join_all(second.iter_mut().map(WorkloadServer::stop)).await;
     for caller in &callers {
-        let posts = std::iter::repeat_n(Call::post(Body::bytes(100)), 20);
+        let posts = std::iter::repeat_n(CallSpec::post(BodyShape::bytes(100)), 20);
         assert_eq!(shares(caller, posts).await, [("backend-1".to_owned(), 20)].into());
     }
 }
@@ -101,15 +101,15 @@ async fn frozen_instance_is_ejected_but_one_with_invalid_responses_stays() {
         return;
     };
     clouds.signal("west", Signal::SIGKILL).unwrap().wait().await.unwrap();
-    let _load = callers[0].call_steadily(Call::default(), Duration::from_millis(50));
-    first[0].fail(Fault::CutBody);
-    let slow = Call::default().download(Body::chunks(4, 10, Duration::from_millis(100)));
+    let _load = callers[0].call_steadily(CallSpec::default(), Duration::from_millis(50));
+    first[0].fail(ServerFault::CutBody);
+    let slow = CallSpec::default().download(BodyShape::chunks(4, 10, Duration::from_millis(100)));
     assert!(shares(&callers[0], std::iter::repeat_n(slow, 20)).await["failed"] > 2);
     first[0].recover();
     assert_eq!(stat(&clouds, "shop", "ejections_enforced_total").await, 0);
 
     clouds.signal_envoy("backend-1", Signal::SIGSTOP).unwrap();
-    let ejection = Wait::new("the frozen instance is ejected").deadline(Duration::from_secs(60));
+    let ejection = ConditionWaiter::new("the frozen instance is ejected").deadline(Duration::from_secs(60));
     ejection
         .for_state(async || stat(&clouds, "shop", "ejections_active").await, |ejected| *ejected == 1)
         .await;
@@ -123,10 +123,12 @@ async fn stalled_downloads_are_reset_before_small_calls_fail() {
     let Some((clouds, callers, _backends)) = zone(&data).await else {
         return;
     };
-    let download = Call::default().download(Body::chunks(1000, 64 << 10, Duration::ZERO)).stalled();
+    let download = CallSpec::default()
+        .download(BodyShape::chunks(1000, 64 << 10, Duration::ZERO))
+        .stalled();
     let period = Duration::from_millis(100);
     let _downloads = Vec::from_iter(callers.iter().map(|caller| caller.call_steadily(download.clone(), period)));
-    let small = Vec::from_iter(callers.iter().map(|caller| caller.call_steadily(Call::default(), period)));
+    let small = Vec::from_iter(callers.iter().map(|caller| caller.call_steadily(CallSpec::default(), period)));
     let resets = async || stat(&clouds, "shop", "reset_high_memory_stream.count").await;
     wait::for_state("the sidecar resets downloads", resets, |resets| *resets >= 60).await;
     let mut outcomes = join_all(small.into_iter().map(|calls| calls.stop())).await.concat();

@@ -1,15 +1,15 @@
 //! Applications stop and start behind running sidecars, while callers in another zone keep their connections.
 use futures::future::join_all;
-use ursa_harness::clouds::Clouds;
+use ursa_harness::clouds::TestMesh;
 use ursa_harness::clouds::proxies::PORTS;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Caller, Server};
+use ursa_test_kit::workloads::{WorkloadClient, WorkloadServer};
 
 use super::calls::{DESTINATIONS, calls, mesh, shares};
 
 /// Starts the ingress and the first instance. Returns the instance's servers, and a caller for each destination and protocol.
-async fn first_instance(clouds: &mut Clouds) -> (Vec<Server>, Vec<Caller>) {
+async fn first_instance(clouds: &mut TestMesh) -> (Vec<WorkloadServer>, Vec<WorkloadClient>) {
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
     let servers = clouds.start_backend(1).await.unwrap();
     let all = PORTS
@@ -19,7 +19,7 @@ async fn first_instance(clouds: &mut Clouds) -> (Vec<Server>, Vec<Caller>) {
 }
 
 /// Waits until no call fails, and these instances get equal shares.
-async fn reach(callers: &[Caller], instances: &[&str]) {
+async fn reach(callers: &[WorkloadClient], instances: &[&str]) {
     for (number, caller) in callers.iter().enumerate() {
         wait::for_state(
             &format!("caller {number} reaches {instances:?} evenly"),
@@ -32,8 +32,8 @@ async fn reach(callers: &[Caller], instances: &[&str]) {
 
 /// Stops the only applications that are to be down, and waits until their zone knows it. Calls reveal an application that its sidecar
 /// has not seen yet.
-async fn stop(clouds: &Clouds, servers: &mut [Server], callers: &[Caller]) {
-    join_all(servers.iter_mut().map(Server::stop)).await;
+async fn stop(clouds: &TestMesh, servers: &mut [WorkloadServer], callers: &[WorkloadClient]) {
+    join_all(servers.iter_mut().map(WorkloadServer::stop)).await;
     let west = clouds.zone("west").unwrap();
     let faults = async || {
         join_all(callers.iter().map(|caller| shares(caller, calls(2)))).await;

@@ -4,12 +4,12 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use ursa_harness::builder::Issuer as _;
-use ursa_harness::clouds::proxies::{Destination, resource};
-use ursa_harness::clouds::{Clouds, node_name};
+use ursa_harness::builder::TokenIssuer as _;
+use ursa_harness::clouds::proxies::{BackendDestination, resource};
+use ursa_harness::clouds::{TestMesh, node_name};
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Call, Caller, Protocol};
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol};
 
 use super::calls::mesh;
 
@@ -17,28 +17,28 @@ use super::calls::mesh;
 const SMALL_DISK: usize = 64;
 
 /// Runs `ursactl` at the global control plane. Returns whether it succeeded, and all that it printed.
-async fn ursactl(clouds: &Clouds, words: &str) -> (bool, String) {
+async fn ursactl(clouds: &TestMesh, words: &str) -> (bool, String) {
     let (succeeded, output, notes) = clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
     eprintln!("$ ursactl {words}\n{output}{notes}");
     (succeeded, output + &notes)
 }
 
 /// Repeats a command until it ends as `succeeds` says and prints all `parts`. Returns what it printed.
-pub(super) async fn says(clouds: &Clouds, words: &str, succeeds: bool, parts: &[&str]) -> String {
+pub(super) async fn says(clouds: &TestMesh, words: &str, succeeds: bool, parts: &[&str]) -> String {
     let is_it = |(succeeded, text): &(bool, String)| *succeeded == succeeds && parts.iter().all(|part| text.contains(part));
     let what = format!("`ursactl {words}` says {parts:?}");
     wait::for_state(&what, async || ursactl(clouds, words).await, is_it).await.1
 }
 
 /// Runs a command once. It must succeed. Returns what it printed.
-async fn run(clouds: &Clouds, words: &str) -> String {
+async fn run(clouds: &TestMesh, words: &str) -> String {
     let (succeeded, text) = ursactl(clouds, words).await;
     assert!(succeeded, "{words}: {text}");
     text
 }
 
 /// Runs `global-cp`, and returns its standard output.
-async fn operate(clouds: &Clouds, words: &str) -> String {
+async fn operate(clouds: &TestMesh, words: &str) -> String {
     let (host, mut command) = (&clouds.nodes[0], clouds.command("global-cp"));
     command.args(words.split(' ')).stdout(Stdio::piped());
     let output = host.start(command).await.unwrap().wait_with_output().await.unwrap();
@@ -47,14 +47,14 @@ async fn operate(clouds: &Clouds, words: &str) -> String {
 }
 
 /// Waits until `instance` answers a call, or until a call fails if it is `None`.
-async fn is_served_by(caller: &Caller, instance: Option<&str>) {
-    let call = async || Some(caller.call(Call::default()).await).filter(|outcome| outcome.is_ok());
+async fn is_served_by(caller: &WorkloadClient, instance: Option<&str>) {
+    let call = async || Some(caller.call(CallSpec::default()).await).filter(|outcome| outcome.is_ok());
     let served = async || call().await.and_then(|outcome| outcome.instance);
     wait::for_state(&format!("{instance:?} answers"), served, |got| got.as_deref() == instance).await;
 }
 
 /// Stops the control plane of `hub`, starts it on a small file system, and fills that. Returns its process, with room on its disk again.
-async fn a_full_disk_is_named(clouds: &mut Clouds) -> tokio::process::Child {
+async fn a_full_disk_is_named(clouds: &mut TestMesh) -> tokio::process::Child {
     clouds.signal("hub", Signal::SIGKILL).unwrap().wait().await.unwrap();
     says(
         clouds,
@@ -95,8 +95,8 @@ async fn global_reports_full_zone_disk_and_pending_deletions_after_restore() {
     ];
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
     let _hub = a_full_disk_is_named(&mut clouds).await;
-    let of_west = clouds.caller(Destination::West, Protocol::Http1).await.unwrap();
-    let of_all = clouds.caller(Destination::AllZones, Protocol::Http1).await.unwrap();
+    let of_west = clouds.caller(BackendDestination::West, WorkloadProtocol::Http1).await.unwrap();
+    let of_all = clouds.caller(BackendDestination::AllZones, WorkloadProtocol::Http1).await.unwrap();
 
     // The backup lacks a mesh, a policy, a drain and a rollout.
     let recipient = operate(&clouds, "backup keys --out key").await;

@@ -8,10 +8,10 @@ use anyhow::Context as _;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use ursa_demo::{greet, shop};
-use ursa_harness::browser::{self, ENTER, Tab};
-use ursa_harness::mesh::topology::{Topology, port};
-use ursa_harness::mesh::{Demo, Options};
-use ursa_harness::processes::Fleet;
+use ursa_harness::browser::{self, BrowserTab, ENTER};
+use ursa_harness::mesh::topology::{DemoTopology, port};
+use ursa_harness::mesh::{DemoMesh, DemoOptions};
+use ursa_harness::processes::ProcessFleet;
 
 /// The maximum numbers of services and arrows on the map.
 const LIMITS: (usize, usize) = (20, 28);
@@ -24,7 +24,7 @@ fn texts(selector: &str) -> String {
 }
 
 /// Waits until the sorted texts of the elements that match a CSS selector equal `wanted`.
-async fn has(tab: &Tab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
+async fn has(tab: &BrowserTab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
     tab.returns(&texts(selector), &json!(wanted)).await
 }
 
@@ -36,7 +36,7 @@ async fn map_names_the_root_of_an_outage_in_the_shop() {
     };
     let Some(envoy) = ursa_test_kit::envoy::find() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let options = Options {
+    let options = DemoOptions {
         out: dir.path().to_owned(),
         resources: Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/demo"),
         bin: bin.to_owned(),
@@ -52,17 +52,17 @@ async fn map_names_the_root_of_an_outage_in_the_shop() {
     }
 }
 
-async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
-    let mut demo = Demo::prepare("map", Topology::with_globals(options.nodes), options)?;
-    let _shop = greet::start(&mut demo, options, greet::Show::Mesh).await?;
+async fn outage(options: &DemoOptions, driver: &Path) -> anyhow::Result<()> {
+    let mut demo = DemoMesh::prepare("map", DemoTopology::with_globals(options.nodes), options)?;
+    let _shop = greet::start(&mut demo, options, greet::DemoVariant::Mesh).await?;
     let global = demo.topology.globals.first().context("no global control plane")?;
     let (ca, token) = (demo.places.ca_file(&global.name()), demo.places.admin_token_file(&global.name()));
     let dir = options.out.join("browser");
     std::fs::create_dir_all(&dir)?;
-    let (fleet, ursactl) = (Fleet::new(&dir)?, demo.places.program("ursactl"));
+    let (fleet, ursactl) = (ProcessFleet::new(&dir)?, demo.places.program("ursactl"));
     let address = browser::serve(&fleet, "gui", &ursactl, (global.ip, port::API).into(), &ca, &token).await?;
     let pictures = options.bin.with_file_name("gui");
-    let tab = Tab::open(&fleet, driver).await?;
+    let tab = BrowserTab::open(&fleet, driver).await?;
     tab.resize(1440, 1040).await?;
     tab.visit(&address).await?;
     tab.shows("Control plane").await?;
@@ -92,7 +92,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.shows("cannot see whether the queries in them work").await?;
     let before = tab.run(POSITIONS).await?;
 
-    shop::set_outage(shop::Outage::Pay, true).await?;
+    shop::set_outage(shop::DemoOutage::Pay, true).await?;
     // Check only the services that the map marks as failing. On a busy machine, it may also mark other services as slow.
     has(&tab, ".node.bad.root .name", &["pay"]).await?;
     has(&tab, ".node.bad.consequence .name", &["checkout"]).await?;
@@ -144,7 +144,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
 }
 
 /// Taps the failing requests of a service, among which one has markup in its path.
-async fn tap(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
+async fn tap(tab: &BrowserTab, pictures: &Path) -> anyhow::Result<()> {
     tab.run("location.hash = '#/meshes/default/_tap/checkout/failed'").await?;
     tab.shows("checkout-1 in east").await?;
     let mut web = tokio::net::TcpStream::connect("127.0.1.64:20003").await?;
@@ -157,7 +157,7 @@ async fn tap(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
 }
 
 /// Checks that the map needs neither smaller text nor more than 400 pixels, and that the buttons zoom it.
-async fn fits_a_phone_and_zooms(tab: &Tab) -> anyhow::Result<()> {
+async fn fits_a_phone_and_zooms(tab: &BrowserTab) -> anyhow::Result<()> {
     let is_readable_and_fits = "const frame = document.querySelector('.map');
          return [frame.querySelector('svg').getScreenCTM().a >= 0.95, frame.scrollWidth <= frame.clientWidth]";
     tab.resize(400, 1400).await?;
@@ -172,7 +172,7 @@ async fn fits_a_phone_and_zooms(tab: &Tab) -> anyhow::Result<()> {
 }
 
 /// Acknowledges the outage on the page Alarms with a comment that must stay text, and undoes that on the page that notifications link to.
-async fn acknowledge(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
+async fn acknowledge(tab: &BrowserTab, pictures: &Path) -> anyhow::Result<()> {
     let card = "//section[contains(h3, 'Calls to pay in west fail')]";
     tab.click("//nav/a[.='Alarms']").await?;
     tab.shows("This affects checkout").await?;
@@ -187,7 +187,7 @@ async fn acknowledge(tab: &Tab, pictures: &Path) -> anyhow::Result<()> {
 }
 
 /// Checks that each view of a mesh with 300 services keeps to [`LIMITS`], and says what it leaves out.
-pub(super) async fn stays_bounded(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> {
+pub(super) async fn stays_bounded(tab: &BrowserTab, base: &str, pictures: &Path) -> anyhow::Result<()> {
     let (nodes, arrows) = LIMITS;
     let is_bounded = format!(
         "const count = (selector) => document.querySelectorAll(selector).length;

@@ -4,10 +4,10 @@ use ursa_harness::builder::port;
 use ursa_test_kit::wait;
 
 use super::findings;
-use super::site::{Site, ZONES};
+use super::site::{LeakTestMesh, ZONES};
 
 /// Runs a program in the data folder. Returns its standard output, or the error that it prints.
-async fn run(site: &Site, program: &str, words: &str) -> Result<String, String> {
+async fn run(site: &LeakTestMesh, program: &str, words: &str) -> Result<String, String> {
     let output = site.builder.command(program).args(words.split(' ')).output().await.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() {
@@ -18,7 +18,7 @@ async fn run(site: &Site, program: &str, words: &str) -> Result<String, String> 
 }
 
 /// Makes a backup, and returns what `backup inspect` says of it.
-async fn back_up(site: &Site, program: &str, plane: &str) -> String {
+async fn back_up(site: &LeakTestMesh, program: &str, plane: &str) -> String {
     let (recipient, config) = (
         run(site, program, "backup keys --out key").await.unwrap(),
         site.builder.config_file(plane),
@@ -33,7 +33,7 @@ async fn back_up(site: &Site, program: &str, plane: &str) -> String {
     run(site, program, "backup inspect old.age --identity key").await.unwrap()
 }
 
-async fn restore(site: &mut Site, program: &str, plane: &str) {
+async fn restore(site: &mut LeakTestMesh, program: &str, plane: &str) {
     site.stop(plane).await;
     std::fs::remove_dir_all(site.builder.path(plane)).unwrap();
     let config = site.builder.config_file(plane);
@@ -47,31 +47,31 @@ async fn restore(site: &mut Site, program: &str, plane: &str) {
     site.restart(plane).await;
 }
 
-async fn administrator(site: &Site, plane: &str, name: &str) -> String {
+async fn administrator(site: &LeakTestMesh, plane: &str, name: &str) -> String {
     site.token(plane, "user", json!({"name": name, "groups": ["mesh-system:admin"]}))
         .await
 }
 
 /// Waits until the token in the node's file works, and returns the list of tokens.
-async fn node_token_works(site: &Site, plane: &str) -> serde_json::Value {
+async fn node_token_works(site: &LeakTestMesh, plane: &str) -> serde_json::Value {
     wait::until("the node's token works", async || site.api(plane).get_json("/tokens").await).await
 }
 
-async fn end_users(site: &Site, plane: &str) {
+async fn end_users(site: &LeakTestMesh, plane: &str) {
     site.ursactl(plane, "token rotate-key user --revoke-old --yes").await;
     node_token_works(site, plane).await;
 }
 
-async fn zones_answer(site: &Site) {
+async fn zones_answer(site: &LeakTestMesh) {
     let missing = async || node_token_works(site, "global").await["missing"].take();
     wait::for_state("both zones are connected", missing, |zones| *zones == json!([])).await;
 }
 
-async fn status(site: &Site, plane: &str, path: &str, body: serde_json::Value) -> u16 {
+async fn status(site: &LeakTestMesh, plane: &str, path: &str, body: serde_json::Value) -> u16 {
     site.client(plane, port::API).post(path, &body).await.unwrap().status.as_u16()
 }
 
-async fn invitation(site: &Site, plane: &str, name: &str) -> [String; 2] {
+async fn invitation(site: &LeakTestMesh, plane: &str, name: &str) -> [String; 2] {
     let made = site
         .api(plane)
         .post("/enrolments", &json!({"name": name}))
@@ -85,7 +85,7 @@ async fn invitation(site: &Site, plane: &str, name: &str) -> [String; 2] {
 
 #[tokio::test]
 async fn revoked_admin_token_and_leaked_backup_stay_useless_after_restore() {
-    let Some(mut site) = Site::start().await else { return };
+    let Some(mut site) = LeakTestMesh::start().await else { return };
     let [_, unused] = invitation(&site, "global", "north").await;
     assert!(back_up(&site, "global-cp", "global").await.contains("of a global control plane"));
     let leaked = administrator(&site, "global", "second").await;
@@ -157,7 +157,7 @@ async fn revoked_admin_token_and_leaked_backup_stay_useless_after_restore() {
 
 #[tokio::test]
 async fn revoked_invitation_and_zone_admin_stay_revoked_after_zone_restore() {
-    let Some(mut site) = Site::start().await else { return };
+    let Some(mut site) = LeakTestMesh::start().await else { return };
     let ([id, invited], leaked) = (
         invitation(&site, "east", "shop").await,
         administrator(&site, "east", "second").await,
@@ -221,7 +221,7 @@ async fn revoked_invitation_and_zone_admin_stay_revoked_after_zone_restore() {
 
 #[tokio::test]
 async fn secret_that_was_withdrawn_from_one_zone_outlives_a_restore_from_that_zone() {
-    let Some(mut site) = Site::start().await else { return };
+    let Some(mut site) = LeakTestMesh::start().await else { return };
     site.plant("global", "limited", json!({})).await;
     back_up(&site, "global-cp", "global").await;
     site.ursactl("global", "delete secret unused --wait").await;

@@ -6,9 +6,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_harness::builder::{Issuer as _, MeshBuilder, Paths, port};
-use ursa_harness::client::{Api, Target, Trust};
-use ursa_harness::processes::Fleet;
+use ursa_harness::builder::{MeshBuilder, TestMeshPaths, TokenIssuer as _, port};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
+use ursa_harness::processes::ProcessFleet;
 use ursa_pki::CertificateAuthority;
 use ursa_test_kit::{patience, wait};
 
@@ -17,9 +17,9 @@ pub const ZONES: [&str; 2] = ["east", "west"];
 /// A stored Dataplane of each zone, whose workload no test has a token for.
 pub const OTHER_PROXY: &str = "bank-1";
 
-pub struct Site {
+pub struct LeakTestMesh {
     pub builder: MeshBuilder,
-    pub fleet: Fleet,
+    pub fleet: ProcessFleet,
     /// The control planes that run.
     pub running: BTreeSet<String>,
     /// A text from each planted secret, by its name.
@@ -36,18 +36,18 @@ fn secret(name: &str, content: &str) -> Value {
     json!({"type": "Secret", "mesh": "default", "name": name, "data": STANDARD.encode(content)})
 }
 
-impl Site {
+impl LeakTestMesh {
     /// Starts the three control planes. Returns `None` if the programs are not built.
     pub async fn start() -> Option<Self> {
         let bin = crate::programs(&["global-cp", "zone-cp", "ursactl"])?.to_owned();
         let (first, data) = (crate::address(), tempfile::tempdir().unwrap());
         let mut site = Self {
-            builder: MeshBuilder::new(Paths {
+            builder: MeshBuilder::new(TestMeshPaths {
                 bin,
                 envoy: Default::default(),
                 data: data.path().to_owned(),
             }),
-            fleet: Fleet::new(data.path()).unwrap(),
+            fleet: ProcessFleet::new(data.path()).unwrap(),
             running: PLANES.map(str::to_owned).into(),
             planted: Mutex::default(),
             obtained: Mutex::default(),
@@ -128,17 +128,17 @@ impl Site {
         (self.ip(plane), port).into()
     }
 
-    pub fn trust(&self, plane: &str) -> Trust {
-        Trust::from_ca_file(&self.builder.ca_file(plane)).unwrap()
+    pub fn trust(&self, plane: &str) -> TlsTrustRoots {
+        TlsTrustRoots::from_ca_file(&self.builder.ca_file(plane)).unwrap()
     }
 
     /// Returns a client without a token for one port of a control plane.
-    pub fn client(&self, plane: &str, port: u16) -> Api {
-        Api::new(Target::Tls(self.address(plane, port), self.trust(plane)))
+    pub fn client(&self, plane: &str, port: u16) -> TestHttpClient {
+        TestHttpClient::new(HttpTarget::Tls(self.address(plane, port), self.trust(plane)))
     }
 
     /// Returns an administrator's client.
-    pub fn api(&self, plane: &str) -> Api {
+    pub fn api(&self, plane: &str) -> TestHttpClient {
         self.builder.api(plane, self.ip(plane), &self.builder.ca_file(plane)).unwrap()
     }
 

@@ -19,7 +19,7 @@ use ursa_proto::kds::kds_sync_service_client::KdsSyncServiceClient;
 use ursa_test_kit::wait;
 
 use super::findings;
-use super::site::{OTHER_PROXY, Site, ZONES};
+use super::site::{LeakTestMesh, OTHER_PROXY, ZONES};
 
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const SECRETS: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
@@ -28,7 +28,7 @@ const CERTIFICATE: &str = "kri_mid_default___identity_";
 
 /// The results of using a credential.
 #[derive(Default)]
-pub struct Results {
+pub struct CredentialUseResults {
     pub gains: BTreeSet<String>,
     /// The answers, which may have further credentials.
     pub answers: Vec<Vec<u8>>,
@@ -42,7 +42,7 @@ struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    async fn new(site: &Site, plane: &str, port: u16, token: &'a str, zone: &'a str) -> Self {
+    async fn new(site: &LeakTestMesh, plane: &str, port: u16, token: &'a str, zone: &'a str) -> Self {
         let (address, trust) = (site.address(plane, port), site.trust(plane).of_many("h2"));
         let channel = grpc::connect(&grpc::endpoint(address).unwrap(), address, &trust).await.unwrap();
         Self { channel, token, zone }
@@ -83,7 +83,7 @@ impl<'a> Client<'a> {
     }
 
     /// Connects as the proxy of a Dataplane, and takes its clusters and their secrets. Returns `None` if it is refused.
-    async fn join(&self, site: &Site, dataplane: &Value, results: &mut Results) -> Option<()> {
+    async fn join(&self, site: &LeakTestMesh, dataplane: &Value, results: &mut CredentialUseResults) -> Option<()> {
         let (name, (sender, request)) = (dataplane["name"].as_str().unwrap(), self.stream());
         let node = node(&format!("default.{name}"), "dataplane.resource", &dataplane.to_string());
         sender.send(subscription(&node, CLUSTERS, Vec::new())).await.unwrap();
@@ -133,7 +133,7 @@ impl<'a> Client<'a> {
     }
 
     /// Asks for all secrets as a zone that announces no feature, as an old version would.
-    async fn sync(&self, results: &mut Results) -> Option<()> {
+    async fn sync(&self, results: &mut CredentialUseResults) -> Option<()> {
         let (sender, request) = self.stream();
         let node = Node {
             id: self.zone.to_owned(),
@@ -224,7 +224,7 @@ fn dataplanes(token: &str) -> [Value; 3] {
 }
 
 /// Uses a token at a zone's port for proxies.
-pub async fn as_proxy(site: &Site, zone: &str, token: &str, results: &mut Results) {
+pub async fn as_proxy(site: &LeakTestMesh, zone: &str, token: &str, results: &mut CredentialUseResults) {
     let client = Client::new(site, zone, port::DP_SERVER, token, zone).await;
     let mut has_joined = false;
     for dataplane in dataplanes(token) {
@@ -279,7 +279,7 @@ pub async fn as_proxy(site: &Site, zone: &str, token: &str, results: &mut Result
 }
 
 /// Uses a token at the global control plane's port for zones, under the name of each zone.
-pub async fn as_zone(site: &Site, token: &str, results: &mut Results) {
+pub async fn as_zone(site: &LeakTestMesh, token: &str, results: &mut CredentialUseResults) {
     for zone in ZONES {
         let client = Client::new(site, "global", port::KDS, token, zone).await;
         client.sync(results).await;

@@ -7,8 +7,8 @@ use ursa_harness::builder::port;
 use ursa_test_kit::wait;
 
 use super::findings::{self, INVITATION, PEM};
-use super::site::{OTHER_PROXY, Site};
-use super::streams::{self, Results};
+use super::site::{LeakTestMesh, OTHER_PROXY};
+use super::streams::{self, CredentialUseResults};
 
 /// The operations that need no user's token. All but the first take a credential in their body.
 const PUBLIC: [&str; 4] = ["/", "/tokens/renew", "/tokens/nodes", "/enrolments/{name}/redeem"];
@@ -72,9 +72,9 @@ fn urls(path: &str, item: &Value, operation: &Value, body: &Value) -> Vec<String
     [url].into_iter().chain(watch).chain(history).collect()
 }
 
-impl Site {
+impl LeakTestMesh {
     /// Uses a token as a user's. If the control plane refuses it at first, only `is_thorough` goes on to the other operations.
-    async fn try_operations(&self, plane: &str, token: &str, is_thorough: bool, results: &mut Results) {
+    async fn try_operations(&self, plane: &str, token: &str, is_thorough: bool, results: &mut CredentialUseResults) {
         let api = self.client(plane, port::API).with_token(token);
         match api.get("/tokens").await.unwrap().status.as_u16() {
             200 => return results.gains.extend([format!("{plane}: administrator")]),
@@ -139,7 +139,7 @@ impl Site {
 
     /// Uses these credentials and all that they lead to. Returns the gains.
     async fn follow(&self, leaked: &[u8], credentials: Vec<String>) -> BTreeSet<String> {
-        let (mut results, mut used) = (Results::default(), BTreeSet::new());
+        let (mut results, mut used) = (CredentialUseResults::default(), BTreeSet::new());
         // Each credential comes with whether it is a renewed token. The renewal of such a token is not followed, or the sweep would not end.
         let mut open: Vec<(String, bool)> = credentials.into_iter().map(|credential| (credential, false)).collect();
         while let Some((credential, is_renewed)) = open.pop() {

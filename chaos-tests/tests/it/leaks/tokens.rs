@@ -1,7 +1,7 @@
 //! The rows of a proxy's, a team's and a reader's token.
 use serde_json::{Value, json};
 
-use super::site::Site;
+use super::site::LeakTestMesh;
 use crate::outages::verdicts::items;
 
 /// The gains of a token for the workload `shop` in zone `east`.
@@ -12,14 +12,14 @@ const SHOP_IN_EAST: [&str; 4] = [
     "east: POST /tokens/nodes",
 ];
 
-async fn revoke(site: &Site, plane: &str, token: &str) {
+async fn revoke(site: &LeakTestMesh, plane: &str, token: &str) {
     site.builder.write("leaked.token", token).unwrap();
     site.ursactl(plane, "token revoke --file leaked.token").await;
 }
 
 #[tokio::test]
 async fn dataplane_token_grants_only_the_proxies_it_names() {
-    let Some(site) = Site::start().await else { return };
+    let Some(site) = LeakTestMesh::start().await else { return };
     let token = site
         .token("global", "dataplane", json!({"mesh": "default", "workload": "shop"}))
         .await;
@@ -50,7 +50,7 @@ async fn dataplane_token_grants_only_the_proxies_it_names() {
 
 #[tokio::test]
 async fn team_token_grants_only_its_policies_and_workload() {
-    let Some(site) = Site::start().await else { return };
+    let Some(site) = LeakTestMesh::start().await else { return };
     // The examples of the OpenAPI document are the manual's role `shop-team` and its binding.
     for path in ["/access-roles/{name}", "/access-role-bindings/{name}"] {
         let example = &site.paths["east"][path]["put"]["requestBody"]["content"]["application/json"]["example"];
@@ -113,7 +113,7 @@ async fn team_token_grants_only_its_policies_and_workload() {
 
 #[tokio::test]
 async fn reader_token_reads_no_secret_and_writes_nothing() {
-    let Some(site) = Site::start().await else { return };
+    let Some(site) = LeakTestMesh::start().await else { return };
     let token = site.token("global", "user", json!({"name": "joe"})).await;
     site.gives(&token, &["global: read"]).await;
     revoke(&site, "global", &token).await;

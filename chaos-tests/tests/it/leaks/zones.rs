@@ -1,21 +1,21 @@
 //! A zone's token and its data give only that zone.
 use serde_json::{Value, json};
-use ursa_harness::builder::{Issuer as _, port};
+use ursa_harness::builder::{TokenIssuer as _, port};
 use ursa_test_kit::wait;
 
 use super::findings;
-use super::site::{OTHER_PROXY, Site, ZONES};
+use super::site::{LeakTestMesh, OTHER_PROXY, ZONES};
 
 /// The planted secrets that no label limits.
 const UNLIMITED: [&str; 3] = ["secret client-key", "secret planted", "secret unused"];
 
-async fn proxy_token(site: &Site, plane: &str, tags: Value) -> String {
+async fn proxy_token(site: &LeakTestMesh, plane: &str, tags: Value) -> String {
     site.token(plane, "dataplane", json!({"mesh": "default", "workload": "bank", "tags": tags}))
         .await
 }
 
 /// Waits until exactly these zones accept a token at their ports for proxies.
-async fn works_in(site: &Site, token: &str, expected: &[&str]) {
+async fn works_in(site: &LeakTestMesh, token: &str, expected: &[&str]) {
     let body = json!({"mesh": "default", "name": OTHER_PROXY, "dataplaneToken": token, "instance": "a", "hostname": "a"});
     let accepting = async || {
         let mut zones = Vec::new();
@@ -29,7 +29,7 @@ async fn works_in(site: &Site, token: &str, expected: &[&str]) {
 }
 
 /// Returns one part of the recovery kit of west, decoded.
-async fn kit(site: &Site, part: &str) -> anyhow::Result<String> {
+async fn kit(site: &LeakTestMesh, part: &str) -> anyhow::Result<String> {
     let secret = site
         .api("global")
         .get_json(&format!("/global-secrets/zone-recovery.west.{part}"))
@@ -37,7 +37,7 @@ async fn kit(site: &Site, part: &str) -> anyhow::Result<String> {
     Ok(findings::texts(secret["data"].to_string().as_bytes()).concat())
 }
 
-async fn kit_has_key(site: &Site, number: u8) {
+async fn kit_has_key(site: &LeakTestMesh, number: u8) {
     let read = async || kit(site, "resources").await.unwrap_or_default();
     let saved = wait::for_state("the kit has the key", read, |text| {
         text.contains(&format!("default-{number}.public-"))
@@ -47,7 +47,7 @@ async fn kit_has_key(site: &Site, number: u8) {
 }
 
 /// Takes the manual's steps for a leak at west, which has stopped. `removed` is the folder that it starts without.
-async fn replace_west(site: &mut Site, removed: &str) {
+async fn replace_west(site: &mut LeakTestMesh, removed: &str) {
     site.ursactl("global", "token revoke --file west.token").await;
     let global = site.api("global");
     wait::until("the zone is deleted", async || {
@@ -63,7 +63,7 @@ async fn replace_west(site: &mut Site, removed: &str) {
 
 #[tokio::test]
 async fn zone_token_grants_its_secrets_but_no_dataplane_token() {
-    let Some(mut site) = Site::start().await else { return };
+    let Some(mut site) = LeakTestMesh::start().await else { return };
     site.plant("global", "of-east", json!({"ursa.io/zones": "east"})).await;
     site.plant("global", "of-both", json!({"ursa.io/zones": "east,west"})).await;
     let proxy = proxy_token(&site, "west", json!({})).await;
@@ -89,7 +89,7 @@ async fn zone_token_grants_its_secrets_but_no_dataplane_token() {
 
 #[tokio::test]
 async fn absent_zone_is_reported_until_its_tokens_are_revoked() {
-    let Some(site) = Site::start().await else { return };
+    let Some(site) = LeakTestMesh::start().await else { return };
     let global = site.api("global");
     let is_reported = async |zone: &str| {
         let health = global.get_json("/_health").await.unwrap();
@@ -114,7 +114,7 @@ async fn absent_zone_is_reported_until_its_tokens_are_revoked() {
 
 #[tokio::test]
 async fn leaked_zone_data_grants_nothing_in_another_zone() {
-    let Some(mut site) = Site::start().await else { return };
+    let Some(mut site) = LeakTestMesh::start().await else { return };
     site.plant("global", "of-east", json!({"ursa.io/zones": "east"})).await;
     site.api("east").get_json("/meshes/default/secrets/of-east").await.unwrap();
     proxy_token(&site, "west", json!({})).await;
@@ -145,8 +145,8 @@ async fn leaked_zone_data_grants_nothing_in_another_zone() {
 
 #[tokio::test]
 async fn per_zone_signing_keys_survive_zone_loss_until_rotation() {
-    let Some(mut site) = Site::start().await else { return };
-    let health = async |site: &Site| site.api("global").get_json("/_health").await.unwrap().to_string();
+    let Some(mut site) = LeakTestMesh::start().await else { return };
+    let health = async |site: &LeakTestMesh| site.api("global").get_json("/_health").await.unwrap().to_string();
     assert!(!health(&site).await.contains("rotate-key"));
     site.ursactl("global", "token rotate-key dataplane --share-with-zones").await;
     let shared = proxy_token(&site, "west", json!({})).await;

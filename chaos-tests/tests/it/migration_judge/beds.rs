@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use ursa_harness::builder::{Issuer, MeshBuilder, Paths, port};
-use ursa_harness::client::{Api, Target};
+use ursa_harness::builder::{MeshBuilder, TestMeshPaths, TokenIssuer, port};
+use ursa_harness::client::{HttpTarget, TestHttpClient};
 use ursa_harness::processes::wait::until;
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 use ursa_migrate::MigrationResult;
 use ursa_model::{Kind, kuma_tags, labels};
 use ursa_test_kit::patience::deadline;
@@ -18,7 +18,7 @@ use super::meshes::PROXIES;
 
 const MESH: &str = "/meshes/default";
 
-async fn put(api: &Api, resource: &Value) -> anyhow::Result<()> {
+async fn put(api: &TestHttpClient, resource: &Value) -> anyhow::Result<()> {
     let answer = api.put(&path(resource), resource).await?;
     anyhow::ensure!(answer.status.is_success(), "{}: {}", path(resource), answer.text());
     Ok(())
@@ -31,17 +31,17 @@ fn path(resource: &Value) -> String {
     format!("{mesh}/{list}/{}", resource["name"].as_str().unwrap())
 }
 
-pub struct Kuma {
-    _fleet: Fleet,
-    api: Api,
+pub struct KumaFixture {
+    _fleet: ProcessFleet,
+    api: TestHttpClient,
     program: PathBuf,
     data: TempDir,
 }
 
-impl Kuma {
+impl KumaFixture {
     pub async fn start(program: &Path) -> anyhow::Result<Self> {
         let data = tempfile::tempdir()?;
-        let fleet = Fleet::new(data.path())?;
+        let fleet = ProcessFleet::new(data.path())?;
         let spec = ursa_harness::kuma::control_plane(program, "kuma", data.path())
             .env("KUMA_MULTIZONE_ZONE_NAME", "east")
             .env("KUMA_STORE_CACHE_ENABLED", "false")
@@ -50,7 +50,7 @@ impl Kuma {
             .env("KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL", "1s");
         fleet.start(spec)?;
         fleet.wait_ready("kuma", deadline()).await?;
-        let api = Api::new(Target::Tcp((Ipv4Addr::LOCALHOST, ursa_harness::kuma::API).into())).with_deadline(deadline());
+        let api = TestHttpClient::new(HttpTarget::Tcp((Ipv4Addr::LOCALHOST, ursa_harness::kuma::API).into())).with_deadline(deadline());
         until("Kuma's API", async || Ok(api.get_json("/meshes").await?)).await?;
         Ok(Self {
             _fleet: fleet,
@@ -92,13 +92,13 @@ impl Kuma {
     }
 
     /// Starts a sidecar for each stored Dataplane. They run until the result is dropped.
-    pub async fn start_sidecars(&self, envoy: &Path) -> anyhow::Result<Fleet> {
+    pub async fn start_sidecars(&self, envoy: &Path) -> anyhow::Result<ProcessFleet> {
         let folder = self.data.path().join("sidecars");
         std::fs::create_dir(&folder)?;
-        let fleet = Fleet::new(&folder)?;
+        let fleet = ProcessFleet::new(&folder)?;
         for (number, readiness) in (0..PROXIES).zip(9920_u16..) {
             let name = format!("p{number}");
-            let spec = Spec::new(&name, self.program.with_file_name("kuma-dp"))
+            let spec = ProcessSpec::new(&name, self.program.with_file_name("kuma-dp"))
                 .arg("run")
                 .arg("--dns-enabled=false")
                 .opt("--cp-address", format!("https://localhost:{}", port::DP_SERVER))
@@ -122,9 +122,9 @@ impl Kuma {
 }
 
 /// Issues tokens that name the tags which a proxy had in Kuma.
-struct TagIssuer<'a>(&'a Api, &'a Value);
+struct TagIssuer<'a>(&'a TestHttpClient, &'a Value);
 
-impl Issuer for TagIssuer<'_> {
+impl TokenIssuer for TagIssuer<'_> {
     async fn issue(&self, kind: &str, claims: &Value) -> anyhow::Result<String> {
         let mut claims = claims.clone();
         claims["tags"] = json!({kuma_tags::LABEL: [self.1["labels"][kuma_tags::LABEL]]});
@@ -132,18 +132,18 @@ impl Issuer for TagIssuer<'_> {
     }
 }
 
-pub struct Ursa {
-    fleet: Fleet,
-    global: Api,
+pub struct UrsaFixture {
+    fleet: ProcessFleet,
+    global: TestHttpClient,
     _data: TempDir,
 }
 
-impl Ursa {
+impl UrsaFixture {
     /// Starts the control planes, applies the converted resources, and starts a sidecar for each Dataplane.
     pub async fn start(bin: &Path, envoy: &Path, migration: &MigrationResult) -> anyhow::Result<Self> {
         let data = tempfile::tempdir()?;
-        let fleet = Fleet::new(data.path())?;
-        let builder = MeshBuilder::new(Paths {
+        let fleet = ProcessFleet::new(data.path())?;
+        let builder = MeshBuilder::new(TestMeshPaths {
             bin: bin.to_owned(),
             envoy: envoy.to_owned(),
             data: data.path().to_owned(),

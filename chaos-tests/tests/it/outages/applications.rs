@@ -2,16 +2,16 @@
 use serde_json::json;
 use ursa_harness::clouds::proxies::resource;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Code, Fault, Protocol};
+use ursa_test_kit::workloads::{Code, ServerFault, WorkloadProtocol};
 
-use super::mesh::{Mesh, instance, service_ref};
-use super::verdicts::{Expected, expect_alarms, expect_figures, expect_reports};
+use super::mesh::{OutageMesh, instance, service_ref};
+use super::verdicts::{ExpectedDiagnosis, expect_alarms, expect_figures, expect_reports};
 
 const CLOSED: &str = "closed without an answer";
 const JUDGE: &str = "cannot answer, so every request gets 503: Port 80 is not ready at judge";
 
 /// Lets the service `authorizer` decide about the HTTP and gRPC requests to `service`.
-async fn protect(mesh: &Mesh, service: &str, authorizer: &str) {
+async fn protect(mesh: &OutageMesh, service: &str, authorizer: &str) {
     let mut backend = service_ref(authorizer);
     backend["port"] = json!(80);
     for section in ["http", "grpc"] {
@@ -22,17 +22,17 @@ async fn protect(mesh: &Mesh, service: &str, authorizer: &str) {
     }
 }
 
-pub fn error(protocol: Protocol) -> Fault {
+pub fn error(protocol: WorkloadProtocol) -> ServerFault {
     match protocol {
-        Protocol::Grpc => Fault::GrpcStatusInTrailers(Code::Internal),
-        Protocol::Tcp | Protocol::TcpServerFirst => Fault::Close,
-        _ => Fault::Status(500),
+        WorkloadProtocol::Grpc => ServerFault::GrpcStatusInTrailers(Code::Internal),
+        WorkloadProtocol::Tcp | WorkloadProtocol::TcpServerFirst => ServerFault::Close,
+        _ => ServerFault::Status(500),
     }
 }
 
 #[tokio::test]
 async fn alarms_name_a_failing_hanging_or_dead_application() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     // Store the permissions before their proxy starts, so that no alarm can take them for a recent change.
     protect(&mesh, "guarded", "judge").await;
     let services = [("errors", 3), ("one-errs", 3), ("one-dies", 3)];
@@ -50,8 +50,8 @@ async fn alarms_name_a_failing_hanging_or_dead_application() {
 
     mesh.fail("errors", 3, error);
     mesh.fail("one-errs", 1, error);
-    mesh.fail("hangs", 1, |_| Fault::Hang);
-    mesh.fail("breaks", 1, |_| Fault::CutBody);
+    mesh.fail("hangs", 1, |_| ServerFault::Hang);
+    mesh.fail("breaks", 1, |_| ServerFault::CutBody);
     mesh.fail("last", 1, error);
     for service in ["dies", "one-dies", "judge"] {
         for server in &mut mesh.servers.get_mut(service).unwrap()[0] {
@@ -60,19 +60,19 @@ async fn alarms_name_a_failing_hanging_or_dead_application() {
     }
     let errs = instance("one-errs", 0);
     let expected = [
-        Expected::new("errors", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
-        Expected::new("hangs", "application", ["gave up"; 4]),
-        Expected::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", CLOSED, CLOSED]),
+        ExpectedDiagnosis::new("errors", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
+        ExpectedDiagnosis::new("hangs", "application", ["gave up"; 4]),
+        ExpectedDiagnosis::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", CLOSED, CLOSED]),
         // No alarm is expected for the two TCP protocols, because a truncated TCP response looks like a complete one.
-        Expected::new("breaks", "application", ["broke off", "broke off", "", ""]),
-        Expected::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
+        ExpectedDiagnosis::new("breaks", "application", ["broke off", "broke off", "", ""]),
+        ExpectedDiagnosis::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
         // No alarm is expected for `one-dies`, because its dead instance gets no more calls.
-        Expected::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
+        ExpectedDiagnosis::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
         // No alarm is expected for the TCP protocol in which the server speaks first. The server's greeting arrives before the connection
         // is closed, and counts as a successful response.
-        Expected::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
+        ExpectedDiagnosis::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
         // An authorization service checks only requests, so the TCP protocols keep working.
-        Expected::new("guarded", "dependency", [JUDGE, JUDGE, "", ""]),
+        ExpectedDiagnosis::new("guarded", "dependency", [JUDGE, JUDGE, "", ""]),
     ];
     expect_alarms(&mesh, &expected).await;
     expect_reports(&mesh, &expected).await;
@@ -82,7 +82,7 @@ async fn alarms_name_a_failing_hanging_or_dead_application() {
     }
     expect_figures(&mut mesh, |cell| match cell.service {
         "breaks" => cell.column.protocol.is_tcp(),
-        "middle" => cell.column.protocol == Protocol::TcpServerFirst,
+        "middle" => cell.column.protocol == WorkloadProtocol::TcpServerFirst,
         _ => false,
     })
     .await;

@@ -6,10 +6,10 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use ursa_harness::clouds::proxies::resource;
-use ursa_test_kit::workloads::{Caller, Fault, Protocol, Server};
+use ursa_test_kit::workloads::{ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
-use super::mesh::{COLUMNS, Cell, Column, Mesh, instance, service_ref};
-use super::verdicts::{Expected, expect_alarms, expect_figures, expect_reports, items, until_right};
+use super::mesh::{COLUMNS, OutageCase, OutageMesh, OutageProtocol, instance, service_ref};
+use super::verdicts::{ExpectedDiagnosis, expect_alarms, expect_figures, expect_reports, items, until_right};
 
 /// The name that the traffic statistics use for all addresses outside the mesh.
 const OUTSIDE: &str = "passthrough";
@@ -19,7 +19,7 @@ fn workload(name: &str) -> Value {
 }
 
 /// Builds the change that breaks the calls to `service`. It affects the protocol `column`, or all protocols if that is `None`.
-fn change(service: &str, column: Option<Column>) -> Vec<Value> {
+fn change(service: &str, column: Option<OutageProtocol>) -> Vec<Value> {
     let name = format!("{service}-{}", column.map_or("all", |column| column.name));
     let inbound = |kind: &str, default: Value| {
         let mut target = workload(service);
@@ -73,13 +73,13 @@ fn change(service: &str, column: Option<Column>) -> Vec<Value> {
 
 /// Starts the services that the policy changes will break, and their callers. Each workload that a change applies to has two instances, and
 /// a rollout wave of 10 % contains exactly one of them.
-async fn start(services: &[&'static str]) -> Option<(Mesh, Server)> {
-    let mut mesh = Mesh::start().await?;
+async fn start(services: &[&'static str]) -> Option<(OutageMesh, WorkloadServer)> {
+    let mut mesh = OutageMesh::start().await?;
     for service in services {
         let is_inbound = ["denied", "limited", "delayed"].contains(service);
         mesh.add_service(service, if is_inbound { 2 } else { 1 }).await;
     }
-    mesh.fail("timed-out", 1, |_| Fault::Delay(Duration::from_millis(800)));
+    mesh.fail("timed-out", 1, |_| ServerFault::Delay(Duration::from_millis(800)));
     let outside = call_outside(&mut mesh).await;
     mesh.call(services, 2, 50).await;
     Some((mesh, outside))
@@ -87,9 +87,9 @@ async fn start(services: &[&'static str]) -> Option<(Mesh, Server)> {
 
 /// Starts the workload `exporter`, which calls a server outside of the mesh. The application runs on the host of the global
 /// control plane, so that only its connections are redirected to the sidecar.
-async fn call_outside(mesh: &mut Mesh) -> Server {
+async fn call_outside(mesh: &mut OutageMesh) -> WorkloadServer {
     let (east, column) = (mesh.clouds.east.clone(), COLUMNS[2]);
-    let server = east.run(Server::start("outside", column.protocol, east.socket(7000))).await;
+    let server = east.run(WorkloadServer::start("outside", column.protocol, east.socket(7000))).await;
     let rules = "table ip t { chain c { type nat hook prerouting priority -100; tcp dport 7000 dnat to 127.0.0.1:15001; }; }";
     let mut command = Command::new("sh");
     command.args([
@@ -102,8 +102,10 @@ async fn call_outside(mesh: &mut Mesh) -> Server {
     let names = (&*instance("exporter", 0), "exporter");
     let started = mesh.clouds.start_sidecar("east", names, Ipv4Addr::new(127, 0, 2, 1), networking);
     started.await.unwrap();
-    let caller = mesh.clouds.nodes[0].run(Caller::start(column.protocol, server.address())).await;
-    let mut cell = Cell::new(OUTSIDE, column, "exporter", vec![caller]);
+    let caller = mesh.clouds.nodes[0]
+        .run(WorkloadClient::start(column.protocol, server.address()))
+        .await;
+    let mut cell = OutageCase::new(OUTSIDE, column, "exporter", vec![caller]);
     cell.start();
     mesh.cells.push(cell);
     server
@@ -124,14 +126,14 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
         mesh.wait_for_a_call(service).await;
     }
     let mut expected = vec![
-        Expected::new("denied", "change", ["MeshTrafficPermission denied-all"; 4]),
-        Expected::new("limited", "change", ["MeshRateLimit limited-all"; 4]),
+        ExpectedDiagnosis::new("denied", "change", ["MeshTrafficPermission denied-all"; 4]),
+        ExpectedDiagnosis::new("limited", "change", ["MeshRateLimit limited-all"; 4]),
         // No alarm is expected for the TCP protocol in which the server speaks first. The server's greeting counts as a response, so the
         // timeout looks like the normal close of an idle connection.
-        Expected::new("timed-out", "change", ["MeshTimeout timed-out-all", "400ms", "timed out", ""]),
-        Expected::new("cut", "change", ["MeshTimeout cut-all", "450ms", "", ""]),
-        Expected::new("rerouted", "change", ["Route rerouted-all"; 4]),
-        Expected::new(OUTSIDE, "change", ["MeshPassthrough"; 4]),
+        ExpectedDiagnosis::new("timed-out", "change", ["MeshTimeout timed-out-all", "400ms", "timed out", ""]),
+        ExpectedDiagnosis::new("cut", "change", ["MeshTimeout cut-all", "450ms", "", ""]),
+        ExpectedDiagnosis::new("rerouted", "change", ["Route rerouted-all"; 4]),
+        ExpectedDiagnosis::new(OUTSIDE, "change", ["MeshPassthrough"; 4]),
     ];
     for alarm in expect_alarms(&mesh, &expected).await {
         let (_, revision) = revisions.iter().find(|(service, _)| alarm["service"]["name"] == *service).unwrap();
@@ -151,13 +153,13 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
     expected.pop();
     expect_reports(&mesh, &expected).await;
     expect_figures(&mut mesh, |cell| {
-        cell.service == "timed-out" && cell.column.protocol == Protocol::TcpServerFirst
+        cell.service == "timed-out" && cell.column.protocol == WorkloadProtocol::TcpServerFirst
     })
     .await;
 }
 
 /// Starts the rollout of a change, and returns the rollout's name. The first wave is 10 % of the proxies.
-async fn roll_out(mesh: &Mesh, service: &str, column: Column) -> String {
+async fn roll_out(mesh: &OutageMesh, service: &str, column: OutageProtocol) -> String {
     let name = format!("{service}-{}", column.name);
     // Turn off the rollout's latency check, unless the change under test adds a delay. Other tests keep the machine busy, which can slow
     // calls down for unrelated reasons.
@@ -171,7 +173,7 @@ async fn roll_out(mesh: &Mesh, service: &str, column: Column) -> String {
 }
 
 /// Waits until each rollout has its expected phase and message text. Paused rollouts are then aborted.
-async fn expect_ends(mesh: &Mesh, expected: &[(String, &str, String)]) {
+async fn expect_ends(mesh: &OutageMesh, expected: &[(String, &str, String)]) {
     let global = mesh.global();
     until_right("the rollouts end as they should", async || {
         let rollouts = global.get("/meshes/default/rollouts").await.unwrap();
@@ -186,7 +188,7 @@ async fn expect_ends(mesh: &Mesh, expected: &[(String, &str, String)]) {
                     .cells
                     .iter()
                     .filter(|cell| *name == format!("{}-{}", cell.service, cell.column.name));
-                let failures = Vec::from_iter(cells.flat_map(Cell::outcomes).filter_map(|outcome| outcome.failure).take(20));
+                let failures = Vec::from_iter(cells.flat_map(OutageCase::outcomes).filter_map(|outcome| outcome.failure).take(20));
                 format!("{name} is not {phase} with {words:?}: {status}. Its callers' first failures: {failures:?}")
             })
         };
@@ -212,11 +214,11 @@ async fn bad_rollouts_are_rolled_back_in_each_protocol_and_harmless_ones_succeed
         for service in services.into_iter().chain([OUTSIDE]) {
             let (phase, words) = match (service, column.protocol) {
                 ("healthy", _) => ("Succeeded", String::new()),
-                (OUTSIDE, Protocol::Tcp) => ("TakenBack", "from exporter".to_owned()),
+                (OUTSIDE, WorkloadProtocol::Tcp) => ("TakenBack", "from exporter".to_owned()),
                 // The rollout must pause in these cases. Ursa sees that a timeout closes the TCP connections, but it cannot know whether
                 // the response was complete.
-                ("cut", Protocol::Tcp) | ("timed-out", Protocol::TcpServerFirst) => ("Paused", "cannot see".to_owned()),
-                (OUTSIDE, _) | ("delayed", Protocol::Tcp) | ("cut" | "delayed", Protocol::TcpServerFirst) => continue,
+                ("cut", WorkloadProtocol::Tcp) | ("timed-out", WorkloadProtocol::TcpServerFirst) => ("Paused", "cannot see".to_owned()),
+                (OUTSIDE, _) | ("delayed", WorkloadProtocol::Tcp) | ("cut" | "delayed", WorkloadProtocol::TcpServerFirst) => continue,
                 _ => ("TakenBack", format!("to {service}")),
             };
             expected.push((roll_out(&mesh, service, column).await, phase, words));

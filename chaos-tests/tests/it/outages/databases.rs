@@ -11,10 +11,10 @@ use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
-use ursa_test_kit::wait::{self, Wait};
-use ursa_test_kit::workloads::{Call, Caller, Fault, Protocol};
+use ursa_test_kit::wait::{self, ConditionWaiter};
+use ursa_test_kit::workloads::{CallSpec, ServerFault, WorkloadClient, WorkloadProtocol};
 
-use super::mesh::{Mesh, service_ref};
+use super::mesh::{OutageMesh, service_ref};
 use super::verdicts::{alarms, items, until_right};
 
 const DATABASE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 15432);
@@ -89,7 +89,7 @@ async fn keep_connection(address: SocketAddr, row: usize, place: u32, is_outage:
     }
 }
 
-async fn start_postgres(mesh: &Mesh) -> Option<Child> {
+async fn start_postgres(mesh: &OutageMesh) -> Option<Child> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let Some(bin): Option<PathBuf> = versions
         .map(|version| version.path().join("bin"))
@@ -127,7 +127,7 @@ async fn start_postgres(mesh: &Mesh) -> Option<Child> {
 }
 
 /// Starts a service for each of the [`ROWS`], the HTTP service `api`, and their caller `shop`. Its outbounds have the ports from 20000 on.
-async fn start_services(mesh: &mut Mesh) {
+async fn start_services(mesh: &mut OutageMesh) {
     for (host, (service, ..)) in (1..).zip(ROWS) {
         let inbound = json!([{"port": 80, "serviceAddress": DATABASE.ip(), "servicePort": DATABASE.port(), "protocol": "tcp"}]);
         let started = mesh.clouds.start_sidecar(
@@ -155,16 +155,18 @@ async fn start_services(mesh: &mut Mesh) {
 
 #[tokio::test]
 async fn hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_raises_none() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     let Some(_postgres) = start_postgres(&mesh).await else { return };
     start_services(&mut mesh).await;
     let (east, west) = (mesh.clouds.east.clone(), mesh.clouds.west.clone());
     let mut lock = wait::for_state("PostgreSQL is up", async || west.run(Session::open(DATABASE)).await, Result::is_ok)
         .await
         .unwrap();
-    mesh.fail("api", 1, |_| Fault::Delay(Duration::from_millis(25)));
-    let http = east.run(Caller::start(Protocol::Http1, (CALLER, 20_006).into())).await;
-    let _calls = [(); 3].map(|()| http.call_steadily(Call::default(), PERIOD));
+    mesh.fail("api", 1, |_| ServerFault::Delay(Duration::from_millis(25)));
+    let http = east
+        .run(WorkloadClient::start(WorkloadProtocol::Http1, (CALLER, 20_006).into()))
+        .await;
+    let _calls = [(); 3].map(|()| http.call_steadily(CallSpec::default(), PERIOD));
     let (is_outage, answers) = (watch::Sender::new(false), ROWS.map(|_| Arc::new(AtomicUsize::new(0))));
     for (port, (row, (_, size, ..))) in (20_000..).zip(ROWS.into_iter().enumerate()) {
         let address = SocketAddr::from((CALLER, port));
@@ -174,7 +176,7 @@ async fn hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_rai
             east.run(async { drop(tokio::spawn(connection)) }).await;
         }
     }
-    let in_use = Wait::new("each pool has had answers for 20 s").deadline(Duration::from_secs(60));
+    let in_use = ConditionWaiter::new("each pool has had answers for 20 s").deadline(Duration::from_secs(60));
     in_use.until(async || answers.iter().all(|count| count.load(Relaxed) >= 40)).await;
     // On a busy machine, a sidecar reports less often, and so recognises a pool later.
     let mut totals = std::collections::BTreeSet::new();
@@ -187,7 +189,7 @@ async fn hung_database_and_a_fortyfold_latency_raise_alarms_and_a_quiet_pool_rai
 
     lock.exchange(b"Q", "select pg_advisory_lock(1)").await.unwrap();
     is_outage.send_replace(true);
-    mesh.fail("api", 1, |_| Fault::Delay(Duration::from_secs(1)));
+    mesh.fail("api", 1, |_| ServerFault::Delay(Duration::from_secs(1)));
     let expected = [
         ("hung", "gave up"),
         ("hung-without-timeout", "got nothing back"),

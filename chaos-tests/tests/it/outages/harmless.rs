@@ -5,16 +5,16 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use ursa_test_kit::wait;
 
-use super::mesh::{Mesh, instance};
+use super::mesh::{OutageMesh, instance};
 use super::verdicts::{alarms, expect_figures, items, until_right};
 
-async fn stop_in_order(mesh: &mut Mesh, name: &str) {
+async fn stop_in_order(mesh: &mut OutageMesh, name: &str) {
     let mut sidecar = mesh.clouds.signal(name, Signal::SIGTERM).unwrap();
     assert!(wait::within("the sidecar ends", sidecar.wait()).await.unwrap().success());
 }
 
 /// Returns each service as `NAME STATE`.
-async fn states(mesh: &Mesh) -> Vec<String> {
+async fn states(mesh: &OutageMesh) -> Vec<String> {
     let services = mesh.global().get("/_health/services").await.unwrap();
     let state = |service: &Value| format!("{} {}", service["service"]["name"], service["state"]).replace('"', "");
     let mut states: Vec<String> = items(&services, "items").iter().map(state).collect();
@@ -25,7 +25,7 @@ async fn states(mesh: &Mesh) -> Vec<String> {
 
 #[tokio::test]
 async fn restarts_stalls_and_a_stopped_control_plane_are_no_outage() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     for (service, instances) in [("cart", 2), ("report", 1)] {
         mesh.add_service(service, instances).await;
     }

@@ -4,47 +4,49 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ursa_harness::builder::{MeshBuilder, Part};
+use ursa_harness::builder::{MeshBuilder, MeshComponent};
 use ursa_harness::clouds::proxies::{identity, resource};
-use ursa_harness::clouds::{Clouds, HostApi};
+use ursa_harness::clouds::{HostApi, TestMesh};
 use ursa_harness::mesh::topology::port;
 use ursa_model::{Kind, Labels, Resource, ResourceKey, share::RolloutShare};
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
+use ursa_test_kit::workloads::{
+    BodyShape, CallFailure, CallSpec, ObservedCall, ServerFault, SteadyCalls, WorkloadClient, WorkloadProtocol, WorkloadServer,
+};
 
 /// One protocol that the outage tests cover: a column of the outage matrix. `name` names both the protocol's port and the workload that
 /// calls this port.
 #[derive(Clone, Copy, Debug)]
-pub struct Column {
+pub struct OutageProtocol {
     pub name: &'static str,
-    pub protocol: Protocol,
+    pub protocol: WorkloadProtocol,
     pub port: u16,
 }
 
-const fn column(name: &'static str, protocol: Protocol, port: u16) -> Column {
-    Column { name, protocol, port }
+const fn column(name: &'static str, protocol: WorkloadProtocol, port: u16) -> OutageProtocol {
+    OutageProtocol { name, protocol, port }
 }
 
-pub const COLUMNS: [Column; 4] = [
-    column("http", Protocol::Http1, 80),
-    column("grpc", Protocol::Grpc, 81),
-    column("tcp", Protocol::Tcp, 82),
-    column("greeting", Protocol::TcpServerFirst, 83),
+pub const COLUMNS: [OutageProtocol; 4] = [
+    column("http", WorkloadProtocol::Http1, 80),
+    column("grpc", WorkloadProtocol::Grpc, 81),
+    column("tcp", WorkloadProtocol::Tcp, 82),
+    column("greeting", WorkloadProtocol::TcpServerFirst, 83),
 ];
 /// Offset from a service's port to the port on which its application listens.
 const APPLICATION: u16 = 9000;
 /// The time between two calls of one caller.
 const PERIOD: Duration = Duration::from_millis(500);
 
-impl Column {
+impl OutageProtocol {
     /// Returns the calls that the callers of this protocol make. Every protocol has a short call, and HTTP also has a POST. Every protocol
     /// except `TcpServerFirst` also has a download or stream that takes 500 ms.
-    pub fn calls(self) -> Vec<Call> {
-        let download = Call::default().download(Body::chunks(2, 1024, Duration::from_millis(250)));
+    pub fn calls(self) -> Vec<CallSpec> {
+        let download = CallSpec::default().download(BodyShape::chunks(2, 1024, Duration::from_millis(250)));
         let calls = match self.protocol {
-            Protocol::Http1 => vec![Call::default(), Call::post(Body::bytes(100)), download],
-            Protocol::TcpServerFirst => vec![Call::default()],
-            _ => vec![Call::default(), download],
+            WorkloadProtocol::Http1 => vec![CallSpec::default(), CallSpec::post(BodyShape::bytes(100)), download],
+            WorkloadProtocol::TcpServerFirst => vec![CallSpec::default()],
+            _ => vec![CallSpec::default(), download],
         };
         let deadline = Duration::from_secs(6);
         calls.into_iter().map(|call| call.deadline(deadline)).collect()
@@ -56,17 +58,17 @@ impl Column {
 }
 
 /// One cell of the outage matrix: the calls in one protocol to one service.
-pub struct Cell {
+pub struct OutageCase {
     pub service: &'static str,
-    pub column: Column,
+    pub column: OutageProtocol,
     /// The calling workload.
     pub from: String,
-    pub callers: Vec<Caller>,
+    pub callers: Vec<WorkloadClient>,
     running: Vec<SteadyCalls>,
 }
 
-impl Cell {
-    pub fn new(service: &'static str, column: Column, from: &str, callers: Vec<Caller>) -> Self {
+impl OutageCase {
+    pub fn new(service: &'static str, column: OutageProtocol, from: &str, callers: Vec<WorkloadClient>) -> Self {
         Self {
             service,
             column,
@@ -78,9 +80,9 @@ impl Cell {
 
     /// Returns the results of this cell's calls. Refused connections are left out, because they were made before the sidecar had
     /// its listener.
-    pub fn outcomes(&self) -> Vec<Outcome> {
-        let all = self.callers.iter().flat_map(Caller::outcomes);
-        all.filter(|outcome| outcome.failure != Some(Failure::Refused)).collect()
+    pub fn outcomes(&self) -> Vec<ObservedCall> {
+        let all = self.callers.iter().flat_map(WorkloadClient::outcomes);
+        all.filter(|outcome| outcome.failure != Some(CallFailure::Refused)).collect()
     }
 
     pub fn start(&mut self) {
@@ -97,17 +99,17 @@ impl Cell {
     }
 }
 
-impl std::fmt::Display for Cell {
+impl std::fmt::Display for OutageCase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} in {}", self.service, self.column.name)
     }
 }
 
-pub struct Mesh {
-    pub cells: Vec<Cell>,
+pub struct OutageMesh {
+    pub cells: Vec<OutageCase>,
     /// For each service and instance, the servers in the order of [`COLUMNS`].
-    pub servers: BTreeMap<&'static str, Vec<Vec<Server>>>,
-    pub clouds: Clouds,
+    pub servers: BTreeMap<&'static str, Vec<Vec<WorkloadServer>>>,
+    pub clouds: TestMesh,
     /// Number of sidecars started so far, from which each new sidecar gets its address.
     sidecars: u8,
     _data: tempfile::TempDir,
@@ -129,22 +131,22 @@ pub fn service_ref(name: &str) -> Value {
     json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}})
 }
 
-impl Mesh {
+impl OutageMesh {
     /// Starts the control planes and the zone ingress, with a permission that allows all calls. Skips the test if a program is missing.
     pub async fn start() -> Option<Self> {
         Self::with_nodes(1).await
     }
 
-    /// Like [`Mesh::start`], with this many nodes of the global control plane.
+    /// Like [`OutageMesh::start`], with this many nodes of the global control plane.
     pub async fn with_nodes(nodes: usize) -> Option<Self> {
         Self::with(|builder| builder.nodes(nodes)).await
     }
 
-    /// Like [`Mesh::start`]. If `OLDER_PROGRAMS` names the folder of an older version, the zones and their proxies run that.
+    /// Like [`OutageMesh::start`]. If `OLDER_PROGRAMS` names the folder of an older version, the zones and their proxies run that.
     pub async fn with_older_zones() -> Option<Self> {
         let parts = ["east", "west"]
             .into_iter()
-            .flat_map(|zone| [Part::zone(zone), Part::proxies(zone)]);
+            .flat_map(|zone| [MeshComponent::zone(zone), MeshComponent::proxies(zone)]);
         match std::env::var_os("OLDER_PROGRAMS").map(std::path::PathBuf::from) {
             Some(older) => Self::with(|builder| parts.fold(builder, |builder, part| builder.older(part, &older))).await,
             None => Self::start().await,
@@ -195,7 +197,7 @@ impl Mesh {
         self.add_instance_in("west", service, dependency).await;
     }
 
-    /// Like [`Mesh::add_instance`], but starts the instance in the given zone.
+    /// Like [`OutageMesh::add_instance`], but starts the instance in the given zone.
     pub async fn add_instance_in(&mut self, zone: &str, service: &'static str, dependency: Option<&'static str>) {
         let ip = self.next_address();
         let host = if zone == "west" { &self.clouds.west } else { &self.clouds.east };
@@ -203,15 +205,15 @@ impl Mesh {
         let (mut servers, mut inbound, mut outbound) = (Vec::new(), Vec::new(), Vec::new());
         for column in COLUMNS {
             let (port, application) = (column.port, APPLICATION + column.port);
-            let server = Server::start(name.clone(), column.protocol, (ip, application).into());
+            let server = WorkloadServer::start(name.clone(), column.protocol, (ip, application).into());
             let server = host.run(server).await;
             inbound.push(json!({"port": port, "servicePort": application, "name": column.name, "protocol": column.app_protocol()}));
             if let Some(dependency) = dependency {
                 let address = SocketAddr::from((ip, 20_000 + port));
                 outbound.push(outbound_to(dependency, column, address));
-                let caller = host.run(Caller::start(column.protocol, address)).await;
-                server.depend_on(&caller, Call::default());
-                self.cells.push(Cell::new(dependency, column, service, vec![caller]));
+                let caller = host.run(WorkloadClient::start(column.protocol, address)).await;
+                server.depend_on(&caller, CallSpec::default());
+                self.cells.push(OutageCase::new(dependency, column, service, vec![caller]));
             }
             servers.push(server);
         }
@@ -236,20 +238,24 @@ impl Mesh {
         }
     }
 
-    /// Starts one calling workload in zone east for each protocol. Its name is `prefix` followed by the protocol's name. Adds a `Cell` for
+    /// Starts one calling workload in zone east for each protocol. Its name is `prefix` followed by the protocol's name. Adds a `OutageCase` for
     /// each pair of protocol and service, and returns the indexes of these cells. They make no calls yet.
     pub async fn add_callers(&mut self, prefix: &str, services: &[&'static str], instances: usize) -> std::ops::Range<usize> {
         self.wait_for_services(services).await;
         let first = self.cells.len();
         for column in COLUMNS {
             let workload = format!("{prefix}{}", column.name);
-            let mut cells = Vec::from_iter(services.iter().map(|service| Cell::new(service, column, &workload, Vec::new())));
+            let mut cells = Vec::from_iter(
+                services
+                    .iter()
+                    .map(|service| OutageCase::new(service, column, &workload, Vec::new())),
+            );
             for index in 0..instances {
                 let (ip, mut outbound) = (self.next_address(), Vec::new());
                 for (port, cell) in (20_000..).zip(&mut cells) {
                     let address = SocketAddr::from((ip, port));
                     outbound.push(outbound_to(cell.service, column, address));
-                    let caller = self.clouds.east.run(Caller::start(column.protocol, address)).await;
+                    let caller = self.clouds.east.run(WorkloadClient::start(column.protocol, address)).await;
                     cell.callers.push(caller);
                 }
                 let names = (&*instance(&workload, index), &*workload);
@@ -264,17 +270,17 @@ impl Mesh {
     /// Starts callers of these services, and waits until each cell (one protocol to one service) has made `good` successful calls.
     pub async fn call(&mut self, services: &[&'static str], instances: usize, good: usize) {
         let cells = self.add_callers("", services, instances).await;
-        self.cells[cells].iter_mut().for_each(Cell::start);
+        self.cells[cells].iter_mut().for_each(OutageCase::start);
         self.wait_for_good_calls(good).await;
     }
 
     /// Waits until each cell (one protocol to one service) has made `more` further successful calls.
     pub async fn wait_for_good_calls(&self, more: usize) {
-        let good = |cell: &Cell| cell.outcomes().iter().filter(|outcome| outcome.is_ok()).count();
+        let good = |cell: &OutageCase| cell.outcomes().iter().filter(|outcome| outcome.is_ok()).count();
         let before: Vec<usize> = self.cells.iter().map(good).collect();
         for (cell, before) in self.cells.iter().zip(before) {
             let what = format!("{cell} has {more} more successful calls");
-            let wait = wait::Wait::new(&what).deadline(Duration::from_secs(60));
+            let wait = wait::ConditionWaiter::new(&what).deadline(Duration::from_secs(60));
             let wait = wait.context(|| format!("{:?}", cell.outcomes().last()));
             wait.until(async || good(cell) >= before + more).await;
         }
@@ -289,7 +295,7 @@ impl Mesh {
     }
 
     /// Makes the first `instances` of a service fail. `fault` chooses the fault for a protocol.
-    pub fn fail(&self, service: &str, instances: usize, fault: impl Fn(Protocol) -> Fault) {
+    pub fn fail(&self, service: &str, instances: usize, fault: impl Fn(WorkloadProtocol) -> ServerFault) {
         for servers in self.servers[service].iter().take(instances) {
             for (server, column) in servers.iter().zip(COLUMNS) {
                 server.fail(fault(column.protocol));
@@ -297,12 +303,12 @@ impl Mesh {
         }
     }
 
-    pub fn cells_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Cell> {
+    pub fn cells_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a OutageCase> {
         self.cells.iter().filter(move |cell| cell.service == service)
     }
 }
 
-pub fn outbound_to(service: &str, column: Column, address: SocketAddr) -> Value {
+pub fn outbound_to(service: &str, column: OutageProtocol, address: SocketAddr) -> Value {
     let mut backend = service_ref(service);
     backend["port"] = column.port.into();
     json!({"address": address.ip(), "port": address.port(), "backendRef": backend})

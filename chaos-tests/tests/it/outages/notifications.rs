@@ -6,16 +6,16 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use ursa_harness::clouds::{node_name, proxies::resource};
-use ursa_test_kit::{wait, webhook::Webhook, workloads::Server};
+use ursa_test_kit::{wait, webhook::FakeWebhook, workloads::WorkloadServer};
 
 use super::applications::error;
-use super::mesh::{COLUMNS, Cell, Mesh};
+use super::mesh::{COLUMNS, OutageCase, OutageMesh};
 use super::verdicts::items;
 
 /// Restarts the global control plane with a webhook as its receiver.
-pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
+pub async fn add_chat(mesh: &mut OutageMesh, settle: &str) -> FakeWebhook {
     let clouds = &mut mesh.clouds;
-    let chat = clouds.nodes[0].run(Webhook::start()).await;
+    let chat = clouds.nodes[0].run(FakeWebhook::start()).await;
     let address: std::net::SocketAddr = chat.url.split('/').nth(2).unwrap().parse().unwrap();
     for id in 1..=clouds.nodes.len() {
         // The webhook listens on the loopback of the first node's host.
@@ -42,7 +42,7 @@ pub async fn add_chat(mesh: &mut Mesh, settle: &str) -> Webhook {
 
 #[tokio::test]
 async fn firewalled_zone_control_plane_warns_once_and_fails_wait_for_all() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("cart", 2).await;
     mesh.add_service("pay", 1).await;
@@ -100,7 +100,7 @@ async fn firewalled_zone_control_plane_warns_once_and_fails_wait_for_all() {
 
 #[tokio::test]
 async fn denial_and_stranger_page_nobody_but_a_removed_permission_pages_until_it_is_accepted() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     let permission = |name: &str, service: &str, list: &str, callers: &[&str]| {
         let id = |caller| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.east.mesh.local/workload/{caller}")}});
@@ -113,7 +113,7 @@ async fn denial_and_stranger_page_nobody_but_a_removed_permission_pages_until_it
     mesh.add_service("cart", 1).await;
     mesh.add_instance_in("east", "vault", None).await;
     let cells = mesh.add_callers("", &["cart", "vault"], 1).await;
-    mesh.cells[cells].iter_mut().for_each(Cell::start);
+    mesh.cells[cells].iter_mut().for_each(OutageCase::start);
     for cell in mesh.cells_of("cart") {
         let works = async || cell.outcomes().iter().filter(|outcome| outcome.is_ok()).count() >= 5;
         wait::until(&format!("{cell} works"), works).await;
@@ -122,7 +122,7 @@ async fn denial_and_stranger_page_nobody_but_a_removed_permission_pages_until_it
         let (succeeded, output, notes) = mesh.clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
         (succeeded, output + &notes)
     };
-    let wait = |what| wait::Wait::new(what).deadline(Duration::from_secs(90));
+    let wait = |what| wait::ConditionWaiter::new(what).deadline(Duration::from_secs(90));
 
     global
         .put(permission("shut", "cart", "deny", &["grpc", "tcp", "greeting"]))
@@ -174,7 +174,7 @@ async fn denial_and_stranger_page_nobody_but_a_removed_permission_pages_until_it
 
 #[tokio::test]
 async fn failure_chain_and_rollback_send_one_notification_each() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("last", 1).await;
     mesh.add_instance("middle", Some("last")).await;
@@ -192,7 +192,7 @@ async fn failure_chain_and_rollback_send_one_notification_each() {
     let (done, shown) = mesh.clouds.ursactl(&["alarms", "ack", id, "--comment", "mine"]).await.unwrap();
     assert!(done && shown.contains("by mesh-system:admin: mine"), "{shown}");
     chat.wait_for("Acknowledged: ").await;
-    mesh.servers["last"][0].iter().for_each(Server::recover);
+    mesh.servers["last"][0].iter().for_each(WorkloadServer::recover);
 
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "http"}});
     let patch = json!({"cluster": {"operation": "Add", "value": "name: refused\ntype: EDS\nconnectTimeout: 1s"}});

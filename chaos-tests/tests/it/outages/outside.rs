@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 use ursa_harness::clouds::proxies::resource;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Call, Caller};
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient};
 
 use super::applications::error;
-use super::mesh::{COLUMNS, Cell, Mesh, instance};
+use super::mesh::{COLUMNS, OutageCase, OutageMesh, instance};
 use super::verdicts::{expect_figures, items};
 
 /// Starts a permissive service in zone west, and adds one cell with a caller without a sidecar for each protocol.
-pub async fn add_open_service(mesh: &mut Mesh, service: &'static str) {
+pub async fn add_open_service(mesh: &mut OutageMesh, service: &'static str) {
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": service}});
     let spec = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
     mesh.global().put(resource("MeshTLS", service, spec)).await.unwrap();
@@ -22,25 +22,25 @@ pub async fn add_open_service(mesh: &mut Mesh, service: &'static str) {
     // A permissive port waits for the caller's first bytes, so the protocol in which the server speaks first is left out.
     for column in COLUMNS.into_iter().take(3) {
         let address = SocketAddr::new(mesh.servers[service][0][0].address().ip(), column.port);
-        let caller = mesh.clouds.west.run(Caller::start(column.protocol, address)).await;
-        mesh.cells.push(Cell::new(service, column, "outside", vec![caller]));
+        let caller = mesh.clouds.west.run(WorkloadClient::start(column.protocol, address)).await;
+        mesh.cells.push(OutageCase::new(service, column, "outside", vec![caller]));
     }
 }
 
 #[tokio::test]
 async fn callers_without_a_sidecar_are_counted_once_and_tapped() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     add_open_service(&mut mesh, "shop").await;
     mesh.add_instance("front", Some("shop")).await;
-    mesh.cells.iter_mut().for_each(Cell::start);
+    mesh.cells.iter_mut().for_each(OutageCase::start);
     let pool = SocketAddr::new(mesh.servers["shop"][0][0].address().ip(), COLUMNS[2].port);
     let pool = mesh
         .clouds
         .west
-        .run(Caller::start(COLUMNS[2].protocol, pool))
+        .run(WorkloadClient::start(COLUMNS[2].protocol, pool))
         .await
         .reuse_connections();
-    assert!(pool.call(Call::default()).await.is_ok());
+    assert!(pool.call(CallSpec::default()).await.is_ok());
     mesh.cells[2].callers.push(pool);
     mesh.wait_for_good_calls(2).await;
     for (server, column) in mesh.servers["shop"][0].iter().zip(COLUMNS).take(2) {

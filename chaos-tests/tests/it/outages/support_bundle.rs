@@ -4,7 +4,7 @@ use ursa_harness::clouds::proxies::resource;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
 
-use super::mesh::{Mesh, instance, service_ref};
+use super::mesh::{OutageMesh, instance, service_ref};
 use super::verdicts::items;
 
 /// A secret that users wrote into policies, and the same in hexadecimal and in base64.
@@ -52,7 +52,7 @@ fn policies() -> [Value; 4] {
 
 #[tokio::test]
 async fn support_bundle_has_the_proxys_configuration_and_no_secret() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     mesh.add_service("cart", 1).await;
     mesh.call(&["cart"], 1, 1).await;
     let (proxy, folder) = (instance("http", 0), &mesh.clouds.paths.data);

@@ -7,10 +7,10 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Call, Fault};
+use ursa_test_kit::workloads::{CallSpec, ServerFault};
 
 use super::applications::error;
-use super::mesh::{Mesh, instance};
+use super::mesh::{OutageMesh, instance};
 use super::verdicts::items;
 
 /// A running `ursactl tap --json` of the user jane.
@@ -21,7 +21,7 @@ struct Tap {
 
 impl Tap {
     /// Starts a tap, and waits for its first note, which must contain `note`.
-    async fn start(mesh: &Mesh, arguments: &str, note: &str) -> Self {
+    async fn start(mesh: &OutageMesh, arguments: &str, note: &str) -> Self {
         let (host, mut command) = (&mesh.clouds.nodes[0], mesh.clouds.command("ursactl"));
         let line = format!(
             "--address {} --ca-file ca/ca.crt --token-file jane.token tap --json {arguments}",
@@ -50,7 +50,7 @@ impl Tap {
     }
 }
 
-async fn let_jane_tap(mesh: &Mesh, service: &str) {
+async fn let_jane_tap(mesh: &OutageMesh, service: &str) {
     let role =
         json!({"type": "AccessRole", "name": "tap", "rules": [{"names": [service], "access": ["TAP"]}, {"access": ["VIEW_CONFIG_DUMP"]}]});
     let binding = json!({"type": "AccessRoleBinding", "name": "tap", "subjects": [{"type": "User", "name": "jane"}], "roles": ["tap"]});
@@ -70,7 +70,7 @@ async fn let_jane_tap(mesh: &Mesh, service: &str) {
 }
 
 /// Returns the statistics of the HTTP caller's Envoy whose names begin with `prefix`.
-async fn statistics(mesh: &Mesh, prefix: &str) -> Vec<String> {
+async fn statistics(mesh: &OutageMesh, prefix: &str) -> Vec<String> {
     let (_, all) = mesh
         .clouds
         .ursactl(&["inspect", "proxy", &instance("http", 0), "--type", "stats"])
@@ -83,11 +83,11 @@ async fn statistics(mesh: &Mesh, prefix: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn tap_streams_calls_to_authorized_users_until_they_disconnect() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     mesh.add_service("pay", 2).await;
     mesh.add_instance_in("east", "near", None).await;
     mesh.call(&["pay", "near"], 1, 2).await;
-    futures::future::join_all(mesh.cells.iter_mut().map(super::mesh::Cell::stop)).await;
+    futures::future::join_all(mesh.cells.iter_mut().map(super::mesh::OutageCase::stop)).await;
     let_jane_tap(&mesh, "pay").await;
     let listeners = statistics(&mesh, "listener_manager.listener_").await;
     Tap::start(&mesh, "near", "need the access TAP").await;
@@ -95,9 +95,9 @@ async fn tap_streams_calls_to_authorized_users_until_they_disconnect() {
 
     let mut tap = Tap::start(&mesh, "pay", "Tapping").await;
     let http = &mesh.cells_of("pay").next().unwrap().callers[0];
-    mesh.cells_of("near").next().unwrap().callers[0].call(Call::default()).await;
+    mesh.cells_of("near").next().unwrap().callers[0].call(CallSpec::default()).await;
     for cell in mesh.cells_of("pay") {
-        let (made, shown) = (cell.callers[0].call(Call::default()).await, tap.next().await);
+        let (made, shown) = (cell.callers[0].call(CallSpec::default()).await, tap.next().await);
         let expected = match cell.column.protocol.is_tcp() {
             true => "the ingress of west".to_owned(),
             false => format!("{} in west", made.instance.unwrap()),
@@ -108,19 +108,19 @@ async fn tap_streams_calls_to_authorized_users_until_they_disconnect() {
             "{shown}"
         );
     }
-    http.call(Call::default().path("/a%0A&b?key=secret").header("authorization", "secret"))
+    http.call(CallSpec::default().path("/a%0A&b?key=secret").header("authorization", "secret"))
         .await;
     assert_eq!(tap.next().await["path"], "/a%0A&b");
-    http.call(Call::default().path(&"/x".repeat(29_000))).await;
+    http.call(CallSpec::default().path(&"/x".repeat(29_000))).await;
     assert_eq!(tap.next().await["path"], "/x".repeat(128) + "…");
 
     // One failure among many calls at once must stay in the sample, and the weights must add up.
     mesh.servers["pay"]
         .iter()
-        .for_each(|servers| servers[0].fail_below("/rare", Fault::Status(500)));
+        .for_each(|servers| servers[0].fail_below("/rare", ServerFault::Status(500)));
     let many = (0..40).map(async |caller| {
         for call in 0..20 {
-            http.call(Call::default().path(if (caller, call) == (7, 7) { "/rare" } else { "/" }))
+            http.call(CallSpec::default().path(if (caller, call) == (7, 7) { "/rare" } else { "/" }))
                 .await;
         }
     });
@@ -153,9 +153,9 @@ async fn tap_streams_calls_to_authorized_users_until_they_disconnect() {
     assert_eq!(statistics(&mesh, "listener_manager.listener_").await, listeners);
 }
 
-async fn sums_name_the_failing_instance(mesh: &mut Mesh) {
+async fn sums_name_the_failing_instance(mesh: &mut OutageMesh) {
     mesh.fail("pay", 1, error);
-    mesh.cells.iter_mut().for_each(super::mesh::Cell::start);
+    mesh.cells.iter_mut().for_each(super::mesh::OutageCase::start);
     let shares = async |service, from, expected: &[(usize, &str, u8)]| {
         let expected = Vec::from_iter(
             expected

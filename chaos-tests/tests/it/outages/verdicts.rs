@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use ursa_test_kit::wait::Wait;
+use ursa_test_kit::wait::ConditionWaiter;
 
-use super::mesh::{Cell, Mesh};
+use super::mesh::{OutageCase, OutageMesh};
 
 /// The alarm and the diagnosis that Ursa must report for the outage of one service.
-pub struct Expected {
+pub struct ExpectedDiagnosis {
     pub service: &'static str,
     /// The field `blame` of the alarm.
     pub blame: &'static str,
@@ -17,14 +17,14 @@ pub struct Expected {
     pub words: [Option<String>; 4],
 }
 
-impl Expected {
+impl ExpectedDiagnosis {
     pub fn new(service: &'static str, blame: &'static str, words: [&str; 4]) -> Self {
         let words = words.map(|text| Some(text.to_owned()).filter(|text| !text.is_empty()));
         Self { service, blame, words }
     }
 
-    fn cells<'a>(&'a self, mesh: &'a Mesh) -> impl Iterator<Item = (&'a Cell, &'a str)> {
-        let words = |cell: &Cell| self.words[usize::from(cell.column.port - 80)].as_deref();
+    fn cells<'a>(&'a self, mesh: &'a OutageMesh) -> impl Iterator<Item = (&'a OutageCase, &'a str)> {
+        let words = |cell: &OutageCase| self.words[usize::from(cell.column.port - 80)].as_deref();
         mesh.cells_of(self.service).filter_map(move |cell| Some((cell, words(cell)?)))
     }
 }
@@ -35,24 +35,24 @@ pub fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
 
 /// Waits until `problems` returns an empty list.
 pub async fn until_right(what: &str, problems: impl AsyncFnMut() -> Vec<String>) {
-    let wait = Wait::new(what).deadline(Duration::from_secs(100));
+    let wait = ConditionWaiter::new(what).deadline(Duration::from_secs(100));
     wait.for_state(problems, Vec::is_empty).await;
 }
 
 /// Returns the alarms of the global control plane that are marked as `certain`. The others are only notices.
-pub async fn alarms(mesh: &Mesh) -> Vec<Value> {
+pub async fn alarms(mesh: &OutageMesh) -> Vec<Value> {
     let answer = mesh.global().get("/traffic/alarms").await.unwrap();
     let certain = items(&answer, "alarms").iter().filter(|alarm| alarm["certain"] == true);
     certain.cloned().collect()
 }
 
-fn is_about(alarm: &Value, cell: &Cell) -> bool {
+fn is_about(alarm: &Value, cell: &OutageCase) -> bool {
     let mut services = items(alarm, "services").iter().chain([&alarm["service"]]);
     services.any(|service| service["name"] == cell.service) && items(alarm, "callers").iter().any(|caller| caller["workload"] == *cell.from)
 }
 
 /// Waits until each expected outage appears in one alarm with the right cause, and no other service has an alarm. Returns the alarms.
-pub async fn expect_alarms(mesh: &Mesh, expected: &[Expected]) -> Vec<Value> {
+pub async fn expect_alarms(mesh: &OutageMesh, expected: &[ExpectedDiagnosis]) -> Vec<Value> {
     until_right("each outage has one alarm that names its cause", async || {
         let (alarms, mut problems) = (alarms(mesh).await, Vec::new());
         for row in expected {
@@ -83,7 +83,7 @@ pub async fn expect_alarms(mesh: &Mesh, expected: &[Expected]) -> Vec<Value> {
 }
 
 /// Checks that `ursactl check`, `traffic` and `why` report each expected outage with the same text as its alarm.
-pub async fn expect_reports(mesh: &Mesh, expected: &[Expected]) {
+pub async fn expect_reports(mesh: &OutageMesh, expected: &[ExpectedDiagnosis]) {
     until_right("ursactl names each outage", async || {
         let (is_well, check) = mesh.clouds.ursactl(&["check"]).await.unwrap();
         let (_, traffic) = mesh.clouds.ursactl(&["traffic"]).await.unwrap();
@@ -109,11 +109,11 @@ pub async fn expect_reports(mesh: &Mesh, expected: &[Expected]) {
 /// Stops all calls, and compares the global control plane's statistics with the callers' results. The number of calls and the share of
 /// failed calls must agree within 2 percentage points. `unseen` selects the pairs of protocol and service whose failures Ursa cannot
 /// detect.
-pub async fn expect_figures(mesh: &mut Mesh, unseen: impl Fn(&Cell) -> bool) {
-    futures::future::join_all(mesh.cells.iter_mut().map(Cell::stop)).await;
+pub async fn expect_figures(mesh: &mut OutageMesh, unseen: impl Fn(&OutageCase) -> bool) {
+    futures::future::join_all(mesh.cells.iter_mut().map(OutageCase::stop)).await;
     until_right("the figures agree with the callers' results", async || {
         let picture = mesh.global().get("/traffic?window=1h&size=1000").await.unwrap();
-        let problem = |cell: &Cell| {
+        let problem = |cell: &OutageCase| {
             let is_own = |edge: &&Value| edge["from"]["workload"] == *cell.from && edge["to"]["name"] == cell.service;
             let is_port = |edge: &&Value| edge["to"]["port"].as_str().is_none_or(|port| port == cell.column.name);
             let edge = items(&picture, "edges").iter().filter(is_own).find(is_port);

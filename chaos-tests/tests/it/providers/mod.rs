@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use ursa_bench::scale::process::put;
-use ursa_bench::scale::rollouts::mesh::{Extras, Mesh};
-use ursa_harness::client::Api;
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::traffic::load::Load;
+use ursa_bench::scale::rollouts::mesh::{BenchMeshOptions, RolloutBenchMesh};
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::traffic::load::LoadGenerator;
 use ursa_test_kit::{network, patience};
 
 mod spire;
@@ -28,10 +28,10 @@ async fn in_folder(scenario: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) {
     }
 }
 
-async fn start(dir: &Path, extras: Extras) -> anyhow::Result<Mesh> {
+async fn start(dir: &Path, extras: BenchMeshOptions) -> anyhow::Result<RolloutBenchMesh> {
     let envoy = ursa_test_kit::envoy::find().context("this test needs Envoy")?;
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
-    Box::pin(Mesh::start_with(bin, dir, &envoy, crate::address(), 1, extras)).await
+    Box::pin(RolloutBenchMesh::start_with(bin, dir, &envoy, crate::address(), 1, extras)).await
 }
 
 /// Runs a command in `dir`, and returns its output. The command is split at spaces, so no argument may contain one.
@@ -44,7 +44,7 @@ fn run(dir: &Path, command: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Stores a MeshIdentity that selects all proxies. It wins over the mesh's existing MeshIdentity, because its name sorts first.
-async fn put_identity(mesh: &Mesh, mut spec: Value) -> anyhow::Result<()> {
+async fn put_identity(mesh: &RolloutBenchMesh, mut spec: Value) -> anyhow::Result<()> {
     spec["selector"] = json!({"dataplane": {"matchLabels": {}}});
     let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "company", "spec": spec});
     put(mesh.global(), "/meshes/default/meshidentities/company", &identity)
@@ -53,18 +53,18 @@ async fn put_identity(mesh: &Mesh, mut spec: Value) -> anyhow::Result<()> {
 }
 
 /// Waits until the test call in every zone returns this HTTP status.
-async fn calls_get(mesh: &Mesh, status: u16) -> anyhow::Result<()> {
+async fn calls_get(mesh: &RolloutBenchMesh, status: u16) -> anyhow::Result<()> {
     for call in mesh.calls() {
         let look = async || {
-            let answer = Api::new(call.target.clone()).get("/").await?;
-            Ok(Poll::when(answer.status == status, (), || answer.text()))
+            let answer = TestHttpClient::new(call.target.clone()).get("/").await?;
+            Ok(PollOutcome::when(answer.status == status, (), || answer.text()))
         };
         wait_through(&format!("a call gets {status}"), patience::scaled(SOON), POLL_INTERVAL, look).await?;
     }
     Ok(())
 }
 
-async fn none_failed(loads: Vec<Load>) -> anyhow::Result<()> {
+async fn none_failed(loads: Vec<LoadGenerator>) -> anyhow::Result<()> {
     for load in loads {
         let outcome = load.stop().await;
         ensure!(outcome.ok > 0 && outcome.failed == 0, "{:?}", outcome.failures);

@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 
 use super::*;
 
@@ -17,14 +17,14 @@ async fn spire_issues_and_renews_the_certificates() {
 }
 
 async fn scenario(dir: &Path) -> anyhow::Result<()> {
-    let fleet = Fleet::new(dir)?;
+    let fleet = ProcessFleet::new(dir)?;
     start_spire(&fleet, dir).await?;
     let sidecars = vec![format!("--spire-socket-path={}/agent.sock", dir.display())];
     let mesh = start(
         dir,
-        Extras {
+        BenchMeshOptions {
             sidecars,
-            ..Extras::default()
+            ..BenchMeshOptions::default()
         },
     )
     .await?;
@@ -45,7 +45,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
         Ok(certificates["certificates"][0]["cert_chain"][0]["serial_number"].clone())
     };
     let first = serial().await?;
-    let renewed = async || Ok(Poll::when(serial().await? != first, (), || first.to_string()));
+    let renewed = async || Ok(PollOutcome::when(serial().await? != first, (), || first.to_string()));
     wait_through("the agent renews the certificate", patience::scaled(SOON), POLL_INTERVAL, renewed).await?;
     none_failed(loads).await?;
 
@@ -56,7 +56,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     calls_get(&mesh, 200).await
 }
 
-async fn start_spire(fleet: &Fleet, dir: &Path) -> anyhow::Result<()> {
+async fn start_spire(fleet: &ProcessFleet, dir: &Path) -> anyhow::Result<()> {
     run(dir, "spire-agent --version")?;
     let (ip, at) = (crate::address(), dir.display());
     let server = format!(
@@ -91,12 +91,12 @@ plugins {{
     );
     let program = |name: &str, config: String| {
         let file = dir.join(format!("{name}.conf"));
-        std::fs::write(&file, config).map(|()| Spec::new(name, name).arg("run").opt("-config", file.display()))
+        std::fs::write(&file, config).map(|()| ProcessSpec::new(name, name).arg("run").opt("-config", file.display()))
     };
     fleet.start(program("spire-server", server)?)?;
     let socket = format!("-socketPath {at}/server.sock");
     let generated = async || {
-        Ok(Poll::Ready(run(
+        Ok(PollOutcome::Ready(run(
             dir,
             &format!("spire-server token generate -output json {socket}"),
         )?))
@@ -116,7 +116,7 @@ plugins {{
     }
     fleet.start(program("spire-agent", agent)?.opt("-joinToken", token))?;
     let fetched = async || {
-        Ok(Poll::Ready(run(
+        Ok(PollOutcome::Ready(run(
             dir,
             &format!("spire-agent api fetch x509 -socketPath {at}/agent.sock"),
         )?))

@@ -1,8 +1,8 @@
 //! Tests Vault as the signer of three zones' CAs. One zone has a Vault token, and the other two log in.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use ursa_harness::client::{Target, Trust};
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::client::{HttpTarget, TlsTrustRoots};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 
 use super::*;
 
@@ -15,7 +15,7 @@ async fn vault_signs_and_renews_cas_and_its_outage_is_tolerated() {
 }
 
 async fn scenario(dir: &Path) -> anyhow::Result<()> {
-    let fleet = Fleet::new(dir)?;
+    let fleet = ProcessFleet::new(dir)?;
     let (vault, extras) = start_vault(&fleet, dir).await?;
     let mesh = start(dir, extras).await?;
     let loads = mesh.load(patience::scaled(SOON));
@@ -35,7 +35,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     let look = async || {
         let cas = all_issue(&mesh, &renewed).await?;
         let is_lasting = |ca: &Value| ca["notBefore"].as_str().map(|at| &at[..10]) != ca["notAfter"].as_str().map(|at| &at[..10]);
-        Ok(Poll::when(cas.iter().all(is_lasting), (), || format!("{cas:?}")))
+        Ok(PollOutcome::when(cas.iter().all(is_lasting), (), || format!("{cas:?}")))
     };
     wait_through("the CAs have the default lifetime", patience::scaled(SOON), POLL_INTERVAL, look).await?;
 
@@ -52,28 +52,28 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     calls_get(&mesh, 200).await
 }
 
-async fn call(vault: &Api, path: &str, body: Value) -> anyhow::Result<Value> {
+async fn call(vault: &TestHttpClient, path: &str, body: Value) -> anyhow::Result<Value> {
     let answer = vault.post(&format!("/v1/{path}"), &body).await?.success()?;
     Ok(answer.json().unwrap_or_default())
 }
 
 /// Starts a Vault with a root CA. Returns its client and the zones' settings. The Vault policy that the zones need does not exist yet.
-async fn start_vault(fleet: &Fleet, dir: &Path) -> anyhow::Result<(Api, Extras)> {
+async fn start_vault(fleet: &ProcessFleet, dir: &Path) -> anyhow::Result<(TestHttpClient, BenchMeshOptions)> {
     run(dir, "vault version")?;
     let (ip, ca_file) = (crate::address(), dir.join("vault-ca.pem"));
     let flags = ["server", "-dev", "-dev-tls", "-dev-no-store-token", "-dev-root-token-id=root"];
-    let server = flags.into_iter().fold(Spec::new("vault", "vault"), Spec::arg);
+    let server = flags.into_iter().fold(ProcessSpec::new("vault", "vault"), ProcessSpec::arg);
     let server = server.opt("-dev-tls-san", ip).opt("-dev-tls-cert-dir", dir.display());
     fleet.start(server.opt("-dev-listen-address", format!("{ip}:8200")))?;
     let mounted = async || {
-        let vault = Api::new(Target::Tls((ip, 8200).into(), Trust::from_ca_file(&ca_file)?)).with_token("root");
+        let vault = TestHttpClient::new(HttpTarget::Tls((ip, 8200).into(), TlsTrustRoots::from_ca_file(&ca_file)?)).with_token("root");
         call(
             &vault,
             "sys/mounts/pki",
             json!({"type": "pki", "config": {"max_lease_ttl": "8760h"}}),
         )
         .await?;
-        Ok(Poll::Ready(vault))
+        Ok(PollOutcome::Ready(vault))
     };
     let (vault, _) = wait_through("Vault answers", patience::scaled(SOON), POLL_INTERVAL, mounted).await?;
     call(
@@ -100,9 +100,9 @@ async fn start_vault(fleet: &Fleet, dir: &Path) -> anyhow::Result<(Api, Extras)>
     let zones = [by_token, by_login.clone(), by_login].map(|settings| [("vault".to_owned(), settings)].into_iter().collect());
     Ok((
         vault,
-        Extras {
+        BenchMeshOptions {
             zones,
-            ..Extras::default()
+            ..BenchMeshOptions::default()
         },
     ))
 }
@@ -118,11 +118,11 @@ fn write_jwt(dir: &Path) -> anyhow::Result<String> {
     Ok(String::from_utf8(run(dir, "openssl rsa -in jwt.key -pubout")?)?)
 }
 
-async fn status_says(mesh: &Mesh, text: &str) -> anyhow::Result<()> {
+async fn status_says(mesh: &RolloutBenchMesh, text: &str) -> anyhow::Result<()> {
     for zone in mesh.zones() {
         let look = async || {
             let identities = zone.api().get_json("/meshes/default/meshidentities").await?.to_string();
-            Ok(Poll::when(identities.contains(text), (), || identities))
+            Ok(PollOutcome::when(identities.contains(text), (), || identities))
         };
         wait_through(&format!("the status says {text:?}"), patience::scaled(SOON), POLL_INTERVAL, look).await?;
     }
@@ -130,7 +130,7 @@ async fn status_says(mesh: &Mesh, text: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until both proxies of each zone have accepted a certificate from a CA that is not in `earlier`. Returns these new CAs.
-async fn all_issue(mesh: &Mesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>> {
+async fn all_issue(mesh: &RolloutBenchMesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>> {
     let look = async || {
         let survey = mesh.global().get_json("/meshes/default/_authorities").await?;
         let zones = survey["zones"].as_array().into_iter().flatten();
@@ -141,7 +141,7 @@ async fn all_issue(mesh: &Mesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>>
             .map(|identity| identity["ca"].clone())
             .filter(|ca| !earlier.contains(ca))
             .collect();
-        Ok(Poll::when(cas.len() == 3, cas, || survey.to_string()))
+        Ok(PollOutcome::when(cas.len() == 3, cas, || survey.to_string()))
     };
     Ok(wait_through(
         "all proxies have certificates of a new CA",

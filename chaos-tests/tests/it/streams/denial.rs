@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_harness::clouds::Clouds;
+use ursa_harness::clouds::TestMesh;
 use ursa_harness::clouds::proxies::{PORTS, identity};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Call, Caller, Outcome, Protocol, SteadyCalls};
+use ursa_test_kit::workloads::{CallSpec, ObservedCall, SteadyCalls, WorkloadClient, WorkloadProtocol};
 
-use super::held::{self, GRPC, Streams, TCP, WEBSOCKET};
+use super::held::{self, GRPC, LongLivedStreams, TCP, WEBSOCKET};
 use super::policies;
 
 const ALL_PORTS: [u16; 3] = [WEBSOCKET, GRPC, TCP];
@@ -48,7 +48,7 @@ impl Instance {
         20_000 + 1_000 * u16::from(self.number)
     }
 
-    async fn start(self, clouds: &mut Clouds) {
+    async fn start(self, clouds: &mut TestMesh) {
         let outbound = ALL_PORTS.map(|port| {
             let backend =
                 json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}, "port": port});
@@ -63,64 +63,64 @@ impl Instance {
     }
 
     /// Returns a client for each of the backend's ports.
-    async fn callers(self, clouds: &Clouds) -> Vec<(Protocol, Caller)> {
+    async fn callers(self, clouds: &TestMesh) -> Vec<(WorkloadProtocol, WorkloadClient)> {
         let mut callers = Vec::new();
         for (port, protocol, _) in PORTS {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.offset() + port));
-            callers.push((protocol, clouds.host(self.zone).run(Caller::start(protocol, address)).await));
+            callers.push((protocol, clouds.host(self.zone).run(WorkloadClient::start(protocol, address)).await));
         }
         callers
     }
 
     /// Waits until a call in each protocol has the expected outcome.
-    async fn expect(self, clouds: &Clouds, what: &str, is_expected: fn(Protocol, &Outcome) -> bool) {
+    async fn expect(self, clouds: &TestMesh, what: &str, is_expected: fn(WorkloadProtocol, &ObservedCall) -> bool) {
         for (protocol, caller) in self.callers(clouds).await {
             let (what, call) = (format!("{self:?} {what} in {protocol:?}"), async || {
-                caller.call(Call::default()).await
+                caller.call(CallSpec::default()).await
             });
             wait::for_state(&what, call, |outcome| is_expected(protocol, outcome)).await;
         }
     }
 
-    async fn gets_in(self, clouds: &Clouds) {
+    async fn gets_in(self, clouds: &TestMesh) {
         self.expect(clouds, "gets in", |_, outcome| outcome.is_ok()).await;
     }
 
     /// Waits for the backend's own refusal, which proves that the calls arrive there.
-    async fn is_refused(self, clouds: &Clouds) {
-        let is_refusal = |protocol, outcome: &Outcome| match protocol {
-            Protocol::Tcp => !outcome.is_ok(),
-            Protocol::Grpc => outcome.grpc_status.is_some_and(|code| code as i32 == PERMISSION_DENIED),
+    async fn is_refused(self, clouds: &TestMesh) {
+        let is_refusal = |protocol, outcome: &ObservedCall| match protocol {
+            WorkloadProtocol::Tcp => !outcome.is_ok(),
+            WorkloadProtocol::Grpc => outcome.grpc_status.is_some_and(|code| code as i32 == PERMISSION_DENIED),
             _ => outcome.status == Some(403),
         };
         self.expect(clouds, "is refused", is_refusal).await;
     }
 
-    async fn call_steadily(self, clouds: &Clouds, protocols: &[Protocol]) -> Vec<SteadyCalls> {
+    async fn call_steadily(self, clouds: &TestMesh, protocols: &[WorkloadProtocol]) -> Vec<SteadyCalls> {
         let callers = self
             .callers(clouds)
             .await
             .into_iter()
             .filter(|(protocol, _)| protocols.contains(protocol));
-        Vec::from_iter(callers.map(|(_, caller)| caller.call_steadily(Call::default(), PERIOD)))
+        Vec::from_iter(callers.map(|(_, caller)| caller.call_steadily(CallSpec::default(), PERIOD)))
     }
 }
 
 /// Runs `ursactl`, which must succeed. Returns its standard output and its standard error.
-async fn ursactl(clouds: &Clouds, words: &str) -> (String, String) {
+async fn ursactl(clouds: &TestMesh, words: &str) -> (String, String) {
     let (succeeded, output, notes) = clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
     eprintln!("$ ursactl {words}\n{notes}{output}");
     assert!(succeeded, "{words}");
     (output, notes)
 }
 
-async fn backend_counter(clouds: &Clouds, is_counted: impl Fn(&str) -> bool) -> u64 {
+async fn backend_counter(clouds: &TestMesh, is_counted: impl Fn(&str) -> bool) -> u64 {
     let admin = EnvoyAdmin::in_work_dir(&clouds.paths.data.join("backend-1"));
     admin.stats().await.unwrap().sum(is_counted)
 }
 
 /// Waits until the proxies run their newest configuration, and the backend has closed what it is going to close.
-async fn settle(clouds: &Clouds) {
+async fn settle(clouds: &TestMesh) {
     let global = clouds.node(1).unwrap();
     let in_effect = async || global.get("/_in-effect?wait=2s").await.unwrap();
     wait::for_state("all is in effect", in_effect, |answer: &Value| answer["inEffect"] == true).await;
@@ -129,10 +129,13 @@ async fn settle(clouds: &Clouds) {
 }
 
 /// Opens the streams of these instances, and adds them to `all`, which must have all open streams.
-async fn open(clouds: &Clouds, instances: &[Instance], mut all: Vec<(Instance, Streams)>) -> Vec<(Instance, Streams)> {
+async fn open(clouds: &TestMesh, instances: &[Instance], mut all: Vec<(Instance, LongLivedStreams)>) -> Vec<(Instance, LongLivedStreams)> {
     for instance in instances {
         instance.gets_in(clouds).await;
-        all.push((*instance, Streams::open_at(clouds.host(instance.zone), instance.offset()).await));
+        all.push((
+            *instance,
+            LongLivedStreams::open_at(clouds.host(instance.zone), instance.offset()).await,
+        ));
     }
     let running = async || backend_counter(clouds, |name| name == "cluster.self_inbound_dp_grpc.upstream_rq_active").await;
     wait::for_state("the gRPC streams run", running, |count| *count == all.len() as u64).await;
@@ -140,7 +143,7 @@ async fn open(clouds: &Clouds, instances: &[Instance], mut all: Vec<(Instance, S
 }
 
 /// Asserts that exactly the streams to the ports `closed` end.
-async fn expect_closed(clouds: &Clouds, all: &[(Instance, Streams)], closed: &[u16], cause: &str) {
+async fn expect_closed(clouds: &TestMesh, all: &[(Instance, LongLivedStreams)], closed: &[u16], cause: &str) {
     settle(clouds).await;
     for (instance, streams) in all {
         let (what, ended) = (format!("{cause}: the streams of {instance:?}"), async || streams.closed().await);
@@ -159,10 +162,14 @@ async fn expect_outcomes(all: Vec<SteadyCalls>, succeed: bool) {
 }
 
 /// Denies the caller while everybody holds streams. All streams end, as the command says, and no plain call of the others fails.
-async fn deny_during_streams(clouds: &Clouds, command: &str, streams: &[(Instance, Streams)]) {
+async fn deny_during_streams(clouds: &TestMesh, command: &str, streams: &[(Instance, LongLivedStreams)]) {
     let mut plain = Vec::new();
     for instance in ALLOWED {
-        plain.extend(instance.call_steadily(clouds, &[Protocol::Http1, Protocol::Grpc]).await);
+        plain.extend(
+            instance
+                .call_steadily(clouds, &[WorkloadProtocol::Http1, WorkloadProtocol::Grpc])
+                .await,
+        );
     }
     let (_, notes) = ursactl(clouds, command).await;
     // The other proxies have ports too, but nothing has allowed the caller there.
@@ -174,7 +181,7 @@ async fn deny_during_streams(clouds: &Clouds, command: &str, streams: &[(Instanc
 }
 
 /// Writes the folder of a pipeline, and applies it. It allows `store` by name, and all workloads by a prefix.
-async fn start_pipeline(clouds: &Clouds) {
+async fn start_pipeline(clouds: &TestMesh) {
     let folder = clouds.paths.data.join("git");
     std::fs::create_dir(&folder).unwrap();
     let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
@@ -191,7 +198,7 @@ async fn start_pipeline(clouds: &Clouds) {
     ursactl(clouds, "apply -f git --set git").await;
 }
 
-async fn restart_sidecars(clouds: &mut Clouds, instances: &[Instance]) {
+async fn restart_sidecars(clouds: &mut TestMesh, instances: &[Instance]) {
     let names = instances.iter().map(|instance| instance.name()).chain(["backend-1".to_owned()]);
     for mut sidecar in Vec::from_iter(names.map(|name| clouds.signal(&name, Signal::SIGTERM).unwrap())) {
         sidecar.wait().await.unwrap();

@@ -7,11 +7,11 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use ursa_harness::clouds::Clouds;
-use ursa_harness::clouds::proxies::Destination;
-use ursa_test_kit::links::Host;
+use ursa_harness::clouds::TestMesh;
+use ursa_harness::clouds::proxies::BackendDestination;
+use ursa_test_kit::links::NamespacedHost;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 /// The backend's ports, by which the test names its streams.
 pub const WEBSOCKET: u16 = 80;
@@ -52,7 +52,7 @@ async fn serve(mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
 }
 
 /// Puts a server that knows WebSockets in the place of the backend's HTTP server.
-pub async fn replace_web_server(clouds: &Clouds, server: &mut Server) -> JoinHandle<()> {
+pub async fn replace_web_server(clouds: &TestMesh, server: &mut WorkloadServer) -> JoinHandle<()> {
     server.stop().await;
     let listener = clouds.west.run(TcpListener::bind(server.address())).await.unwrap();
     tokio::spawn(async move {
@@ -62,38 +62,38 @@ pub async fn replace_web_server(clouds: &Clouds, server: &mut Server) -> JoinHan
     })
 }
 
-pub struct Streams {
+pub struct LongLivedStreams {
     websocket: Mutex<BufReader<TcpStream>>,
     /// A call whose server sends a message ten times a second, for an hour.
-    grpc: JoinHandle<Outcome>,
+    grpc: JoinHandle<ObservedCall>,
     /// A client that keeps its connection between calls.
-    tcp: Caller,
+    tcp: WorkloadClient,
     /// The number of connections that `tcp` had opened when it began to keep one.
     connections: usize,
 }
 
-impl Streams {
-    pub async fn open(clouds: &Clouds) -> Self {
-        for protocol in [Protocol::Http1, Protocol::Grpc, Protocol::Tcp] {
-            clouds.caller(Destination::West, protocol).await.unwrap();
+impl LongLivedStreams {
+    pub async fn open(clouds: &TestMesh) -> Self {
+        for protocol in [WorkloadProtocol::Http1, WorkloadProtocol::Grpc, WorkloadProtocol::Tcp] {
+            clouds.caller(BackendDestination::West, protocol).await.unwrap();
         }
-        Self::open_at(&clouds.east, Destination::West as u16).await
+        Self::open_at(&clouds.east, BackendDestination::West as u16).await
     }
 
     /// Opens the streams through the outbounds of a host, whose ports are those of the backend plus `offset`.
-    pub async fn open_at(host: &Host, offset: u16) -> Self {
+    pub async fn open_at(host: &NamespacedHost, offset: u16) -> Self {
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, offset + port));
-        let grpc = host.run(Caller::start(Protocol::Grpc, address(GRPC))).await;
-        let tcp = host.run(Caller::start(Protocol::Tcp, address(TCP))).await;
+        let grpc = host.run(WorkloadClient::start(WorkloadProtocol::Grpc, address(GRPC))).await;
+        let tcp = host.run(WorkloadClient::start(WorkloadProtocol::Tcp, address(TCP))).await;
         let mut websocket = BufReader::new(host.run(TcpStream::connect(address(WEBSOCKET))).await.unwrap());
         let upgrade = "GET / HTTP/1.1\r\nhost: backend\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
         websocket.write_all(upgrade.as_bytes()).await.unwrap();
         let answer = wait::within("the upgrade", head(&mut websocket)).await;
         assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
         let (hour, pause) = (Duration::from_secs(3600), Duration::from_millis(100));
-        let stream = Call::default().download(Body::chunks(36_000, 8, pause)).deadline(hour);
+        let stream = CallSpec::default().download(BodyShape::chunks(36_000, 8, pause)).deadline(hour);
         let tcp = tcp.reuse_connections();
-        assert!(tcp.call(Call::default()).await.is_ok());
+        assert!(tcp.call(CallSpec::default()).await.is_ok());
         Self {
             websocket: websocket.into(),
             grpc: tokio::spawn(async move { grpc.call(stream).await }),
@@ -106,7 +106,7 @@ impl Streams {
     pub async fn closed(&self) -> Vec<u16> {
         let mut websocket = self.websocket.lock().await;
         let echoes = websocket.write_u8(7).await.is_ok() && wait::within("an echo", websocket.read_u8()).await.is_ok();
-        let answers = self.tcp.call(Call::default()).await.is_ok() && self.tcp.connections() == self.connections;
+        let answers = self.tcp.call(CallSpec::default()).await.is_ok() && self.tcp.connections() == self.connections;
         let open = [(WEBSOCKET, echoes), (GRPC, !self.grpc.is_finished()), (TCP, answers)];
         open.into_iter().filter(|(_, is_open)| !is_open).map(|(port, _)| port).collect()
     }

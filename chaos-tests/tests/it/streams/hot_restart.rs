@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use ursa_harness::clouds::proxies::{Destination, PORTS};
+use ursa_harness::clouds::proxies::{BackendDestination, PORTS};
 use ursa_runtime::hot_restart::{self, HotRestartOutcome};
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::Call;
+use ursa_test_kit::workloads::CallSpec;
 
 use super::held::{GRPC, TCP, WEBSOCKET};
 use super::{Bed, policies, put};
@@ -69,9 +69,9 @@ async fn hot_restart_fails_no_call_and_closes_no_stream_until_a_permission_is_lo
     bed.change(&put(&policies::allow("more", &["a", "b"])), &[]).await;
     let mut calls = Vec::new();
     for (_, protocol, _) in PORTS {
-        let caller = async || bed.clouds.caller(Destination::West, protocol).await.unwrap();
+        let caller = async || bed.clouds.caller(BackendDestination::West, protocol).await.unwrap();
         for caller in [caller().await, caller().await.reuse_connections()] {
-            calls.push((protocol, caller.call_steadily(Call::default(), Duration::from_millis(20))));
+            calls.push((protocol, caller.call_steadily(CallSpec::default(), Duration::from_millis(20))));
         }
     }
 
@@ -135,7 +135,7 @@ async fn check_names_a_sidecar_that_measures_no_latency_after_a_failed_hot_resta
         let (_, text) = bed.clouds.ursactl(&["check"]).await.unwrap();
         Vec::from_iter(text.split_whitespace()).join(" ")
     };
-    let slowly = |what| wait::Wait::new(what).max_pause(Duration::from_secs(2));
+    let slowly = |what| wait::ConditionWaiter::new(what).max_pause(Duration::from_secs(2));
     slowly("check warns")
         .for_state(&check, |text| text.contains("raise no alarm: frontend"))
         .await;

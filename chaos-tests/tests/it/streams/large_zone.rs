@@ -13,15 +13,15 @@ use nix::unistd::Pid;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
-use ursa_harness::builder::Part;
-use ursa_harness::clouds::Clouds;
-use ursa_harness::clouds::proxies::{Destination, PORTS, resource};
+use ursa_harness::builder::MeshComponent;
+use ursa_harness::clouds::TestMesh;
+use ursa_harness::clouds::proxies::{BackendDestination, PORTS, resource};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{Body, Call, Protocol};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, WorkloadProtocol};
 
-use super::held::{self, Streams};
+use super::held::{self, LongLivedStreams};
 use super::{Bed, put};
 
 const OF_WEST: &str = "kri_msvc_default_west__backend";
@@ -31,7 +31,7 @@ const TABLES: &str = "cluster.self_zoneingress_tables.upstream_cx_total";
 /// The numbers of the stand-ins that have had an HTTP connection.
 type Reached = Arc<Mutex<BTreeSet<u8>>>;
 
-async fn store(clouds: &Clouds, zone: &str, (workload, number): (&str, u8), inbound: Value) {
+async fn store(clouds: &TestMesh, zone: &str, (workload, number): (&str, u8), inbound: Value) {
     let networking = json!({"address": Ipv4Addr::new(127, 0, 9, number), "inbound": inbound});
     let (name, labels) = (format!("stored-{number}"), json!({"kuma.io/workload": workload}));
     let dataplane = json!({"type": "Dataplane", "mesh": "default", "name": name, "labels": labels, "networking": networking});
@@ -39,7 +39,7 @@ async fn store(clouds: &Clouds, zone: &str, (workload, number): (&str, u8), inbo
 }
 
 /// Gives a zone a service with so many ports that its ingress uses tables.
-async fn enlarge(clouds: &Clouds, zone: &str) {
+async fn enlarge(clouds: &TestMesh, zone: &str) {
     let inbound = (1000..1101).map(|port| json!({"port": port, "servicePort": port + 1000})).collect();
     store(clouds, zone, ("filler", 250), inbound).await;
     let api = clouds.zone(zone).unwrap();
@@ -50,7 +50,7 @@ async fn enlarge(clouds: &Clouds, zone: &str) {
 }
 
 /// Starts stand-ins for instances of the backend, which pass their connections on to the real one.
-async fn start_stand_ins(clouds: &Clouds, numbers: Range<u8>) -> Reached {
+async fn start_stand_ins(clouds: &TestMesh, numbers: Range<u8>) -> Reached {
     let reached = Reached::default();
     for (number, port) in numbers.flat_map(|number| PORTS.map(|(port, ..)| (number, port))) {
         let reached = reached.clone();
@@ -69,7 +69,7 @@ async fn start_stand_ins(clouds: &Clouds, numbers: Range<u8>) -> Reached {
     reached
 }
 
-async fn add_instances(clouds: &Clouds, numbers: Range<u8>) {
+async fn add_instances(clouds: &TestMesh, numbers: Range<u8>) {
     let inbound = PORTS.map(|(port, _, name)| json!({"port": port, "servicePort": 9000 + port, "name": name, "protocol": name}));
     for number in numbers {
         store(clouds, "west", ("backend", number), json!(inbound)).await;
@@ -77,12 +77,12 @@ async fn add_instances(clouds: &Clouds, numbers: Range<u8>) {
 }
 
 /// Returns the sum of a proxy's statistics whose names begin with `prefix`.
-async fn stat(clouds: &Clouds, proxy: &str, prefix: &str) -> u64 {
+async fn stat(clouds: &TestMesh, proxy: &str, prefix: &str) -> u64 {
     let stats = EnvoyAdmin::in_work_dir(&clouds.paths.data.join(proxy)).stats().await.unwrap();
     stats.sum(|name| name.starts_with(prefix))
 }
 
-async fn caller_has_hosts(clouds: &Clouds, hosts: u64) {
+async fn caller_has_hosts(clouds: &TestMesh, hosts: u64) {
     let name = format!("cluster.{OF_WEST}_grpc.membership_total");
     wait::for_state(
         &format!("the caller has {hosts} hosts"),
@@ -100,12 +100,12 @@ async fn caller_has_hosts(clouds: &Clouds, hosts: u64) {
 }
 
 /// Starts a mesh whose backend has nine instances, and has had no call. The last value keeps the backend's servers running.
-async fn start(data: &tempfile::TempDir, is_hidden: bool, is_large: bool) -> Option<(Clouds, Reached, impl Sized + use<>)> {
+async fn start(data: &tempfile::TempDir, is_hidden: bool, is_large: bool) -> Option<(TestMesh, Reached, impl Sized + use<>)> {
     let mut builder = crate::clouds::builder(data)?;
     if let Some(older) = std::env::var_os("OLDER_PROGRAMS").map(std::path::PathBuf::from) {
         builder = builder
-            .older(Part::proxies("east"), older.clone())
-            .older(Part::proxies("west"), older);
+            .older(MeshComponent::proxies("east"), older.clone())
+            .older(MeshComponent::proxies("west"), older);
     }
     if is_hidden {
         builder = builder.hidden_zone("west", "hub");
@@ -130,29 +130,29 @@ async fn start(data: &tempfile::TempDir, is_hidden: bool, is_large: bool) -> Opt
 }
 
 /// Makes TCP calls until a statistic of the ingress counts one.
-async fn call_until_counted(clouds: &Clouds, to: Destination, name: &str) {
-    let caller = clouds.caller(to, Protocol::Tcp).await.unwrap();
+async fn call_until_counted(clouds: &TestMesh, to: BackendDestination, name: &str) {
+    let caller = clouds.caller(to, WorkloadProtocol::Tcp).await.unwrap();
     wait::until(name, async || {
-        caller.call(Call::default()).await.is_ok() && stat(clouds, "ingress-1", name).await > 0
+        caller.call(CallSpec::default()).await.is_ok() && stat(clouds, "ingress-1", name).await > 0
     })
     .await;
 }
 
 /// Opens the streams while the zone control plane is down, and then lets their TCP port get its own chain.
-async fn first_calls_without_the_zone(mut clouds: Clouds, reached: &Reached) -> Bed {
+async fn first_calls_without_the_zone(mut clouds: TestMesh, reached: &Reached) -> Bed {
     assert_eq!(stat(&clouds, "ingress-1", "cluster.kri_").await, 0, "no port has a cluster");
     clouds.signal("west", Signal::SIGKILL).unwrap().wait().await.unwrap();
-    let streams = Streams::open(&clouds).await;
+    let streams = LongLivedStreams::open(&clouds).await;
     // The caller keeps one connection for each instance, so a random choice of the ingress would miss some for good.
-    let caller = clouds.caller(Destination::West, Protocol::Http1).await.unwrap();
+    let caller = clouds.caller(BackendDestination::West, WorkloadProtocol::Http1).await.unwrap();
     wait::until("each instance is reached", async || {
-        caller.call(Call::default()).await.is_ok() && reached.lock().len() == 8
+        caller.call(CallSpec::default()).await.is_ok() && reached.lock().len() == 8
     })
     .await;
     assert!(stat(&clouds, "ingress-1", TABLES).await >= 10);
 
     clouds.start_zone("west", port::KDS, &[]).await.unwrap();
-    call_until_counted(&clouds, Destination::West, &format!("tcp.{OF_WEST}_tcp.downstream_cx_total")).await;
+    call_until_counted(&clouds, BackendDestination::West, &format!("tcp.{OF_WEST}_tcp.downstream_cx_total")).await;
     let mut bed = Bed { clouds, streams };
     bed.expect_closed(&[], "a port gets its chain").await;
     bed
@@ -183,7 +183,7 @@ async fn nightly_called_ports_have_statistics_and_outlive_restarts() {
     // A control plane that hangs only delays a first call.
     let zone = Pid::from_raw(bed.clouds.pid("west").unwrap().cast_signed());
     kill(zone, Signal::SIGSTOP).unwrap();
-    let caller = bed.clouds.caller(Destination::AllZones, Protocol::Tcp).await;
+    let caller = bed.clouds.caller(BackendDestination::AllZones, WorkloadProtocol::Tcp).await;
     kill(zone, Signal::SIGCONT).unwrap();
     caller.unwrap();
     wait::for_state(
@@ -194,14 +194,19 @@ async fn nightly_called_ports_have_statistics_and_outlive_restarts() {
     .await;
     call_until_counted(
         &bed.clouds,
-        Destination::AllZones,
+        BackendDestination::AllZones,
         &format!("cluster.{OF_ALL}_tcp.upstream_cx_total"),
     )
     .await;
-    call_until_counted(&bed.clouds, Destination::AllZones, &format!("tcp.{OF_ALL}_tcp.downstream_cx_total")).await;
+    call_until_counted(
+        &bed.clouds,
+        BackendDestination::AllZones,
+        &format!("tcp.{OF_ALL}_tcp.downstream_cx_total"),
+    )
+    .await;
     assert!(!std::fs::read_to_string(&log).unwrap().contains("to -"));
 
-    let later = Streams::open(&bed.clouds).await;
+    let later = LongLivedStreams::open(&bed.clouds).await;
     bed.stop_zone("west").await;
     bed.clouds.start_zone("west", port::KDS, &[]).await.unwrap();
     bed.expect_closed(&[], "the zone restarts").await;
@@ -218,9 +223,9 @@ async fn nightly_called_ports_have_statistics_and_outlive_restarts() {
 async fn grow_and_shrink(bed: &mut Bed) {
     start_stand_ins(&bed.clouds, 9..110).await;
     let mut grpc = Vec::new();
-    let mut open_stream = async |clouds: &Clouds, to| {
-        let caller = clouds.caller(to, Protocol::Grpc).await.unwrap();
-        let stream = Call::default().download(Body::chunks(36_000, 8, Duration::from_millis(100)));
+    let mut open_stream = async |clouds: &TestMesh, to| {
+        let caller = clouds.caller(to, WorkloadProtocol::Grpc).await.unwrap();
+        let stream = CallSpec::default().download(BodyShape::chunks(36_000, 8, Duration::from_millis(100)));
         grpc.push(tokio::spawn(async move {
             caller.call(stream.deadline(Duration::from_secs(3600))).await
         }));
@@ -233,7 +238,7 @@ async fn grow_and_shrink(bed: &mut Bed) {
             bed.settle().await;
             bed.ursactl("zone drain west --now --force").await;
         }
-        open_stream(&bed.clouds, Destination::AllZones).await;
+        open_stream(&bed.clouds, BackendDestination::AllZones).await;
         add_instances(&bed.clouds, 9..110).await;
         let east = bed.clouds.zone("east").unwrap();
         let services = async || east.get("/meshes/default/meshservices").await.unwrap().to_string();
@@ -242,7 +247,7 @@ async fn grow_and_shrink(bed: &mut Bed) {
         })
         .await;
         caller_has_hosts(&bed.clouds, 100).await;
-        for to in [Destination::West, Destination::AllZones] {
+        for to in [BackendDestination::West, BackendDestination::AllZones] {
             open_stream(&bed.clouds, to).await;
         }
         bed.expect_closed(&[], "the service grows").await;
@@ -257,9 +262,9 @@ async fn grow_and_shrink(bed: &mut Bed) {
     }
     // Connections that were opened to more than 100 instances are renewed after 30 s. Their streams must outlast that.
     let renewed = format!("cluster.{OF_WEST}_grpc.upstream_cx_max_duration_reached");
-    let caller = bed.clouds.caller(Destination::West, Protocol::Grpc).await.unwrap();
-    let long = Call::default()
-        .download(Body::chunks(32, 8, Duration::from_secs(1)))
+    let caller = bed.clouds.caller(BackendDestination::West, WorkloadProtocol::Grpc).await.unwrap();
+    let long = CallSpec::default()
+        .download(BodyShape::chunks(32, 8, Duration::from_secs(1)))
         .deadline(Duration::from_secs(120));
     assert!(caller.call(long).await.is_ok());
     assert!(stat(&bed.clouds, "frontend", &renewed).await > 0);
@@ -275,7 +280,7 @@ async fn nightly_streams_survive_growth_of_zone_and_service() {
         return;
     };
     let mut bed = Bed {
-        streams: Streams::open(&clouds).await,
+        streams: LongLivedStreams::open(&clouds).await,
         clouds,
     };
     enlarge(&bed.clouds, "west").await;

@@ -4,7 +4,7 @@ use ursa_migrate::access::calls;
 use ursa_migrate::{ConversionStatus, MigrationResult};
 use ursa_model::Kind;
 
-use self::meshes::{Generator, PROXIES, SERVICE, convert, mesh};
+use self::meshes::{PROXIES, RandomMeshGenerator, SERVICE, convert, mesh};
 
 mod meshes;
 
@@ -195,7 +195,7 @@ fn in_random_meshes_nobody_gains_access_and_each_loss_is_reported() {
     let seeds = std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().unwrap());
     let (mut faults, mut allowed, mut kept) = (Vec::new(), 0, 0);
     for seed in 0..seeds {
-        let mut generator = Generator::new(seed, &["east", "east", "west"]);
+        let mut generator = RandomMeshGenerator::new(seed, &["east", "east", "west"]);
         let mut documents = [vec![mesh("STRICT")], generator.permissions()].concat();
         let of_folder = convert(&documents);
         documents.extend(generator.proxies());

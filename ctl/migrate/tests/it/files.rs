@@ -1,7 +1,7 @@
 //! The things that folders have besides plain resources.
 use ursa_migrate::{ConversionStatus, MigrationOptions};
 
-use crate::outcome::{MESH, Outcome, machine, object};
+use crate::outcome::{MESH, MigrationOutcome, machine, object};
 
 #[test]
 fn non_kuma_documents_and_comments_are_preserved() {
@@ -10,7 +10,7 @@ fn non_kuma_documents_and_comments_are_preserved() {
         "\u{feff}---\r\n\r\n---\r\n{foreign}---\r\n# alone\r\n--- # marked\r\n{} # beside\r\n...\r\n",
         MESH.replace('\n', "\r\n")
     );
-    let got = Outcome::of_files(
+    let got = MigrationOutcome::of_files(
         &[("x/a.yml", &text), ("values.yaml", "replicas:  1"), ("LICENSE", "free")],
         &MigrationOptions::default(),
     )
@@ -32,21 +32,22 @@ fn unparsable_document_is_reported_and_unsafe_if_a_security_policy() {
         ("MeshRetry", ConversionStatus::ByHand),
         ("MeshTrafficPermission", ConversionStatus::Unsafe),
     ] {
-        Outcome::of(&[&object(kind, "'{{ .Values.name }}'", "shop", "\n  targetRef: {kind: Mesh}")]).reports(verdict, "helm template");
-        Outcome::of(&[MESH, &object(kind, "a", "shop", "[")]).reports(verdict, "Cannot read");
+        MigrationOutcome::of(&[&object(kind, "'{{ .Values.name }}'", "shop", "\n  targetRef: {kind: Mesh}")])
+            .reports(verdict, "helm template");
+        MigrationOutcome::of(&[MESH, &object(kind, "a", "shop", "[")]).reports(verdict, "Cannot read");
     }
-    Outcome::of_files(
+    MigrationOutcome::of_files(
         &[("setup.sh", &format!("kumactl apply -f - <<END\n{MESH}\nEND"))],
         &MigrationOptions::default(),
     )
     .reports(ConversionStatus::Unsafe, "not YAML");
     let page = Vec::from_iter((0..100).map(|n| format!("type: ServiceInsight\nname: s{n}")));
-    Outcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(ConversionStatus::Unsafe, "ursactl move export");
+    MigrationOutcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(ConversionStatus::Unsafe, "ursactl move export");
 }
 
 #[test]
 fn dataplane_keeps_its_variables() {
-    let got = Outcome::of(&[&machine("{{ name }}", "{{ name }}")
+    let got = MigrationOutcome::of(&[&machine("{{ name }}", "{{ name }}")
         .replace("8080", "{{ port }}")
         .replace("192.0.2.1", "${IP}")])
     .whole();
@@ -57,7 +58,7 @@ fn dataplane_keeps_its_variables() {
 
 #[test]
 fn duplicate_mesh_with_mtls_is_preferred() {
-    let got = Outcome::of(&["type: Mesh\nname: default", MESH, MESH]).whole();
+    let got = MigrationOutcome::of(&["type: Mesh\nname: default", MESH, MESH]).whole();
     got.has("resources MeshIdentity kuma-2", "/spec/spiffeID/trustDomain", "default");
     assert!(!got.file("alternatives/2/resources/a.yaml").contains("MeshIdentity"));
     got.reports(ConversionStatus::Same, "repeats a.yaml:4");
@@ -70,29 +71,29 @@ fn missing_namespace_comes_from_the_option_or_is_reported() {
         namespace: Some("shop".into()),
         ..MigrationOptions::default()
     };
-    let got = Outcome::of_files(&[("a.yaml", &policy)], &options);
+    let got = MigrationOutcome::of_files(&[("a.yaml", &policy)], &options);
     got.has("kubernetes MeshTLS a", "/metadata/namespace", "shop");
-    Outcome::of(&[&policy]).reports(ConversionStatus::Changed, "`default` is assumed");
+    MigrationOutcome::of(&[&policy]).reports(ConversionStatus::Changed, "`default` is assumed");
 }
 
 #[test]
 fn output_paths_cannot_escape_the_folder() {
-    let got = Outcome::of(&[&(machine("a", "web, kuma.io/zone: ..") + "\nmesh: ../..")]);
+    let got = MigrationOutcome::of(&[&(machine("a", "web, kuma.io/zone: ..") + "\nmesh: ../..")]);
     assert!(got.0.files.iter().all(|file| file.path.split('/').all(|part| part != "..")));
 }
 
 #[test]
 fn misspelt_security_kind_is_reported_as_unsafe() {
-    Outcome::of(&[&MESH.replace("Mesh", "mesh")]).reports(ConversionStatus::Unsafe, "the kind `mesh`");
-    Outcome::of(&[&object("MeshTrafficPermissions", "a", "shop", "")]).reports(ConversionStatus::Unsafe, "the kind");
+    MigrationOutcome::of(&[&MESH.replace("Mesh", "mesh")]).reports(ConversionStatus::Unsafe, "the kind `mesh`");
+    MigrationOutcome::of(&[&object("MeshTrafficPermissions", "a", "shop", "")]).reports(ConversionStatus::Unsafe, "the kind");
 }
 
 #[test]
 fn kubectl_list_resolves_a_legacy_mesh_hostname() {
     let list = "# web_shop_svc_81.mesh\napiVersion: v1\nkind: List
 items: [{apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop, resourceVersion: '7'}, spec: {selector: {app: w}, ports: [{port: 81}]}}]";
-    Outcome::of(&[list]).has("other Service web", "/spec/ports/0/port", "81");
-    Outcome::of(&[MESH, list])
+    MigrationOutcome::of(&[list]).has("other Service web", "/spec/ports/0/port", "81");
+    MigrationOutcome::of(&[MESH, list])
         .whole()
         .has("zones MeshService web-shop-svc-81", "/spec/ports/0/port", "80");
 }
@@ -100,7 +101,7 @@ items: [{apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop, r
 #[test]
 fn duplicate_document_shares_the_result_of_the_first() {
     let lost = "type: VirtualOutbound\nname: a";
-    let entries = Outcome::of(&[MESH, MESH, lost, lost]).0.report.entries;
+    let entries = MigrationOutcome::of(&[MESH, MESH, lost, lost]).0.report.entries;
     assert!(entries[1].results.contains(&"Mesh default".to_owned()));
     assert_eq!(entries[3].verdict, ConversionStatus::ByHand);
 }

@@ -1,7 +1,7 @@
 //! The Mesh, Dataplanes, services, routes and gateways.
 use ursa_migrate::ConversionStatus;
 
-use crate::outcome::{MESH, Outcome, machine, object};
+use crate::outcome::{MESH, MigrationOutcome, machine, object};
 
 #[test]
 fn settings_of_a_mesh_become_resources() {
@@ -12,7 +12,7 @@ logging: {defaultBackend: out, backends: [{name: out, type: file, conf: {path: /
 tracing: {backends: [{name: z, type: zipkin, sampling: 2.5, conf: {url: 'http://z:9411/spans'}}]}";
     let all = "[{match: {kuma.io/service: '*'}}]";
     let log = format!("type: TrafficLog\nname: l\nsources: {all}\ndestinations: {all}");
-    let got = Outcome::of(&[
+    let got = MigrationOutcome::of(&[
         mesh,
         &log,
         &format!("type: TrafficTrace\nname: t\nselectors: {all}\nconf: {{backend: z}}"),
@@ -38,8 +38,8 @@ tracing: {backends: [{name: z, type: zipkin, sampling: 2.5, conf: {url: 'http://
     got.has("resources MeshTrace t", "/spec/default/sampling/overall", "'2.5'");
     got.reports(ConversionStatus::Changed, "lacks Kuma's CA");
     got.reports(ConversionStatus::Changed, "timeout of 15 s");
-    assert_eq!(Outcome::of(&["type: Mesh\nname: plain"]).0.resources.len(), 1);
-    Outcome::of(&[&MESH.replace("mtls", "mlts")]).reports(ConversionStatus::Unsafe, "`mlts.enabledBackend`");
+    assert_eq!(MigrationOutcome::of(&["type: Mesh\nname: plain"]).0.resources.len(), 1);
+    MigrationOutcome::of(&[&MESH.replace("mtls", "mlts")]).reports(ConversionStatus::Unsafe, "`mlts.enabledBackend`");
 }
 
 const STORE: &str = "type: Dataplane\nname: store\nnetworking:
@@ -50,7 +50,7 @@ const STORE: &str = "type: Dataplane\nname: store\nnetworking:
 #[test]
 fn tags_become_labels_services_and_names() {
     let tls = "type: MeshTLS\nname: admin\nspec: {targetRef: {kind: MeshService, name: store_admin}, from: [{targetRef: {kind: Mesh}, default: {mode: Permissive}}]}";
-    let got = Outcome::of(&[MESH, STORE, &machine("b", "backend, version: 1"), tls]).whole();
+    let got = MigrationOutcome::of(&[MESH, STORE, &machine("b", "backend, version: 1"), tls]).whole();
     got.has("dataplanes Dataplane b", "/labels/version", "'1'");
     got.has("dataplanes Dataplane store", "/labels/kuma.io~1service", "null");
     got.has(
@@ -89,7 +89,7 @@ conf: {split: [{weight: 9, destination: {kuma.io/service: backend, v: a}}, {weig
             machine("a", "backend, v: a, kuma.io/zone: east"),
             machine("b", &format!("backend, v: b, kuma.io/zone: {zone}")),
         );
-        let got = Outcome::of(&[MESH, timeout, route, &a, &b]).whole();
+        let got = MigrationOutcome::of(&[MESH, timeout, route, &a, &b]).whole();
         let subset = format!("kind: {kind}, labels: {{kuma.io/display-name: backend-b}}");
         got.has(
             "resources MeshHTTPRoute canary",
@@ -106,21 +106,23 @@ conf: {split: [{weight: 9, destination: {kuma.io/service: backend, v: a}}, {weig
             "/spec/selector/dataplaneLabels/matchLabels/v",
             "b",
         );
-        let got = Outcome::of(&[MESH, route, &a.replace("http", "tcp"), &b.replace("http", "tcp")]).whole();
+        let got = MigrationOutcome::of(&[MESH, route, &a.replace("http", "tcp"), &b.replace("http", "tcp")]).whole();
         got.has(
             "resources MeshTCPRoute canary",
             "/spec/to/0/rules/0/default/backendRefs/0/weight",
             "9",
         );
     }
-    Outcome::of(&[route]).whole().reports(ConversionStatus::Changed, "subsets assume");
+    MigrationOutcome::of(&[route])
+        .whole()
+        .reports(ConversionStatus::Changed, "subsets assume");
 }
 
 #[test]
 fn external_service_keeps_its_name_and_its_tls() {
     let rates = "type: ExternalService\nname: r\ntags: {kuma.io/service: rates, kuma.io/protocol: http}
 networking: {address: 'rates.example.com:443', tls: {enabled: true, ca_cert: {secret: ca}}}";
-    let got = Outcome::of(&[MESH, rates]).whole();
+    let got = MigrationOutcome::of(&[MESH, rates]).whole();
     got.has(
         "resources MeshExternalService rates",
         "/spec/tls/verification/caCert/secretRef/name",
@@ -161,7 +163,7 @@ fn gateway_in_kubernetes_becomes_a_gateway_that_keeps_its_permissions() {
         "shop",
         "from: [{targetRef: {kind: MeshService, name: door_edge_svc}, default: {action: Allow}}]",
     );
-    let got = Outcome::of(&[MESH, &instance, &gateway, &route, &limit, &allow]).whole();
+    let got = MigrationOutcome::of(&[MESH, &instance, &gateway, &route, &limit, &allow]).whole();
     got.has(
         "kubernetes Gateway door",
         "/metadata/annotations",
@@ -181,7 +183,7 @@ fn gateway_in_kubernetes_becomes_a_gateway_that_keeps_its_permissions() {
         "spiffe://default/door-ursa_edge_svc_80",
     );
 
-    let got = Outcome::of(&[
+    let got = MigrationOutcome::of(&[
         &instance,
         &gateway.replace("81,", "81, crossMesh: true,"),
         &route.replace("value: b", "type: Absent"),
@@ -201,7 +203,7 @@ fn machine_gateway_is_converted_with_its_legacy_routes() {
         format!("type: MeshGateway\nname: g\n{selectors}\n{LISTENERS}"),
         format!("type: MeshGatewayRoute\nname: r\n{selectors}\n{conf}"),
     );
-    let got = Outcome::of(&[proxy, &gateway, &route, &machine("w", "web")]).whole();
+    let got = MigrationOutcome::of(&[proxy, &gateway, &route, &machine("w", "web")]).whole();
     got.has("resources MeshGateway g", "/spec/targetRef/labels", "{kuma.io/workload: edge}");
     got.has(
         "resources MeshHTTPRoute r",
@@ -228,7 +230,7 @@ spec: {containers: [{args: ['http://web_shop_svc_8080.mesh/'], ports: [{name: ht
         "kuma-system",
         &format!("{web}, from: [{{targetRef: {{kind: Mesh}}, {conf}}}], to: [{{{web}, {conf}}}]"),
     );
-    let got = Outcome::of(&[manifests, &timeout]).whole();
+    let got = MigrationOutcome::of(&[manifests, &timeout]).whole();
     got.has("kubernetes Namespace shop", "/metadata/labels", "{kuma.io/mesh: default}");
     got.has(
         "kubernetes MeshTimeout t",
@@ -242,7 +244,7 @@ spec: {containers: [{args: ['http://web_shop_svc_8080.mesh/'], ports: [{name: ht
 
 #[test]
 fn mesh_keeps_its_issuer_of_cert_manager() {
-    let got = Outcome::of(&[&MESH.replace("builtin", "certmanager, conf: {issuerRef: {name: company}}")]).whole();
+    let got = MigrationOutcome::of(&[&MESH.replace("builtin", "certmanager, conf: {issuerRef: {name: company}}")]).whole();
     got.has(
         "resources MeshIdentity kuma-2",
         "/spec/provider/extension",
@@ -254,32 +256,33 @@ fn mesh_keeps_its_issuer_of_cert_manager() {
 #[test]
 fn report_says_where_a_missing_backend_belongs() {
     let trace = "type: TrafficTrace\nname: t\nselectors: [{match: {kuma.io/service: '*'}}]";
-    Outcome::of(&[trace]).reports(ConversionStatus::ByHand, "which the input lacks");
-    Outcome::of(&[MESH, trace]).reports(ConversionStatus::ByHand, "no `tracing.defaultBackend`");
+    MigrationOutcome::of(&[trace]).reports(ConversionStatus::ByHand, "which the input lacks");
+    MigrationOutcome::of(&[MESH, trace]).reports(ConversionStatus::ByHand, "no `tracing.defaultBackend`");
 }
 
 #[test]
 fn report_names_what_kuma_ignores_or_refuses_in_a_service() {
     let spec = "selector: {meshService: {matchLabels: {a: b}}}, ports: [{port: 80, targetPort: 81}]";
-    let got = Outcome::of(&[&object("MeshMultiZoneService", "a", "kuma-system", spec)]).whole();
+    let got = MigrationOutcome::of(&[&object("MeshMultiZoneService", "a", "kuma-system", spec)]).whole();
     got.reports(ConversionStatus::Changed, "`ports.targetPort` is left out");
     let spec = "match: {port: 80, protocol: http}, endpoints: [{address: 192.0.2.1, port: 80}]";
-    Outcome::of(&[&object("MeshExternalService", "a", "shop", spec)]).reports(ConversionStatus::Changed, "outside of its own namespace");
+    MigrationOutcome::of(&[&object("MeshExternalService", "a", "shop", spec)])
+        .reports(ConversionStatus::Changed, "outside of its own namespace");
 }
 
 #[test]
 fn error_in_a_non_security_field_does_not_fail_the_conversion() {
-    let mesh = |fields: &str| Outcome::of(&[&format!("{MESH}\n{fields}")]);
+    let mesh = |fields: &str| MigrationOutcome::of(&[&format!("{MESH}\n{fields}")]);
     mesh("networking: {reachableServices: true}").reports(ConversionStatus::Changed, "`networking.reachableServices` is left out");
     mesh("networking: {pasthrough: false}").reports(ConversionStatus::Unsafe, "pasthrough");
     mesh("meshServices: Exclusive").reports(ConversionStatus::ByHand, "meshServices");
     for (action, verdict) in [("Allow", ConversionStatus::ByHand), ("Deny", ConversionStatus::Unsafe)] {
         let spec = format!("from: [{{targetRef: {{kind: Mesh}}, action: {action}}}]");
-        Outcome::of(&[MESH, &object("MeshTrafficPermission", "p", "shop", &spec)]).reports(verdict, "Kuma refuses it too");
+        MigrationOutcome::of(&[MESH, &object("MeshTrafficPermission", "p", "shop", &spec)]).reports(verdict, "Kuma refuses it too");
     }
     let gateway = |fields: &str| {
         let spec = format!("selectors: [{{match: {{kuma.io/service: door_edge_svc}}}}], {fields}");
-        Outcome::of(&[
+        MigrationOutcome::of(&[
             &object("MeshGatewayInstance", "door", "edge", ""),
             &object("MeshGateway", "g", "edge", &spec),
         ])

@@ -15,9 +15,9 @@ pub fn object(kind: &str, name: &str, namespace: &str, spec: &str) -> String {
     format!("apiVersion: kuma.io/v1alpha1\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{{spec}}}")
 }
 
-pub struct Outcome(pub MigrationResult);
+pub struct MigrationOutcome(pub MigrationResult);
 
-impl Outcome {
+impl MigrationOutcome {
     pub fn of(documents: &[&str]) -> Self {
         Self::of_files(&[("a.yaml", &documents.join("\n---\n"))], &MigrationOptions::default())
     }

@@ -4,7 +4,7 @@ use ursa_migrate::ConversionStatus;
 use ursa_model::Kind;
 use ursa_runtime::document::from_yaml;
 
-use crate::outcome::{Outcome, machine};
+use crate::outcome::{MigrationOutcome, machine};
 
 const SERVICE: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: db, namespace: shop}
 spec: {selector: {app: db}, ports: [{name: sql, port: 5432}]}";
@@ -45,7 +45,7 @@ fn patch_matchers_are_rewritten_to_ursas_resource_names() {
             "{origin: inbound, name: f, listenerTags: {kuma.io/workload: web}}",
         ),
     ] {
-        let got = Outcome::in_east(&[SERVICE, &machine("w", "web"), &patch(part, matching)]).whole();
+        let got = MigrationOutcome::in_east(&[SERVICE, &machine("w", "web"), &patch(part, matching)]).whole();
         let new = got.0.resources.iter().find(|new| new.kind == Kind::MeshProxyPatch).unwrap();
         let all = new.spec["default"]["appendModifications"].as_array().unwrap().iter().skip(1);
         assert_eq!(
@@ -68,8 +68,9 @@ fn patch_that_would_match_nothing_is_left_to_the_user() {
         ),
         ("httpFilter", "origin: gateway", "httpFilter.match.origin"),
     ] {
-        Outcome::of(&[SERVICE, &patch(part, matching)]).reports(ConversionStatus::ByHand, text);
+        MigrationOutcome::of(&[SERVICE, &patch(part, matching)]).reports(ConversionStatus::ByHand, text);
     }
     let guard = "AddFirst, value: envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication";
-    Outcome::of(&[&patch("httpFilter", "origin: gateway").replace("Remove", guard)]).reports(ConversionStatus::Unsafe, "`jwt_authn`");
+    MigrationOutcome::of(&[&patch("httpFilter", "origin: gateway").replace("Remove", guard)])
+        .reports(ConversionStatus::Unsafe, "`jwt_authn`");
 }

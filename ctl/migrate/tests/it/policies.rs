@@ -4,7 +4,7 @@ use ursa_migrate::{ConversionStatus, MigrationOptions};
 use ursa_model::Kind;
 use ursa_runtime::document::from_yaml;
 
-use crate::outcome::{MESH, Outcome, machine, object};
+use crate::outcome::{MESH, MigrationOutcome, machine, object};
 
 fn timeout(name: &str, top: &str, to: &str, seconds: u32) -> String {
     format!(
@@ -25,7 +25,7 @@ fn converted_policy_names_preserve_precedence() {
                 .zip(names.chars().zip(tops))
                 .map(|(rank, (name, top))| timeout(&name.to_string(), top, "Mesh", rank)),
         );
-        let mut got = Outcome::of(&[&all.join("\n---\n")]).whole().0.resources;
+        let mut got = MigrationOutcome::of(&[&all.join("\n---\n")]).whole().0.resources;
         got.sort_by_key(|new| new.name.clone());
         assert_eq!(
             Value::from_iter(got.iter().map(|new| new.spec["to"][0]["default"]["idleTimeout"].clone())),
@@ -38,15 +38,20 @@ fn converted_policy_names_preserve_precedence() {
 #[test]
 fn precedence_that_names_cannot_preserve_is_reported() {
     let default = timeout("mesh-timeout-all-default", "Mesh", "Mesh", 1);
-    Outcome::of(&[&default, &timeout("z", "Mesh", "Mesh", 2)]).reports(ConversionStatus::Changed, "wins over mesh-timeout-all-default");
+    MigrationOutcome::of(&[&default, &timeout("z", "Mesh", "Mesh", 2)])
+        .reports(ConversionStatus::Changed, "wins over mesh-timeout-all-default");
     for harmless in [timeout("a", "Mesh", "Mesh", 2), timeout("z", "Mesh", "Mesh", 1)] {
-        assert!(!Outcome::of(&[&default, &harmless]).file("report.txt").contains("wins over"));
+        assert!(
+            !MigrationOutcome::of(&[&default, &harmless])
+                .file("report.txt")
+                .contains("wins over")
+        );
     }
     let (wide, narrow) = (
         timeout("wide", "MeshService, name: web", "Mesh", 1),
         timeout("narrow", "MeshSubset, tags: {v: a}", "MeshService, name: db", 2),
     );
-    Outcome::of(&[&wide, &narrow]).reports(ConversionStatus::Changed, "wins over wide");
+    MigrationOutcome::of(&[&wide, &narrow]).reports(ConversionStatus::Changed, "wins over wide");
 }
 
 #[test]
@@ -64,7 +69,7 @@ fn policy_keeps_the_scope_of_its_namespace_in_both_forms() {
         policy("consumer", "labels: {kuma.io/display-name: web}"),
     ]
     .join("\n---\n");
-    let got = Outcome::of_files(
+    let got = MigrationOutcome::of_files(
         &[("a.yaml", &text)],
         &MigrationOptions {
             global: true,
@@ -85,7 +90,7 @@ fn policy_keeps_the_scope_of_its_namespace_in_both_forms() {
         "shop",
     );
     // In its own namespace, Ursa would apply the consumer's policy to the callers of all namespaces.
-    let got = Outcome::of(&[&text]).whole();
+    let got = MigrationOutcome::of(&[&text]).whole();
     got.has("kubernetes MeshTimeout producer", "/metadata/namespace", "shop");
     got.has(
         "kubernetes MeshTimeout consumer.shop",
@@ -139,7 +144,7 @@ fn kuma_2_spec_error_suggests_ursactl_migrate() {
     for (kind, spec, pointer, wanted) in FORMS {
         let refusal = kind.written(&from_yaml(spec).unwrap()).unwrap_err().to_string();
         assert!(refusal.contains("ursactl migrate"), "{refusal}");
-        let got = Outcome::of(&[MESH, &machine("w", "web, v: a"), &format!("type: {kind}\nname: a\nspec: {spec}")]).whole();
+        let got = MigrationOutcome::of(&[MESH, &machine("w", "web, v: a"), &format!("type: {kind}\nname: a\nspec: {spec}")]).whole();
         got.has(&format!("resources {kind} a"), &format!("/spec{pointer}"), wanted);
     }
 }
@@ -149,7 +154,7 @@ fn unknown_field_is_reported_wherever_it_is() {
     for (kind, spec, ..) in FORMS {
         for (at, _) in spec.match_indices('{') {
             let text = format!("type: {kind}\nname: a\nspec: {}surprise: [1], {}", &spec[..=at], &spec[at + 1..]);
-            let got = Outcome::of(&[&machine("w", "web, v: a"), &text]);
+            let got = MigrationOutcome::of(&[&machine("w", "web, v: a"), &text]);
             let verdict = match kind {
                 Kind::MeshTLS => ConversionStatus::Unsafe,
                 // Kuma ignores an unknown setting.
@@ -163,10 +168,10 @@ fn unknown_field_is_reported_wherever_it_is() {
 
 #[test]
 fn unconverted_policy_report_names_its_replacement() {
-    Outcome::of(&["type: Retry\nname: a"]).reports(ConversionStatus::ByHand, "MeshRetry");
-    Outcome::of(&[&object("MeshOPA", "a", "shop", "")]).reports(ConversionStatus::Unsafe, "external authorization");
+    MigrationOutcome::of(&["type: Retry\nname: a"]).reports(ConversionStatus::ByHand, "MeshRetry");
+    MigrationOutcome::of(&[&object("MeshOPA", "a", "shop", "")]).reports(ConversionStatus::Unsafe, "external authorization");
     let patch = "default: {appendModifications: [{cluster: {operation: Remove, match: {name: web_shop_svc_80}}}]}";
-    Outcome::of(&[&object("MeshProxyPatch", "a", "shop", patch)]).reports(ConversionStatus::ByHand, "cluster.match.name");
+    MigrationOutcome::of(&[&object("MeshProxyPatch", "a", "shop", patch)]).reports(ConversionStatus::ByHand, "cluster.match.name");
 }
 
 #[test]
@@ -205,7 +210,7 @@ fn older_policies_for_resilience_become_their_successors() {
         ),
     ] {
         let ends = "sources: [{match: {kuma.io/service: '*'}}]\ndestinations: [{match: {kuma.io/service: db}}]";
-        let with = |more: &str| Outcome::of(&[&format!("type: {kind}\nname: a\n{ends}\nconf: {{{conf}{more}}}")]);
+        let with = |more: &str| MigrationOutcome::of(&[&format!("type: {kind}\nname: a\n{ends}\nconf: {{{conf}{more}}}")]);
         let (got, place) = (with("").whole(), format!("resources Mesh{kind} a"));
         got.has(&place, "/spec/to/0/default", wanted);
         got.has(&place, "/spec/to/0/targetRef/labels", "{kuma.io/display-name: db}");
@@ -223,12 +228,12 @@ fn older_policies_for_resilience_become_their_successors() {
 #[test]
 fn report_names_kuma_2_behaviour_that_a_document_relies_on() {
     let patch = "default: {appendModifications: [{virtualHost: {operation: Add, value: 'routes: [{route: {cluster: db_shop_svc_80}}]'}}]}";
-    Outcome::of(&[&object("MeshProxyPatch", "p", "shop", patch)]).reports(ConversionStatus::ByHand, "cluster db_shop_svc_80");
+    MigrationOutcome::of(&[&object("MeshProxyPatch", "p", "shop", patch)]).reports(ConversionStatus::ByHand, "cluster db_shop_svc_80");
     let names = "type: HostnameGenerator\nname: h\nspec: {selector: {meshService: {}}, template: a.test, extension: {type: Route53}}";
-    Outcome::of(&[names]).reports(ConversionStatus::ByHand, "publish them");
-    Outcome::of(&["apiVersion: v1\nkind: Service\nmetadata: {name: a}"]).reports(ConversionStatus::Changed, "--namespace");
-    Outcome::of(&[&MESH.replace("mtls: {", "mtls: {mode: permissive, ")]).reports(ConversionStatus::Changed, "`mtls.mode`");
-    Outcome::of(&["type: Mesh\nname: a\nmtls: {mode: STRICT}"]).reports(ConversionStatus::Unsafe, "`mtls.mode`");
+    MigrationOutcome::of(&[names]).reports(ConversionStatus::ByHand, "publish them");
+    MigrationOutcome::of(&["apiVersion: v1\nkind: Service\nmetadata: {name: a}"]).reports(ConversionStatus::Changed, "--namespace");
+    MigrationOutcome::of(&[&MESH.replace("mtls: {", "mtls: {mode: permissive, ")]).reports(ConversionStatus::Changed, "`mtls.mode`");
+    MigrationOutcome::of(&["type: Mesh\nname: a\nmtls: {mode: STRICT}"]).reports(ConversionStatus::Unsafe, "`mtls.mode`");
 }
 
 #[test]
@@ -276,7 +281,7 @@ fn older_limits_faults_and_templates_become_their_successors() {
             "http: [{abort: {httpStatus: 500, percentage: '0.5'}}]",
         ),
     ] {
-        let got = Outcome::of(&[MESH, &format!("type: {kind}\nname: a\n{ends}\nconf: {{{conf}}}")]).whole();
+        let got = MigrationOutcome::of(&[MESH, &format!("type: {kind}\nname: a\n{ends}\nconf: {{{conf}}}")]).whole();
         let place = format!("resources Mesh{kind} a");
         got.has(&place, "/spec/targetRef/labels", "{kuma.io/service: db}");
         got.has(&place, "/spec/rules/0/matches/0/spiffeID/value", "spiffe://default/web");
@@ -284,19 +289,19 @@ fn older_limits_faults_and_templates_become_their_successors() {
     }
     let template = "type: ProxyTemplate\nname: a\nselectors: [{match: {kuma.io/service: '*'}}]
 conf: {imports: [default-proxy], modifications: [{cluster: {operation: patch, value: 'connectTimeout: 1s'}}]}";
-    Outcome::of(&[template]).whole().has(
+    MigrationOutcome::of(&[template]).whole().has(
         "resources MeshProxyPatch a",
         "/spec/default/appendModifications/0/cluster/operation",
         "Patch",
     );
-    Outcome::of(&[template, &template.replace("name: a", "name: b")]).reports(ConversionStatus::ByHand, "one template");
-    Outcome::of(&[&template.replace("default-proxy", "")]).reports(ConversionStatus::ByHand, "must import");
+    MigrationOutcome::of(&[template, &template.replace("name: a", "name: b")]).reports(ConversionStatus::ByHand, "one template");
+    MigrationOutcome::of(&[&template.replace("default-proxy", "")]).reports(ConversionStatus::ByHand, "must import");
 }
 
 #[test]
 fn only_the_settings_that_kuma_ignores_are_left_out() {
     let retry = |http: &str| {
-        Outcome::of(&[&format!(
+        MigrationOutcome::of(&[&format!(
             "type: MeshRetry\nname: a\nspec: {{to: [{{default: {{http: {{{http}}}}}}}]}}"
         )])
     };

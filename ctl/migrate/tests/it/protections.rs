@@ -2,7 +2,7 @@
 use ursa_migrate::{ConversionStatus, MigrationOptions, access::calls};
 use ursa_model::kind::mesh_traffic_permission::MAX_MATCHES;
 
-use crate::outcome::{MESH, Outcome, machine, object};
+use crate::outcome::{MESH, MigrationOutcome, machine, object};
 
 const GATEWAY: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {name: door, namespace: edge}
 spec: {gatewayClassName: kuma, listeners: [{name: a, port: 80, protocol: HTTP}]}";
@@ -34,19 +34,20 @@ fn new_id_of_a_gateway_has_only_the_rights_of_the_old_one() {
         ))
     };
     let (place, id) = ("kubernetes MeshTrafficPermission p", "spiffe://default/door-ursa_edge_svc_80");
-    Outcome::of(&[MESH, GATEWAY, &prefix("deny", "door_")])
+    MigrationOutcome::of(&[MESH, GATEWAY, &prefix("deny", "door_")])
         .whole()
         .has(place, "/spec/rules/0/default/deny/1/spiffeID/value", id);
-    Outcome::of(&[MESH, GATEWAY, &prefix("allow", "door")])
+    MigrationOutcome::of(&[MESH, GATEWAY, &prefix("allow", "door")])
         .whole()
         .has(place, "/spec/rules/0/default/allow/1", "null");
-    Outcome::of(&[MESH, GATEWAY, &prefix("allow", "door-")]).reports(ConversionStatus::Unsafe, id);
+    MigrationOutcome::of(&[MESH, GATEWAY, &prefix("allow", "door-")]).reports(ConversionStatus::Unsafe, id);
 
     let namesake = machine("other", "door-ursa_edge_svc_80");
-    Outcome::of(&[MESH, GATEWAY, &namesake, &allow("door_edge_svc")]).reports(ConversionStatus::Unsafe, "door-ursa_edge_svc_80 to web");
+    MigrationOutcome::of(&[MESH, GATEWAY, &namesake, &allow("door_edge_svc")])
+        .reports(ConversionStatus::Unsafe, "door-ursa_edge_svc_80 to web");
 
     let full = String::from_iter((1..MAX_MATCHES).map(|number| format!("s{number} "))) + "door_edge_svc";
-    Outcome::of(&[MESH, GATEWAY, &allow(&full)])
+    MigrationOutcome::of(&[MESH, GATEWAY, &allow(&full)])
         .whole()
         .has(place, "/spec/rules/1/default/allow/0/spiffeID/value", id);
 }
@@ -54,23 +55,23 @@ fn new_id_of_a_gateway_has_only_the_rights_of_the_old_one() {
 #[test]
 fn no_permission_opens_a_port_without_a_service() {
     let (place, label) = ("resources Mesh default", "/labels/ursa.io~1pod-ports");
-    Outcome::of(&[MESH, POD, &service("web", 80), &allow("front")])
+    MigrationOutcome::of(&[MESH, POD, &service("web", 80), &allow("front")])
         .whole()
         .has(place, label, "services");
-    Outcome::of(&["type: Mesh\nname: default"]).has(place, label, "null");
-    Outcome::of(&[&allow("front")]).reports(ConversionStatus::Changed, "ports without a Service");
+    MigrationOutcome::of(&["type: Mesh\nname: default"]).has(place, label, "null");
+    MigrationOutcome::of(&[&allow("front")]).reports(ConversionStatus::Changed, "ports without a Service");
 }
 
 #[test]
 fn converted_permission_does_not_widen_to_other_services() {
     let (place, label) = ("kubernetes MeshTrafficPermission p", "/spec/targetRef/labels/kuma.io~1service");
-    let got = Outcome::of(&[MESH, &service("web", 80), &service("admin", 9000), &allow("front")]);
+    let got = MigrationOutcome::of(&[MESH, &service("web", 80), &service("admin", 9000), &allow("front")]);
     got.has(place, label, "web_shop_svc_80");
     got.reports(ConversionStatus::ByHand, "No labels of Ursa select the same ports");
-    let got = Outcome::of(&[MESH, &service("web", 80), &service("alias", 80), &allow("front")]);
+    let got = MigrationOutcome::of(&[MESH, &service("web", 80), &service("alias", 80), &allow("front")]);
     got.has(place, label, "web_shop_svc_80");
     got.reports(ConversionStatus::ByHand, "only to Pods without another Service");
-    Outcome::of(&[MESH, &service("web", 80), &allow("front")])
+    MigrationOutcome::of(&[MESH, &service("web", 80), &allow("front")])
         .whole()
         .has(place, label, "web_shop_svc_80");
 }
@@ -85,15 +86,15 @@ fn service_target_opens_no_port_that_gets_a_service_later() {
     let (web, admin) = (service("web", 80), service("admin", 9000));
     let caller = machine("front", "front");
     for permission in [allow("front"), rules] {
-        let got = Outcome::of(&[MESH, POD, &web, &caller, &permission]).whole();
-        let later = Outcome::of(&[MESH, POD, &web, &admin, &caller, &permission]);
+        let got = MigrationOutcome::of(&[MESH, POD, &web, &caller, &permission]).whole();
+        let later = MigrationOutcome::of(&[MESH, POD, &web, &admin, &caller, &permission]);
         let mut open = calls(&later.0.meshes[0], &got.0.resources).unwrap();
         open.retain(|call| call.in_ursa);
         assert_eq!(Vec::from_iter(open.iter().map(|call| (&*call.caller, call.port))), [("front", 80)]);
     }
     for (mode, section) in [("Permissive", "'80'"), ("Strict", "null")] {
         let spec = format!("{target}, rules: [{{default: {{mode: {mode}}}}}]");
-        let got = Outcome::of(&[MESH, POD, &web, &object("MeshTLS", "t", "kuma-system", &spec)]);
+        let got = MigrationOutcome::of(&[MESH, POD, &web, &object("MeshTLS", "t", "kuma-system", &spec)]);
         got.has("kubernetes MeshTLS t", "/spec/targetRef/sectionName", section);
     }
 }
@@ -104,7 +105,7 @@ fn denial_at_a_service_outlasts_the_name_of_its_port() {
     let rules = format!("rules: [{{default: {{allow: {}, deny: {}}}}}]", id(""), id("guest"));
     let rules = permission(&format!("targetRef: {{kind: MeshService, name: web_shop_svc_80}}, {rules}"));
     for permission in [allow("guest").replace("Allow", "Deny"), rules] {
-        let got = Outcome::of(&[MESH, POD, &service("web", 80), &permission]);
+        let got = MigrationOutcome::of(&[MESH, POD, &service("web", 80), &permission]);
         let mut specs = got.0.resources.iter().map(|new| &new.spec);
         assert!(specs.any(|spec| spec["rules"][0]["default"]["deny"].is_array() && spec["targetRef"]["sectionName"].is_null()));
     }
@@ -114,13 +115,13 @@ fn denial_at_a_service_outlasts_the_name_of_its_port() {
 fn private_gateway_stays_private() {
     let class = "apiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: kuma}
 spec: {controllerName: gateways.kuma.io/controller, parametersRef: {name: c}}";
-    let with = |spec| Outcome::of(&[GATEWAY, class, &object("MeshGatewayConfig", "c", "edge", spec)]);
+    let with = |spec| MigrationOutcome::of(&[GATEWAY, class, &object("MeshGatewayConfig", "c", "edge", spec)]);
     let place = "kubernetes Gateway door";
     with("serviceType: ClusterIP").has(place, "/metadata/annotations", "{ursa.io/service-type: ClusterIP}");
     with("serviceTemplate: {metadata: {annotations: {lb: internal}}}").has(place, "/spec/infrastructure/annotations/lb", "internal");
     with("crossMesh: true").reports(ConversionStatus::Unsafe, "crossMesh");
-    Outcome::of(&[GATEWAY, class]).reports(ConversionStatus::Unsafe, "lacks the MeshGatewayConfig");
-    Outcome::of(&[&GATEWAY.replace("edge", "kuma-system")]).has(place, "/spec/gatewayClassName", "ursa");
+    MigrationOutcome::of(&[GATEWAY, class]).reports(ConversionStatus::Unsafe, "lacks the MeshGatewayConfig");
+    MigrationOutcome::of(&[&GATEWAY.replace("edge", "kuma-system")]).has(place, "/spec/gatewayClassName", "ursa");
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn route_that_gateway_api_cannot_express_stays_a_mesh_http_route() {
             "targetRef: {{kind: MeshGateway, name: door.edge}}, to: [{{rules: [{{matches: [{{headers: [{{name: a, value: b}}, {headers}]}}],
   default: {{backendRefs: [{{kind: MeshService, name: web_shop_svc_80, weight: {weight}}}]}}}}]}}]"
         );
-        Outcome::of(&[&object("MeshHTTPRoute", "r", "kuma-system", &spec)]).has(&format!("kubernetes {kind} r"), "/kind", kind);
+        MigrationOutcome::of(&[&object("MeshHTTPRoute", "r", "kuma-system", &spec)]).has(&format!("kubernetes {kind} r"), "/kind", kind);
     }
 }
 
@@ -145,7 +146,7 @@ fn backend_without_a_weight_gets_no_calls_beside_one_with_a_weight() {
     let rule =
         "{matches: [{path: {value: /}}], backends: [{weight: 1, destination: {kuma.io/service: a}}, {destination: {kuma.io/service: b}}]}";
     let route = format!("type: MeshGatewayRoute\nname: r\n{selectors}\nconf: {{http: {{rules: [{rule}]}}}}");
-    Outcome::of(&[&gateway, &route]).has("resources MeshHTTPRoute r", "/spec/to/0/rules/0/default/backendRefs/1/weight", "0");
+    MigrationOutcome::of(&[&gateway, &route]).has("resources MeshHTTPRoute r", "/spec/to/0/rules/0/default/backendRefs/1/weight", "0");
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn each_spelling_of_a_ban_on_external_services_counts() {
     let mesh = format!("{MESH}\nrouting: {{defaultForbidMeshExternalServiceAccess: 'true'}}");
     let external =
         "type: MeshExternalService\nname: e\nspec: {match: {port: 80, protocol: http}, endpoints: [{address: 192.0.2.1, port: 80}]}";
-    Outcome::of(&[&mesh, external]).reports(ConversionStatus::Changed, "Nothing in the input allows");
+    MigrationOutcome::of(&[&mesh, external]).reports(ConversionStatus::Changed, "Nothing in the input allows");
 }
 
 #[test]
@@ -172,21 +173,21 @@ fn lost_restriction_is_reported() {
         (kindless, ConversionStatus::Unsafe, "no `kind`"),
         (embedded, ConversionStatus::ByHand, "embeds"),
     ] {
-        Outcome::of(&[MESH, document]).reports(verdict, text);
+        MigrationOutcome::of(&[MESH, document]).reports(verdict, text);
     }
 }
 
 #[test]
 fn possible_kuma_system_namespace_is_never_silently_narrowed() {
     let strict = |namespace| object("MeshTLS", "strict", namespace, "rules: [{default: {mode: Strict}}]");
-    Outcome::of(&[MESH, &strict("kuma-cp")]).reports(ConversionStatus::Unsafe, "--kuma-namespace");
-    let ordinary = Outcome::of(&[MESH, &strict("kuma-demo")]).whole();
+    MigrationOutcome::of(&[MESH, &strict("kuma-cp")]).reports(ConversionStatus::Unsafe, "--kuma-namespace");
+    let ordinary = MigrationOutcome::of(&[MESH, &strict("kuma-demo")]).whole();
     assert!(ordinary.file("report.txt").contains("--kuma-namespace"));
     let options = MigrationOptions {
         kuma_namespace: Some("kuma-cp".into()),
         ..MigrationOptions::default()
     };
-    let named = Outcome::of_files(&[("mesh.yaml", MESH), ("tls.yaml", &strict("kuma-cp"))], &options).whole();
+    let named = MigrationOutcome::of_files(&[("mesh.yaml", MESH), ("tls.yaml", &strict("kuma-cp"))], &options).whole();
     assert!(!named.file("report.txt").contains("--kuma-namespace"));
 }
 
@@ -234,9 +235,9 @@ fn reference_that_finds_other_services_or_none_is_reported() {
             "has a variable",
         ),
     ] {
-        Outcome::of(&[MESH, &document]).reports(verdict, text);
+        MigrationOutcome::of(&[MESH, &document]).reports(verdict, text);
     }
-    Outcome::of(&[&by_hash, &machine("namesake", &hashed)]).whole();
+    MigrationOutcome::of(&[&by_hash, &machine("namesake", &hashed)]).whole();
 }
 
 #[test]
@@ -249,22 +250,22 @@ fn policy_reaches_no_more_proxies_than_in_kuma() {
             "kuma-system",
             &format!("targetRef: {{kind: Dataplane, {target}}}, {open}"),
         );
-        assert_eq!(Outcome::of(&[&policy]).0.resources.len(), count, "{target}");
+        assert_eq!(MigrationOutcome::of(&[&policy]).0.resources.len(), count, "{target}");
     }
     let with = |label: &str| format!("type: MeshTLS\nname: t\nlabels: {{{label}}}\nspec: {{{open}}}");
-    Outcome::of(&[&with("kuma.io/kds-sync: disabled")]).reports(ConversionStatus::Unsafe, "reaches no zone");
+    MigrationOutcome::of(&[&with("kuma.io/kds-sync: disabled")]).reports(ConversionStatus::Unsafe, "reaches no zone");
     let local = with("kuma.io/origin: zone");
-    Outcome::of(&[&local]).reports(ConversionStatus::Changed, "applies in all zones");
+    MigrationOutcome::of(&[&local]).reports(ConversionStatus::Changed, "applies in all zones");
     let text = format!("{local}\n---\ntype: Zone\nname: east\n---\ntype: Zone\nname: west");
-    Outcome::of(&[&text]).reports(ConversionStatus::Unsafe, "--zone");
-    Outcome::in_east(&[&text])
+    MigrationOutcome::of(&[&text]).reports(ConversionStatus::Unsafe, "--zone");
+    MigrationOutcome::in_east(&[&text])
         .whole()
         .has("resources MeshTLS t.east", "/spec/targetRef/labels", "{kuma.io/zone: east}");
 }
 
 #[test]
 fn label_that_kuma_computes_changes_no_scope() {
-    let with = |metadata: &str| Outcome::of(&[&object("MeshTLS", "t", metadata, "rules: [{default: {mode: Permissive}}]")]);
+    let with = |metadata: &str| MigrationOutcome::of(&[&object("MeshTLS", "t", metadata, "rules: [{default: {mode: Permissive}}]")]);
     let (place, role) = ("kubernetes MeshTLS t", "shop, labels: {kuma.io/policy-role: system}");
     with(role).has(place, "/metadata/namespace", "shop");
     with(&format!("{role}, creationTimestamp: '2025-01-01T00:00:00Z'")).has(place, "/metadata/namespace", "ursa-system");
@@ -276,7 +277,7 @@ fn label_that_kuma_computes_changes_no_scope() {
 #[test]
 fn machine_dataplane_in_kubernetes_format_is_not_dropped() {
     let spec = "networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: web}}]}";
-    let with = |metadata| Outcome::of(&[&object("Dataplane", "a", metadata, spec)]);
+    let with = |metadata| MigrationOutcome::of(&[&object("Dataplane", "a", metadata, spec)]);
     with("shop").reports(ConversionStatus::ByHand, "If this is a machine");
     with("kuma-system, labels: {kuma.io/env: universal}")
         .whole()

@@ -1,10 +1,10 @@
 //! Input that another tool turns into resources. `ctl/tests/api/migrate.rs` tests the Kustomizations of folders.
 use ursa_migrate::{ConversionStatus, MigrationOptions};
 
-use crate::outcome::{MESH, Outcome, object};
+use crate::outcome::{MESH, MigrationOutcome, object};
 
-fn beside_a_mesh(path: &str, text: &str) -> Outcome {
-    Outcome::of_files(&[("mesh.yaml", MESH), (path, text)], &MigrationOptions::default())
+fn beside_a_mesh(path: &str, text: &str) -> MigrationOutcome {
+    MigrationOutcome::of_files(&[("mesh.yaml", MESH), (path, text)], &MigrationOptions::default())
 }
 
 fn foreign(version: &str, kind: &str, spec: &str) -> String {
@@ -89,11 +89,11 @@ fn document_that_cannot_change_a_protection_is_safe() {
 #[test]
 fn versions_of_a_protection_are_unsafe_unless_an_export_decides() {
     let (open, closed) = (permission("Allow"), permission("Deny"));
-    Outcome::of(&[MESH, &open, &closed]).reports(ConversionStatus::Unsafe, "which version is in force");
-    Outcome::of(&[&MESH.replace("builtin", "builtin, mode: PERMISSIVE"), MESH])
+    MigrationOutcome::of(&[MESH, &open, &closed]).reports(ConversionStatus::Unsafe, "which version is in force");
+    MigrationOutcome::of(&[&MESH.replace("builtin", "builtin, mode: PERMISSIVE"), MESH])
         .reports(ConversionStatus::Unsafe, "which version is in force");
     let exported = closed.replace("name: p", "name: p, creationTimestamp: '2025-01-01T00:00:00Z'");
-    Outcome::of(&[MESH, &open, &exported]).whole();
+    MigrationOutcome::of(&[MESH, &open, &exported]).whole();
 }
 
 #[test]

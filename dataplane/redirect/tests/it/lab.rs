@@ -38,7 +38,7 @@ const SERVERS: [(&str, &str, u32, &str); 4] = [
 ];
 
 /// The test's machines. Dropping it removes them.
-pub struct Lab {
+pub struct NetworkLab {
     name: String,
     dir: tempfile::TempDir,
     servers: Vec<Child>,
@@ -62,7 +62,7 @@ fn ip(arguments: &str) {
     );
 }
 
-impl Lab {
+impl NetworkLab {
     /// Creates the machines. If that is not possible here, prints why and returns `None`, and the test is skipped.
     pub fn new() -> Option<Self> {
         let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
@@ -283,7 +283,7 @@ fn printed(output: &Output) -> String {
         .unwrap_or_default()
 }
 
-impl Drop for Lab {
+impl Drop for NetworkLab {
     fn drop(&mut self) {
         for server in &mut self.servers {
             let _ = server.kill();

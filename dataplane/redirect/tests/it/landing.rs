@@ -3,12 +3,12 @@ use std::collections::BTreeSet;
 
 use ursa_redirect::ruleset::MODULES;
 
-use crate::lab::{APP, Lab, SIDECAR};
+use crate::lab::{APP, NetworkLab, SIDECAR};
 
 /// A case: the calling machine and user, the protocol, the called address, and the server that must answer.
 type Case = (&'static str, u32, &'static str, &'static str, &'static str);
 
-fn check(lab: &Lab, cases: &[Case]) {
+fn check(lab: &NetworkLab, cases: &[Case]) {
     let wrong: Vec<String> = cases
         .iter()
         .filter_map(|(machine, user, protocol, to, wanted)| {
@@ -21,10 +21,13 @@ fn check(lab: &Lab, cases: &[Case]) {
 
 #[test]
 fn machine_captures_the_mesh_and_its_inbounds() {
-    Lab::new().into_iter().chain(Lab::without_fib()).for_each(check_machine);
+    NetworkLab::new()
+        .into_iter()
+        .chain(NetworkLab::without_fib())
+        .for_each(check_machine);
 }
 
-fn check_machine(lab: Lab) {
+fn check_machine(lab: NetworkLab) {
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8080 --exclude-inbound-ips 198.18.0.22,fd18::22");
     check(
         &lab,
@@ -66,10 +69,10 @@ fn check_machine(lab: Lab) {
 
 #[test]
 fn pod_captures_everything_but_what_is_excluded() {
-    Lab::new().into_iter().chain(Lab::without_fib()).for_each(check_pod);
+    NetworkLab::new().into_iter().chain(NetworkLab::without_fib()).for_each(check_pod);
 }
 
-fn check_pod(lab: Lab) {
+fn check_pod(lab: NetworkLab) {
     let settings = lab.file(
         "settings.yaml",
         "kuma_dp_user: 5678\n\
@@ -134,7 +137,7 @@ fn check_pod(lab: Lab) {
 
 #[test]
 fn interfaces_and_ipv6_can_be_excluded_from_capture() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --capture-all --exclude-interfaces eth1 --ip-family-mode ipv4 --redirect-all-dns-traffic");
@@ -156,7 +159,7 @@ fn interfaces_and_ipv6_can_be_excluded_from_capture() {
 
 #[test]
 fn machine_without_ipv4_reaches_the_mesh() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     lab.vm("ip addr flush dev eth0 scope global; ip addr add fd18::10/64 dev eth0 nodad; ip -4 addr flush dev eth1");
@@ -180,7 +183,7 @@ caller = socket.create_connection((host, port), 5)
 address = sidecar.accept()[0].getsockopt(level, option, 28)
 start, family = (8, socket.AF_INET6) if level else (4, socket.AF_INET)
 print(socket.inet_ntop(family, address[start:start + (16 if level else 4)]), *struct.unpack('>H', address[2:4]))";
-    let Some(mut lab) = Lab::new() else {
+    let Some(mut lab) = NetworkLab::new() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --capture-all");
@@ -194,7 +197,7 @@ print(socket.inet_ntop(family, address[start:start + (16 if level else 4)]), *st
 
 #[test]
 fn address_added_later_cannot_bypass_the_sidecar_without_fib() {
-    let Some(lab) = Lab::without_fib() else {
+    let Some(lab) = NetworkLab::without_fib() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8080");
@@ -232,7 +235,7 @@ fn rules_need_only_the_modules_that_the_manual_lists() {
         "range",
         "meta",
     ];
-    let Some(lab) = Lab::without_fib() else {
+    let Some(lab) = NetworkLab::without_fib() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --capture-all --redirect-ssh --redirect-dns");
@@ -250,7 +253,7 @@ fn rules_need_only_the_modules_that_the_manual_lists() {
 
 #[test]
 fn custom_virtual_ip_ranges_release_the_default_ones() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     assert!(lab.run("peer", "ip addr add 241.10.0.5/32 dev eth0").status.success());

@@ -1,11 +1,11 @@
 //! Install, change and uninstall: what happens to open connections, and what remains.
-use crate::lab::{APP, Lab, OpenConnection};
+use crate::lab::{APP, NetworkLab, OpenConnection};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 
 #[test]
 fn open_connections_survive_every_change() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     let mut before = [lab.hold("peer", 0, "198.18.0.10:8080"), lab.hold("vm", APP, "198.18.0.20:80")];
@@ -54,7 +54,7 @@ fn open_connections_survive_every_change() {
 
 #[test]
 fn install_and_uninstall_are_idempotent() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     let state = || lab.vm("nft list ruleset; ip route; ip -6 addr show dev lo");
@@ -77,7 +77,7 @@ fn install_and_uninstall_are_idempotent() {
 
 #[test]
 fn dry_run_prints_what_would_be_done() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     let state = || lab.vm("nft list ruleset | grep -v -e sum- -e nft-; ip route; ip -6 addr show dev lo");
@@ -100,7 +100,7 @@ fn dry_run_prints_what_would_be_done() {
 
 #[test]
 fn failed_command_leaves_rules_and_routes_unchanged() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     for arguments in [INSTALL, "uninstall", "show", "dns on"] {
@@ -115,10 +115,10 @@ fn failed_command_leaves_rules_and_routes_unchanged() {
 
 #[test]
 fn dns_is_redirected_while_the_resolver_runs() {
-    let Some(mut lab) = Lab::new() else {
+    let Some(mut lab) = NetworkLab::new() else {
         return;
     };
-    let ask = |lab: &Lab| lab.call("vm", APP, "udp", "198.18.0.20:53");
+    let ask = |lab: &NetworkLab| lab.call("vm", APP, "udp", "198.18.0.20:53");
     lab.redirect("dns off");
     let (succeeded, text) = lab.redirect_as(0, "dns on");
     assert!(!succeeded && text.contains("install` first"), "{text}");
@@ -152,13 +152,14 @@ fn dns_is_redirected_while_the_resolver_runs() {
 
 #[test]
 fn removed_ruleset_is_restored() {
-    let Some(mut lab) = Lab::new() else {
+    let Some(mut lab) = NetworkLab::new() else {
         return;
     };
     let settings = lab.file("redirect.yaml", "kuma_dp_user: 5678\ninbound_ports: [8080]\n");
     lab.begin(&format!("keep --config {}", settings.display()));
-    let wait =
-        |lab: &Lab| lab.vm("timeout 10 sh -c 'until nft list table inet ursa 2>&1 | tr -d \\\\n | grep -q sum-.*redirect; do :; done'");
+    let wait = |lab: &NetworkLab| {
+        lab.vm("timeout 10 sh -c 'until nft list table inet ursa 2>&1 | tr -d \\\\n | grep -q sum-.*redirect; do :; done'")
+    };
     wait(&lab);
     // Debian's nftables.service removes the rules like this when it starts and stops. They must come back every time.
     for removal in ["flush ruleset", "delete table inet ursa", "flush table inet ursa"] {
@@ -174,7 +175,7 @@ fn removed_ruleset_is_restored() {
 
 #[test]
 fn ruleset_is_reinstalled_after_a_reboot() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     let root = lab.dir().join("root");
@@ -203,7 +204,7 @@ fn ruleset_is_reinstalled_after_a_reboot() {
 
 #[test]
 fn machine_with_only_ipv6_can_look_up_virtual_ips() {
-    let Some(lab) = Lab::new() else { return };
+    let Some(lab) = NetworkLab::new() else { return };
     // `getent` calls `getaddrinfo` with `AI_ADDRCONFIG`.
     let finds_ipv4 = || lab.run("vm", "getent ahostsv4 241.7.9.4").status.success();
     lab.vm("ip -4 addr flush dev eth0; ip -4 addr flush dev eth1");

@@ -1,11 +1,11 @@
 //! Tests with other programs on the machine: the SSH server, other rules, and changes to the table.
-use crate::lab::{APP, Lab, SIDECAR};
+use crate::lab::{APP, NetworkLab, SIDECAR};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 
 #[test]
 fn ssh_is_never_captured() {
-    let Some(mut lab) = Lab::new() else { return };
+    let Some(mut lab) = NetworkLab::new() else { return };
     lab.serve_as("sshd", "2200");
     for port in ["22", "2200", "2000-3000"] {
         let (succeeded, text) = lab.redirect_as(0, &format!("install --kuma-dp-user 5678 --inbound-ports {port}"));
@@ -23,7 +23,7 @@ fn ssh_is_never_captured() {
 
 #[test]
 fn redirect_takes_priority_over_another_dnat() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     lab.vm("nft add table ip nat; nft add chain ip nat KUMA_MESH_INBOUND");
@@ -42,7 +42,7 @@ fn redirect_takes_priority_over_another_dnat() {
 
 #[test]
 fn sidecar_reaches_a_published_port() {
-    let Some(lab) = Lab::new() else { return };
+    let Some(lab) = NetworkLab::new() else { return };
     lab.redirect(INSTALL);
     lab.vm("nft add table ip nat; nft 'add chain ip nat OUTPUT { type nat hook output priority -100; }'");
     lab.vm("nft add rule ip nat OUTPUT tcp dport 8080 dnat to 198.18.1.2");
@@ -58,7 +58,7 @@ fn sidecar_reaches_a_published_port() {
 
 #[test]
 fn firewall_that_drops_redirected_connections_is_noticed() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     lab.vm("nft add table inet filter; nft 'add chain inet filter input { type filter hook input priority 0; policy drop; }'");
@@ -81,7 +81,7 @@ fn firewall_that_drops_redirected_connections_is_noticed() {
 
 #[test]
 fn changed_table_is_noticed() {
-    let Some(lab) = Lab::new() else {
+    let Some(lab) = NetworkLab::new() else {
         return;
     };
     assert!(lab.redirect("show").contains("Nothing is redirected"));

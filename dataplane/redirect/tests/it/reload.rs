@@ -1,15 +1,15 @@
 //! Reloads of the firewall: with the copy of the rules that `keep` holds, and without it.
-use crate::lab::{APP, Lab};
+use crate::lab::{APP, NetworkLab};
 
 const SERVICE: &str = "198.18.0.10:8080";
 
-fn wait(lab: &Lab, condition: &str) {
+fn wait(lab: &NetworkLab, condition: &str) {
     lab.vm(&format!("timeout 20 sh -c 'until {condition}; do :; done'"));
 }
 
 #[test]
 fn reload_lets_nobody_in_and_breaks_no_connection() {
-    let Some(mut lab) = Lab::new() else { return };
+    let Some(mut lab) = NetworkLab::new() else { return };
     // `keep` cannot install these settings, so the table stays missing after a reload.
     let settings = lab.file("redirect.yaml", "inbound_ports: [none]");
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8082");
@@ -40,7 +40,7 @@ fn reload_lets_nobody_in_and_breaks_no_connection() {
 
 #[test]
 fn connections_that_bypassed_the_rules_are_closed() {
-    let Some(lab) = Lab::new() else { return };
+    let Some(lab) = NetworkLab::new() else { return };
     let install = "install --kuma-dp-user 5678 --capture-all --exclude-interfaces eth1 --exclude-inbound-ports 8081";
     lab.redirect(install);
     let of_mesh = lab.hold("peer", 0, SERVICE);

@@ -23,10 +23,10 @@ use ursa_runtime::{lease::within, tls};
 use ursa_test_kit::{network, patience, wait};
 
 /// A cluster of nodes 1 to `size`, not started yet.
-pub struct Cluster {
+pub struct GlobalTestCluster {
     pub dir: tempfile::TempDir,
     pub size: u8,
-    network: network::Subnet,
+    network: network::LoopbackSubnet,
     nodes: Vec<Option<Child>>,
 }
 
@@ -52,7 +52,7 @@ pub fn foreign_token() -> String {
         .token
 }
 
-impl Cluster {
+impl GlobalTestCluster {
     /// Creates the certificates and configuration files of a cluster, on its own network.
     pub fn prepare(size: u8) -> Self {
         let cluster = Self {
@@ -241,7 +241,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for GlobalTestCluster {
     fn drop(&mut self) {
         for child in self.nodes.iter_mut().flatten() {
             let _ = child.kill();
@@ -297,6 +297,6 @@ pub fn init() {
 }
 
 /// Path of a file in the data folder of node `n`.
-pub fn data(cluster: &Cluster, n: u8, name: &str) -> PathBuf {
+pub fn data(cluster: &GlobalTestCluster, n: u8, name: &str) -> PathBuf {
     cluster.dir.path().join(format!("data{n}")).join(name)
 }

@@ -24,14 +24,14 @@ impl QueryHandler for Echo {
     }
 }
 
-pub struct Zone {
+pub struct FakeZone {
     pub store: Store,
     pub deletions: DeletionRegistry,
     plane: ControlPlane,
     tasks: TaskGroup,
 }
 
-impl Zone {
+impl FakeZone {
     /// Starts the zone `east` and connects it to these addresses.
     pub async fn connect(dir: &Path, addresses: Vec<String>, ca_pem: String) -> Self {
         let tasks = TaskGroup::new();

@@ -11,15 +11,15 @@ use ursa_test_kit::{network, wait};
 /// Body of every answer.
 pub const BODY: &str = "whole";
 
-/// An HTTP server that answers `/` at once, and `/slow` only after [`App::release`]. Ends with the [`TaskGroup`] it was started in.
-pub struct App {
+/// An HTTP server that answers `/` at once, and `/slow` only after [`FakeApp::release`]. Ends with the [`TaskGroup`] it was started in.
+pub struct FakeApp {
     /// The address that the server listens on.
     pub address: SocketAddr,
     waiting: watch::Receiver<usize>,
     release: watch::Sender<bool>,
 }
 
-impl App {
+impl FakeApp {
     /// Starts the server.
     ///
     /// # Panics

@@ -26,8 +26,8 @@ mod app;
 mod program;
 mod script;
 
-pub use app::{App, BODY};
-pub use program::{Program, get};
+pub use app::{BODY, FakeApp};
+pub use program::{RunningProgram, get};
 pub use script::script;
 
 /// A token with a valid format and a fake signature: `{"alg":"HS256"}`, `{"Name":"web-1"}`, `signature`.
@@ -35,14 +35,14 @@ pub const TOKEN: &str = "eyJhbGciOiJIUzI1NiJ9.eyJOYW1lIjoid2ViLTEifQ.c2lnbmF0dXJ
 
 /// One answer of the fake control plane.
 #[derive(Clone, Debug)]
-pub struct Reply {
+pub struct CannedReply {
     /// HTTP status.
     pub status: u16,
     /// Body, as text.
     pub body: String,
 }
 
-impl Reply {
+impl CannedReply {
     /// Creates a reply with this HTTP status and text body.
     pub fn new(status: u16, body: impl Into<String>) -> Self {
         Self { status, body: body.into() }
@@ -60,7 +60,7 @@ impl Reply {
 
 #[derive(Default)]
 struct Script {
-    replies: VecDeque<Reply>,
+    replies: VecDeque<CannedReply>,
     requests: Vec<(HeaderMap, Value)>,
     /// Whether `POST /drain` is left without a response.
     is_silent: bool,
@@ -68,7 +68,7 @@ struct Script {
 
 /// The requests to `/names`, and the answer to them.
 struct NamesRoute {
-    reply: watch::Sender<Reply>,
+    reply: watch::Sender<CannedReply>,
     requests: Mutex<Vec<Value>>,
 }
 
@@ -90,7 +90,7 @@ impl FakeControlPlane {
     ///
     /// # Panics
     /// Any step of the setup fails.
-    pub async fn start(tasks: &TaskGroup, dir: &Path, replies: impl IntoIterator<Item = Reply>) -> Self {
+    pub async fn start(tasks: &TaskGroup, dir: &Path, replies: impl IntoIterator<Item = CannedReply>) -> Self {
         tls::install_provider();
         let server = ServerTls::load_or_create(dir, &tls::local_names()).expect("a TLS folder");
         let listener = TcpListener::bind(network::next_address()).await.expect("a free port");
@@ -105,7 +105,7 @@ impl FakeControlPlane {
             .route("/token", post(async || json!({"token": TOKEN}).to_string()))
             .with_state(script.clone());
         let names = Arc::new(NamesRoute {
-            reply: watch::Sender::new(Reply::new(404, "")),
+            reply: watch::Sender::new(CannedReply::new(404, "")),
             requests: Mutex::default(),
         });
         let app = app.merge(Router::new().route("/names", post(answer_names)).with_state(names.clone()));
@@ -137,12 +137,12 @@ impl FakeControlPlane {
     pub fn give_names(&self, version: &str, records: &[(&str, &str)]) {
         let records: Vec<Value> = records.iter().map(|(name, ip)| json!({"name": name, "ips": [ip]})).collect();
         let body = json!({"version": version, "ttl": 30, "records": records});
-        self.answer_names_with(Reply::new(200, body.to_string()));
+        self.answer_names_with(CannedReply::new(200, body.to_string()));
     }
 
     /// Sets the response to `POST /names`. If the response is a 200 and the client already has its version, the server keeps the request
     /// waiting.
-    pub fn answer_names_with(&self, reply: Reply) {
+    pub fn answer_names_with(&self, reply: CannedReply) {
         self.names.reply.send_replace(reply);
     }
 
@@ -168,12 +168,12 @@ async fn drain(State(script): State<Arc<Mutex<Script>>>) -> StatusCode {
 async fn answer_names(State(names): State<Arc<NamesRoute>>, body: String) -> (StatusCode, String) {
     let asked: Value = serde_json::from_str(&body).unwrap_or_default();
     names.requests.lock().push(asked.clone());
-    let version = |reply: &Reply| serde_json::from_str::<Value>(&reply.body).unwrap_or_default()["version"].clone();
+    let version = |reply: &CannedReply| serde_json::from_str::<Value>(&reply.body).unwrap_or_default()["version"].clone();
     let mut replies = names.reply.subscribe();
     let news = replies
         .wait_for(|reply| reply.status != 200 || version(reply) != asked["version"])
         .await;
-    let reply = news.map_or(Reply::new(500, "over"), |reply| reply.clone());
+    let reply = news.map_or(CannedReply::new(500, "over"), |reply| reply.clone());
     (StatusCode::from_u16(reply.status).unwrap_or_default(), reply.body)
 }
 
@@ -181,9 +181,9 @@ async fn bootstrap(State(script): State<Arc<Mutex<Script>>>, headers: HeaderMap,
     let mut script = script.lock();
     script.requests.push((headers, serde_json::from_str(&body).unwrap_or_default()));
     let reply = match script.replies.len() {
-        0 => Reply::new(500, "nothing to say"),
+        0 => CannedReply::new(500, "nothing to say"),
         1 => script.replies[0].clone(),
-        _ => script.replies.pop_front().unwrap_or(Reply::new(500, "")),
+        _ => script.replies.pop_front().unwrap_or(CannedReply::new(500, "")),
     };
     (StatusCode::from_u16(reply.status).unwrap_or_default(), reply.body)
 }

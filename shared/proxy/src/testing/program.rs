@@ -10,12 +10,12 @@ use tokio::process::{Child, Command};
 use ursa_test_kit::wait;
 
 /// A running program, killed when dropped. Its output goes into a file.
-pub struct Program {
+pub struct RunningProgram {
     child: Child,
     output: PathBuf,
 }
 
-impl Program {
+impl RunningProgram {
     /// Starts `binary` without this process's environment. Its output goes to `dir`.
     ///
     /// # Panics
@@ -55,7 +55,7 @@ impl Program {
     /// Panics if the program does not exit in time.
     pub async fn ended(&mut self) -> ExitStatus {
         let output = &self.output;
-        let wait = wait::Wait::new("the program exits").context(|| std::fs::read_to_string(output).unwrap_or_default());
+        let wait = wait::ConditionWaiter::new("the program exits").context(|| std::fs::read_to_string(output).unwrap_or_default());
         wait.within(self.child.wait()).await.expect("a child of ours")
     }
 }

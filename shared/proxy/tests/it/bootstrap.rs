@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::time::Duration;
 
-use crate::testing::{FakeControlPlane, Reply};
+use crate::testing::{CannedReply, FakeControlPlane};
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -26,7 +26,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn new(replies: impl IntoIterator<Item = Reply>) -> Self {
+    async fn new(replies: impl IntoIterator<Item = CannedReply>) -> Self {
         let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
         let cp = FakeControlPlane::start(&tasks, dir.path(), replies).await;
         Self {
@@ -69,7 +69,7 @@ fn dead_url() -> String {
 
 #[tokio::test]
 async fn bootstrap_request_matches_kuma_dps() {
-    let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
+    let fixture = Fixture::new([CannedReply::bootstrap(YAML)]).await;
     assert_eq!(fixture.fetch().await.unwrap(), YAML);
     let requests = fixture.cp.requests();
     let (headers, body) = &requests[0];
@@ -87,10 +87,10 @@ async fn bootstrap_request_matches_kuma_dps() {
 #[tokio::test]
 async fn transient_bootstrap_errors_are_retried() {
     let replies = [
-        Reply::new(404, ""),
-        Reply::new(500, "raft has no leader"),
-        Reply::new(503, ""),
-        Reply::bootstrap(YAML),
+        CannedReply::new(404, ""),
+        CannedReply::new(500, "raft has no leader"),
+        CannedReply::new(503, ""),
+        CannedReply::bootstrap(YAML),
     ];
     let fixture = Fixture::new(replies).await;
     assert_eq!(fixture.fetch().await.unwrap(), YAML);
@@ -99,7 +99,7 @@ async fn transient_bootstrap_errors_are_retried() {
 
 #[tokio::test]
 async fn rejection_fails_at_once_with_the_control_planes_message() {
-    let fixture = Fixture::new([Reply::new(422, "token is required\n"), Reply::bootstrap(YAML)]).await;
+    let fixture = Fixture::new([CannedReply::new(422, "token is required\n"), CannedReply::bootstrap(YAML)]).await;
     let error = fixture.fetch().await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }));
     let wanted = format!(
@@ -115,7 +115,7 @@ async fn missing_token_error_suggests_the_token_command() {
     // This is the message of Kuma's control plane, which names kuma-dp.
     let words = "Dataplane Token is required. Generate token using 'kumactl generate dataplane-token > /path/file' and provide it via \
                  --dataplane-token-file=/path/file argument to Kuma DP";
-    let fixture = Fixture::new([Reply::new(422, words)]).await;
+    let fixture = Fixture::new([CannedReply::new(422, words)]).await;
     let client = fixture.client(&[&fixture.cp.url], &fixture.cp.ca_pem, QUICK);
     let request = BootstrapRequest {
         dataplane_token: None,
@@ -131,7 +131,7 @@ async fn missing_token_error_suggests_the_token_command() {
 
 #[tokio::test]
 async fn non_bootstrap_response_gives_a_clear_error() {
-    let fixture = Fixture::new([Reply::new(200, "<html>hello</html>")]).await;
+    let fixture = Fixture::new([CannedReply::new(200, "<html>hello</html>")]).await;
     let error = fixture.fetch().await.unwrap_err();
     assert!(matches!(error, Error::Answer { .. }));
     let told = ErrorChain(&error).to_string();
@@ -169,7 +169,7 @@ async fn wrong_port_is_named_in_the_error() {
 
 #[tokio::test]
 async fn control_plane_with_an_untrusted_ca_gets_no_token() {
-    let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
+    let fixture = Fixture::new([CannedReply::bootstrap(YAML)]).await;
     let other = Fixture::new([]).await;
     let retry = RetrySchedule {
         max_duration: Duration::from_millis(200),
@@ -195,7 +195,7 @@ async fn control_plane_with_an_untrusted_ca_gets_no_token() {
 
 #[tokio::test]
 async fn several_control_planes_are_tried_in_turn() {
-    let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
+    let fixture = Fixture::new([CannedReply::bootstrap(YAML)]).await;
     let dead = dead_url();
     // The backoff is a minute, so the test proves that the second address is tried without waiting.
     let retry = RetrySchedule {
@@ -253,7 +253,7 @@ async fn unresponsive_control_plane_times_out() {
 
 #[tokio::test]
 async fn cancellation_stops_the_retries() {
-    let fixture = Fixture::new([Reply::new(503, "")]).await;
+    let fixture = Fixture::new([CannedReply::new(503, "")]).await;
     let cancel = CancellationToken::new();
     let client = fixture.client(
         &[&fixture.cp.url],

@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::testing::{App, FakeControlPlane, Reply, TOKEN, get, static_bootstrap};
+use crate::testing::{CannedReply, FakeApp, FakeControlPlane, TOKEN, get, static_bootstrap};
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -39,7 +39,7 @@ impl Proxy {
         let work_dir = dir.path().join("w");
         ursa_runtime::fs::create_dir(&work_dir, 0o700).unwrap();
         let yaml = bootstrap(&work_dir);
-        let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [Reply::bootstrap(&yaml)]).await;
+        let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [CannedReply::bootstrap(&yaml)]).await;
         let (phase, phases) = watch::channel(SupervisorPhase::Starting);
         let (readiness, metrics, switch) = (Readiness::new(), SupervisorMetrics::default(), KillSwitch::default());
 
@@ -114,7 +114,7 @@ async fn running_request_is_not_cut_by_the_drain() {
         return;
     };
     let workload = TaskGroup::new();
-    let (app, listen) = (App::start(&workload).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&workload).await, network::next_address());
     let upstream = app.address;
     // The drain limit is far longer than the test's own timeout. So the drain can only end because the last connection closes.
     let limit = patience::deadline() * 10;
@@ -172,7 +172,7 @@ async fn drain_cuts_open_connections_at_the_time_limit() {
         return;
     };
     let workload = TaskGroup::new();
-    let (app, listen) = (App::start(&workload).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&workload).await, network::next_address());
     let upstream = app.address;
     let limit = Duration::from_millis(700);
     let (proxy, supervisor) = Proxy::new(envoy, |dir| static_bootstrap(&dir.join("a.sock"), listen, upstream), limit).await;
@@ -197,7 +197,7 @@ async fn unresponsive_control_plane_leaves_drain_time_for_open_connections() {
         return;
     };
     let workload = TaskGroup::new();
-    let (app, listen) = (App::start(&workload).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&workload).await, network::next_address());
     let upstream = app.address;
     let limit = Duration::from_secs(16);
     let (proxy, mut supervisor) = Proxy::new(envoy, |dir| static_bootstrap(&dir.join("a.sock"), listen, upstream), limit).await;
@@ -250,7 +250,7 @@ async fn envoy_that_is_killed_ends_the_proxy() {
         return;
     };
     let workload = TaskGroup::new();
-    let (app, listen) = (App::start(&workload).await, network::next_address());
+    let (app, listen) = (FakeApp::start(&workload).await, network::next_address());
     let upstream = app.address;
     let (proxy, supervisor) = Proxy::new(
         envoy,

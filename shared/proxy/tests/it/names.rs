@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::testing::{FakeControlPlane, Reply};
+use crate::testing::{CannedReply, FakeControlPlane};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
@@ -31,7 +31,7 @@ impl Fixture {
 
     /// Starts a fake control plane. All control planes of this fixture share one CA.
     async fn control_plane(&self, tasks: &TaskGroup) -> FakeControlPlane {
-        FakeControlPlane::start(tasks, self.dir.path(), [Reply::new(503, "")]).await
+        FakeControlPlane::start(tasks, self.dir.path(), [CannedReply::new(503, "")]).await
     }
 
     fn follow(&self, control_planes: &[&FakeControlPlane]) {
@@ -94,7 +94,7 @@ async fn not_modified_response_keeps_the_names() {
     cp.give_names("1", &[(BACKEND, "241.0.0.1")]);
     fixture.follow(&[&cp]);
     fixture.until(&["241.0.0.1"]).await;
-    cp.answer_names_with(Reply::new(304, ""));
+    cp.answer_names_with(CannedReply::new(304, ""));
     wait::until("more requests", async || cp.requests_for_names().len() >= 4).await;
     assert_eq!(fixture.addresses(), ["241.0.0.1"]);
     cp.give_names("2", &[(BACKEND, "241.0.0.2")]);
@@ -124,7 +124,7 @@ async fn only_an_http_response_counts_as_declining_the_feed() {
     }
 
     for status in [429, 503] {
-        cp.answer_names_with(Reply::new(status, "try again later"));
+        cp.answer_names_with(CannedReply::new(status, "try again later"));
         let (busy, before) = (feed(&cp), cp.requests_for_names().len());
         tokio::select! {
             biased;
@@ -179,7 +179,7 @@ async fn another_control_plane_is_asked_when_one_refuses() {
     let fixture = Fixture::new();
     let first = fixture.control_plane(&fixture.tasks).await;
     let second = fixture.control_plane(&fixture.tasks).await;
-    first.answer_names_with(Reply::new(403, "the token is of another proxy"));
+    first.answer_names_with(CannedReply::new(403, "the token is of another proxy"));
     second.give_names("1", &[(BACKEND, "241.0.0.1")]);
     fixture.follow(&[&first, &second]);
     fixture.until(&["241.0.0.1"]).await;
@@ -191,7 +191,7 @@ async fn another_control_plane_is_asked_when_one_refuses() {
 async fn names_are_requested_from_the_control_plane_that_served_the_bootstrap() {
     let fixture = Fixture::new();
     let other = fixture.control_plane(&fixture.tasks).await;
-    let reply = Reply::bootstrap("admin: {address: {pipe: {path: /run/w/a.sock}}}\n");
+    let reply = CannedReply::bootstrap("admin: {address: {pipe: {path: /run/w/a.sock}}}\n");
     let origin = FakeControlPlane::start(&fixture.tasks, fixture.dir.path(), [reply]).await;
     other.give_names("1", &[(BACKEND, "241.0.0.1")]);
     origin.give_names("2", &[(BACKEND, "241.0.0.2")]);
@@ -217,7 +217,7 @@ async fn another_node_of_the_zone_is_asked_when_one_is_lost() {
         "static_resources": {"clusters": [{"name": "system_ads", "load_assignment": {"endpoints": endpoints}}]},
     });
     let lost = TaskGroup::new();
-    let origin = FakeControlPlane::start(&lost, fixture.dir.path(), [Reply::bootstrap(&yaml.to_string())]).await;
+    let origin = FakeControlPlane::start(&lost, fixture.dir.path(), [CannedReply::bootstrap(&yaml.to_string())]).await;
     origin.give_names("1", &[(BACKEND, "241.0.0.1")]);
     let client = Fixture::client(&[&origin]);
     let fetched = client.fetch(&BootstrapRequest::default(), &CancellationToken::new()).await;

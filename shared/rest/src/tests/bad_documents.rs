@@ -203,7 +203,7 @@ async fn invalid_stored_signing_key_is_reported_and_allows_startup() {
     // The invalid signing key must not prevent a control plane from starting, whether or not an administrator's token is already stored.
     let made = bootstrap::ensure_defaults(&server.memory, &ControlPlaneMode::Global, &bootstrap::BootstrapOptions::default()).await;
     assert_eq!(made.unwrap().admin_token.unwrap(), server.admin);
-    let bare = Memory::new(&ControlPlaneMode::Global);
+    let bare = MemoryBackend::new(&ControlPlaneMode::Global);
     let put = PutOp {
         key: ResourceKey::new(Kind::GlobalSecret, "", "user-token-signing-key-7").unwrap(),
         labels: Default::default(),

@@ -24,7 +24,7 @@ enum Outcome {
 
 /// A fake backend: a Raft node that believes it is the leader.
 struct Leader {
-    memory: Memory,
+    memory: MemoryBackend,
     /// The node's outdated view, if it has one.
     old: Option<ResourceCatalog>,
     outcome: Outcome,

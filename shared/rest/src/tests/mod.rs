@@ -15,7 +15,7 @@ use ursa_runtime::PropagationLog;
 use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, WriteOp};
 use uuid::Uuid;
 
-use crate::{ApiContext, EnrolmentEndpoint, ServerInfo, oidc::OidcVerifier, router, testing::Memory};
+use crate::{ApiContext, EnrolmentEndpoint, ServerInfo, oidc::OidcVerifier, router, testing::MemoryBackend};
 use ursa_backend::{ControlPlaneMode, bootstrap, keys};
 
 mod auth;
@@ -58,7 +58,7 @@ mod zone_keys;
 /// A control plane in memory.
 struct Server {
     router: Router,
-    memory: Memory,
+    memory: MemoryBackend,
     stages: PropagationLog,
     admin: String,
 }
@@ -104,11 +104,11 @@ fn zone_site(federated: bool) -> ControlPlaneMode {
 
 /// Cached backends with the default resources, each with its administrator's token. Tests copy them. `GLOBAL` is for a global control
 /// plane, `FEDERATED` for a federated zone.
-static GLOBAL: OnceCell<(Memory, String)> = OnceCell::const_new();
-static FEDERATED: OnceCell<(Memory, String)> = OnceCell::const_new();
+static GLOBAL: OnceCell<(MemoryBackend, String)> = OnceCell::const_new();
+static FEDERATED: OnceCell<(MemoryBackend, String)> = OnceCell::const_new();
 
-async fn bootstrapped(site: &ControlPlaneMode) -> (Memory, String) {
-    let memory = Memory::new(site);
+async fn bootstrapped(site: &ControlPlaneMode) -> (MemoryBackend, String) {
+    let memory = MemoryBackend::new(site);
     let made = bootstrap::ensure_defaults(&memory, site, &bootstrap::BootstrapOptions::default())
         .await
         .unwrap();
@@ -116,13 +116,13 @@ async fn bootstrapped(site: &ControlPlaneMode) -> (Memory, String) {
 }
 
 /// Like [`bootstrapped`], but the processes of one nextest run share the result through a file, because making RSA keys is slow.
-async fn bootstrapped_once(name: &str, site: &ControlPlaneMode) -> (Memory, String) {
+async fn bootstrapped_once(name: &str, site: &ControlPlaneMode) -> (MemoryBackend, String) {
     let Ok(run) = std::env::var("NEXTEST_RUN_ID") else {
         return bootstrapped(site).await;
     };
     let path = std::env::current_exe().unwrap().with_extension(format!("{name}-defaults"));
     if let Some(snapshot) = std::fs::read(&path).unwrap_or_default().strip_prefix(run.as_bytes()) {
-        let memory = Memory::from_snapshot(site, snapshot);
+        let memory = MemoryBackend::from_snapshot(site, snapshot);
         let token = bootstrap::admin_token_in(&memory.now().durable).unwrap();
         return (memory, token);
     }
@@ -163,11 +163,11 @@ impl Server {
         server
     }
 
-    fn over(site: ControlPlaneMode, memory: Memory, admin: String) -> Self {
+    fn over(site: ControlPlaneMode, memory: MemoryBackend, admin: String) -> Self {
         Self::with_logins(site, memory, admin, None)
     }
 
-    fn with_logins(site: ControlPlaneMode, memory: Memory, admin: String, provider: Option<OidcVerifier>) -> Self {
+    fn with_logins(site: ControlPlaneMode, memory: MemoryBackend, admin: String, provider: Option<OidcVerifier>) -> Self {
         let info = ServerInfo {
             hostname: "h".into(),
             version: ServerInfo::DEFAULT_VERSION.into(),

@@ -226,7 +226,7 @@ async fn reads_without_a_leader_fail_unless_stale_is_allowed() {
 #[tokio::test]
 async fn defaults_are_created_once_in_one_changeset() {
     let site = ControlPlaneMode::Global;
-    let memory = Memory::new(&site);
+    let memory = MemoryBackend::new(&site);
     let first = ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
     let revisions: std::collections::BTreeSet<u64> = memory.now().durable.iter().map(|r| r.create_revision).collect();
     assert_eq!(revisions.len(), 1, "one changeset");
@@ -263,7 +263,7 @@ async fn defaults_are_created_once_in_one_changeset() {
 #[tokio::test]
 async fn existing_global_gets_no_default_hostname_generators() {
     let site = ControlPlaneMode::Global;
-    let memory = Memory::new(&site);
+    let memory = MemoryBackend::new(&site);
     ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
     let all = memory
         .now()
@@ -279,7 +279,7 @@ async fn existing_global_gets_no_default_hostname_generators() {
 #[tokio::test]
 async fn federated_zone_creates_only_its_local_defaults() {
     let site = zone_site(true);
-    let memory = Memory::new(&site);
+    let memory = MemoryBackend::new(&site);
     ensure_defaults(&memory, &site, &Default::default()).await.unwrap();
     let names: Vec<String> = memory.now().durable.iter().map(|r| r.key.to_string()).collect();
     assert_eq!(
@@ -302,7 +302,7 @@ async fn federated_zone_creates_only_its_local_defaults() {
 #[tokio::test]
 async fn failed_default_creation_is_retryable_and_idempotent() {
     let site = zone_site(true);
-    let memory = Memory::new(&site);
+    let memory = MemoryBackend::new(&site);
     memory.fail_writes(Some((ProposeError::Unknown, true)));
     let error = ensure_defaults(&memory, &site, &Default::default()).await.err().unwrap();
     assert!(error.is_retryable());

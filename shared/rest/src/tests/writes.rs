@@ -134,7 +134,7 @@ async fn store_failures_return_errors_and_change_nothing() {
 }
 
 /// A node whose disk refuses writes, and which is behind the others.
-struct Full(Memory);
+struct Full(MemoryBackend);
 
 impl ursa_backend::ApiBackend for Full {
     fn catalog(
@@ -197,7 +197,7 @@ async fn write_at_a_node_with_a_full_disk_fails_at_once() {
 }
 
 /// A backend that reads from an old view and writes to the newest state. It simulates a request that races with another write.
-struct Overtaken(Memory, parking_lot::Mutex<Option<ursa_state::ResourceCatalog>>);
+struct Overtaken(MemoryBackend, parking_lot::Mutex<Option<ursa_state::ResourceCatalog>>);
 
 impl ursa_backend::ApiBackend for Overtaken {
     fn catalog(

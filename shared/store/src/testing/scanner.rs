@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Length of the lookup key in `Scanner::needles`. The key is this many bytes from the middle of a value to search for.
+/// Length of the lookup key in `SecretScanner::needles`. The key is this many bytes from the middle of a value to search for.
 const SIGN: usize = 8;
 
 /// One encoding (plain, hexadecimal or base64) of a value that the scanner searches for.
@@ -19,14 +19,14 @@ struct Needle {
 
 /// The values to search for.
 #[derive(Debug, Default)]
-pub struct Scanner {
+pub struct SecretScanner {
     /// The encoded values to search for. The map key is a few bytes from the middle of the value, because many values begin with the same
     /// bytes.
     needles: HashMap<[u8; SIGN], Vec<Needle>>,
     drawn: u128,
 }
 
-impl Scanner {
+impl SecretScanner {
     /// Creates a random value, adds it to the values to search for, and returns it.
     pub fn draw(&mut self) -> Vec<u8> {
         self.drawn += 1;
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn scanner_finds_a_planted_secret_in_each_encoding() {
         let dir = tempfile::tempdir().unwrap();
-        let mut scanner = Scanner::default();
+        let mut scanner = SecretScanner::default();
         let value = scanner.draw();
         let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
         let around = |shift: usize| STANDARD.encode([&b"ab"[..shift], &value, b"tail"].concat()).into_bytes();

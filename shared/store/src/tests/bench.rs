@@ -116,7 +116,7 @@ async fn measure_write_latency_against_raw_disk_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn measure_writes_reads_and_failover_in_a_group_of_three() {
-    let mut group = super::nodes::Group::of_three_with(super::nodes::timings()).await;
+    let mut group = super::nodes::RaftTestGroup::of_three_with(super::nodes::timings()).await;
     let leader = group.leader().await;
     for (what, id) in [("write at the leader", leader), ("write at a follower", leader % 3 + 1)] {
         let (store, begin, mut times) = (group.store(id).clone(), Instant::now(), Vec::new());

@@ -6,8 +6,8 @@ use std::time::Duration;
 use ursa_runtime::tasks::{OnExit, StopReason, TaskGroup};
 use ursa_test_kit::wait;
 
-use super::hooked::{Doing, Hooked};
-use super::nodes::Group;
+use super::hooked::{DiskOperation, HookedDisk};
+use super::nodes::RaftTestGroup;
 use super::{value, write};
 use crate::disk::{RealDisk, SimDisk};
 use crate::log::PersistedVote;
@@ -18,7 +18,7 @@ use crate::{FirstStart, RaftRole, Store, StoreConfig};
 /// openraft reports fatal errors, but not panics. The store must detect a panic by itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_core_panic_stops_an_idle_node() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     write(group.store(leader), "a", 1).await.unwrap();
     let store = group.store(leader).clone();
@@ -74,11 +74,11 @@ async fn snapshot_is_installed_even_if_its_sender_disconnects() {
 
     let (begun, go) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     let (seen, may) = (begun.clone(), go.clone());
-    let disk = Arc::new(Hooked::new(move |doing, path| {
+    let disk = Arc::new(HookedDisk::new(move |doing, path| {
         // A `.snap.new` file is created when the state machine writes its own copy of the received snapshot. Block the first such write
         // until the test sets `go`.
         let own = path.to_string_lossy().ends_with(".snap.new");
-        if doing == Doing::Create && own && seen.fetch_add(1, Ordering::SeqCst) == 0 {
+        if doing == DiskOperation::Create && own && seen.fetch_add(1, Ordering::SeqCst) == 0 {
             while !may.load(Ordering::SeqCst) {
                 std::thread::sleep(Duration::from_millis(1));
             }

@@ -6,7 +6,7 @@ use ursa_runtime::lease::Deadline;
 use ursa_state::{ApplyOutcome, CommitCondition, StoreView};
 use ursa_test_kit::{patience, wait};
 
-use super::nodes::{Group, patient};
+use super::nodes::{RaftTestGroup, patient};
 use super::{set, value, write};
 use crate::log::EntryId;
 use crate::net::faults::LinkCut;
@@ -21,7 +21,7 @@ async fn add_one(store: &Store) -> Option<Result<ApplyOutcome, LeaderWriteError>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_current_leader_may_skip_the_read_barrier() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let old = group.store(leader).clone();
     write(&old, "n", 1).await.unwrap();
@@ -54,7 +54,7 @@ async fn only_the_current_leader_may_skip_the_read_barrier() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_that_does_not_know_it_commits_nothing() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let old = group.store(leader).clone();
     write(&old, "n", 1).await.unwrap();
@@ -81,7 +81,7 @@ async fn deposed_leader_that_does_not_know_it_commits_nothing() {
 /// Raft sends the commit index to the followers before the leader records that index on its own disk, which may be stalled.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_applies_committed_entries_before_planning_a_write() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let store = group.store(group.leader().await).clone();
     write(&store, "n", 1).await.unwrap();
     let (_, view) = store.lead().await.unwrap();
@@ -118,7 +118,7 @@ async fn follower_view(store: &Store, n: u64) -> (CommitCondition, StoreView) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
-    let group = Group::of_three_with(patient()).await;
+    let group = RaftTestGroup::of_three_with(patient()).await;
     let leader = group.leader().await;
     let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
     write(leading, "n", 1).await.unwrap();
@@ -152,7 +152,7 @@ async fn follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_leader_sends_a_follower_back_to_the_read_barrier() {
-    let group = Group::of_three_with(patient()).await;
+    let group = RaftTestGroup::of_three_with(patient()).await;
     let leader = group.leader().await;
     let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
     write(leading, "n", 1).await.unwrap();

@@ -5,12 +5,12 @@ use rustls::NamedGroup;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::nodes::Ca;
+use super::nodes::TestNodeCa;
 use crate::net::tls::Identity;
 
 #[tokio::test]
 async fn nodes_choose_a_post_quantum_key_exchange() {
-    let ca = Ca::new("cluster");
+    let ca = TestNodeCa::new("cluster");
     let [one, two] = [1, 2].map(|node| Arc::new(Identity::new(node, watch::channel(Arc::new(ca.tls(node))).1).unwrap()));
     let (near, far) = tokio::io::duplex(1 << 16);
     let connecting = TlsConnector::from(one.client_config(2)).connect("ursa-node".try_into().unwrap(), near);

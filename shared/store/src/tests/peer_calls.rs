@@ -1,7 +1,7 @@
 //! Tests of single calls between the members of a group.
 use std::time::Duration;
 
-use super::nodes::{Group, patient};
+use super::nodes::{RaftTestGroup, patient};
 use super::{value, write};
 use crate::net::append_stream::AppendStream;
 use crate::net::call::CallError;
@@ -12,7 +12,7 @@ use crate::{Error, PeerRefusal};
 /// A caller may cancel a call on an append stream. The next call must not mistake the late response for its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_append_response_is_not_matched_to_the_next_call() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let peers = group.store(1).peers().unwrap();
     let (mut stream, mut given_up) = (AppendStream::default(), 0);
     // Address each request to a different node id that does not exist. The rejection contains that id, so the test can tell which request a
@@ -51,7 +51,7 @@ async fn late_append_response_is_not_matched_to_the_next_call() {
 /// nothing was changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_response_to_a_forwarded_write_gives_unknown_outcome() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_secs(1);
     }

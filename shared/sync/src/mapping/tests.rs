@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     distribution::KdsSnapshotBuilder,
-    testing::{Memory, key, labels_of, made_at},
+    testing::{MemoryTiers, key, labels_of, made_at},
 };
 use serde_json::json;
 use ursa_model::{
@@ -23,8 +23,8 @@ fn ours() -> PeerFeatures {
     PeerFeatures::OURS_IN_NODE
 }
 
-fn global() -> Memory {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+fn global() -> MemoryTiers {
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     for zone in ["east", "west"] {
         memory.put(WritingControlPlane::Global, Kind::Zone, "", zone, json!({"enabled": true}));
     }
@@ -33,7 +33,7 @@ fn global() -> Memory {
 }
 
 /// A resource as the global stores it from a zone.
-fn from_zone(memory: &Memory, zone: &str, kind: Kind, display: &str, extra: &[(&str, &str)], spec: Value) -> ResourceKey {
+fn from_zone(memory: &MemoryTiers, zone: &str, kind: Kind, display: &str, extra: &[(&str, &str)], spec: Value) -> ResourceKey {
     let mut labels = labels_of(&[(ORIGIN, "zone"), (ZONE, zone), (DISPLAY_NAME, display)]);
     labels.extend(labels_of(extra));
     let name = hash::hashed("default", display, &[zone]);
@@ -43,7 +43,7 @@ fn from_zone(memory: &Memory, zone: &str, kind: Kind, display: &str, extra: &[(&
 }
 
 /// Wire names of a kind that `zone` sees.
-fn seen(memory: &Memory, class: &PeerClass, zone: &str, kind: Kind) -> Vec<String> {
+fn seen(memory: &MemoryTiers, class: &PeerClass, zone: &str, kind: Kind) -> Vec<String> {
     let distribution = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
     let recipient = SyncRecipient {
         zone: Some(zone.into()),
@@ -56,7 +56,7 @@ fn seen(memory: &Memory, class: &PeerClass, zone: &str, kind: Kind) -> Vec<Strin
         .collect()
 }
 
-fn decoded(memory: &Memory, class: &PeerClass, kind: Kind, name: &str) -> KumaResource {
+fn decoded(memory: &MemoryTiers, class: &PeerClass, kind: Kind, name: &str) -> KumaResource {
     let distribution = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
     let entry = distribution
         .get(&(kind, name.into()))
@@ -350,7 +350,7 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
 #[test]
 fn zone_sends_its_own_resources_under_its_name() {
     let zone: ZoneName = "west".parse().unwrap();
-    let memory = Memory::new(ControlPlaneRole::Zone, 2);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 2);
     let own = key(Kind::MeshService, "default", "backend");
     let mut labels = made_at(WritingControlPlane::Zone("west"), &own);
     labels.insert(ZONE.into(), "somewhere-else".into());
@@ -462,7 +462,7 @@ fn only_a_zone_with_request_rules_gets_a_permission_for_paths() {
 
 #[test]
 fn only_zones_that_follow_drains_get_them() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     memory.put(
         WritingControlPlane::Global,
         Kind::Config,

@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     distribution::{KdsSnapshot, KdsSnapshotBuilder},
     peer::ReleaseLine,
-    testing::{Memory, key, made_at, put_op},
+    testing::{MemoryTiers, key, made_at, put_op},
 };
 
 const CLASS: PeerClass = PeerClass::ToZones {
@@ -22,8 +22,8 @@ fn timeout(seconds: u32) -> Value {
 }
 
 /// Creates a global's store with two policies named `changed` and `deleted`. Both set an idle timeout of 1 s.
-fn global() -> Memory {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+fn global() -> MemoryTiers {
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     for name in ["changed", "deleted"] {
         memory.put(WritingControlPlane::Global, KIND, "default", name, timeout(1));

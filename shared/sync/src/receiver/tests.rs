@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{Memory, each, key, labels_of};
+use crate::testing::{MemoryTiers, each, key, labels_of};
 use serde_json::{Value, json};
 use ursa_model::labels::{DISPLAY_NAME, ORIGIN, WritingControlPlane, ZONE};
 use ursa_model::wire;
@@ -136,7 +136,7 @@ fn delete_keys(batch: &ReceivedBatch) -> Vec<&str> {
 }
 
 /// Writes a batch to the test store, as the I/O loop in `driver` does.
-fn store(memory: &Memory, batch: &ReceivedBatch) {
+fn store(memory: &MemoryTiers, batch: &ReceivedBatch) {
     if !batch.ops.is_empty() || batch.global.is_some() {
         memory.change(each(batch.ops.clone(), batch.global));
     }
@@ -145,7 +145,7 @@ fn store(memory: &Memory, batch: &ReceivedBatch) {
 
 #[test]
 fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, true, None);
     let actions = receiver.handle(ReceiverEvent::Start, &memory.catalog());
     let sent: Vec<_> = actions
@@ -166,7 +166,7 @@ fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
 
 #[test]
 fn kuma_peer_response_is_acked_once_stored() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let actions = receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global"), address("own", "zone")], &[]),
@@ -206,7 +206,7 @@ fn kuma_peer_response_is_acked_once_stored() {
 
 #[test]
 fn batch_is_released_only_at_its_progress_marker() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, true, None);
     assert!(
         batch(&receiver.handle(
@@ -245,7 +245,7 @@ fn batch_is_released_only_at_its_progress_marker() {
 
 #[test]
 fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     memory.put_with(
         key(Kind::MeshZoneAddress, "default", "bad"),
         labels_of(&[(ORIGIN, "global")]),
@@ -273,7 +273,7 @@ fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
 
 #[test]
 fn resource_rejected_by_the_store_is_nacked() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, true, None);
     receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
@@ -292,7 +292,7 @@ fn resource_rejected_by_the_store_is_nacked() {
 
 #[test]
 fn zone_can_change_only_its_own_resources_at_the_global() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     memory.put(
         WritingControlPlane::Global,
@@ -346,7 +346,7 @@ fn zone_can_change_only_its_own_resources_at_the_global() {
 /// zone's previous global.
 #[test]
 fn zone_replaces_its_imported_resources_at_the_global() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     let imported = key(Kind::MeshZoneAddress, "default", "imported");
     let marked = labels_of(&[(ORIGIN, "global"), (ZONE, "east")]);
@@ -365,7 +365,7 @@ fn zone_replaces_its_imported_resources_at_the_global() {
 
 #[test]
 fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     let mut receiver = receiver(
         ReceiverRole::Global {
             zone: "east".parse().unwrap(),
@@ -386,7 +386,7 @@ fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
 
 #[test]
 fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     let dataplane = |name: &str| {
         resource(
             Kind::Dataplane,
@@ -413,7 +413,7 @@ fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
 
 #[test]
 fn changed_trust_domain_recreates_the_mesh_trust() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     let trust = |domain: &str, ca: &str| {
         let pem = format!("-----BEGIN CERTIFICATE-----\n{ca}\n-----END CERTIFICATE-----");
@@ -446,7 +446,7 @@ fn changed_trust_domain_recreates_the_mesh_trust() {
 
 #[test]
 fn already_stored_resources_are_acked_without_a_write() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut first = receiver(ReceiverRole::Zone, false, None);
     let released = batch(&first.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
@@ -465,7 +465,7 @@ fn already_stored_resources_are_acked_without_a_write() {
 
 #[test]
 fn store_that_fails_ends_the_stream() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, false, None);
     receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
@@ -479,7 +479,7 @@ fn store_that_fails_ends_the_stream() {
 
 #[test]
 fn large_batches_are_cut_for_the_log() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     let mut receiver = receiver(global_site(), false, None);
     let resources = (0..100).map(|i| {
         resource(

@@ -3,7 +3,7 @@ use crate::{
     distribution::KdsSnapshotBuilder,
     mapping::PeerClass,
     peer::{PeerFeatures, ReleaseLine},
-    testing::Memory,
+    testing::MemoryTiers,
 };
 use serde_json::json;
 use ursa_model::labels::WritingControlPlane;
@@ -15,14 +15,14 @@ const CLASS: PeerClass = PeerClass::ToZones {
 };
 
 struct Bench {
-    memory: Memory,
+    memory: MemoryTiers,
     distributor: KdsSnapshotBuilder,
     sender: KdsSender,
 }
 
 impl Bench {
     fn new() -> Self {
-        let memory = Memory::new(ControlPlaneRole::Global, 7);
+        let memory = MemoryTiers::new(ControlPlaneRole::Global, 7);
         memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
         let config = KdsSenderConfig {
             identifier: "global".into(),

@@ -1,8 +1,8 @@
 //! Runs four rules on all edges of a mesh, for comparison: this crate's notices, its alarms, fixed limits, and three standard deviations.
 use ursa_traffic::detector::{AlarmKind, AnomalyDetector, DetectorSample, MeanShares, TroubleLevel};
 
-use crate::mesh::Counts;
-use crate::plain::Plain;
+use crate::mesh::SimulatedCounts;
+use crate::plain::ThresholdRules;
 
 pub const RULES: [&str; 4] = ["notice", "alarm", "fixed limits", "3 sigma"];
 pub const SECONDS: u64 = 10;
@@ -12,16 +12,16 @@ pub const BEGIN: u64 = 1_800_000_000;
 const KINDS: [(AlarmKind, f64); 3] = [(AlarmKind::Failed, 0.05), (AlarmKind::Refused, 0.25), (AlarmKind::Slow, 0.05)];
 
 /// For each rule and kind of trouble, whether the rule reports it.
-pub type Verdict = [[bool; 3]; 4];
+pub type RuleDetections = [[bool; 3]; 4];
 
-pub struct Rules {
+pub struct DetectionRules {
     pub watches: Vec<AnomalyDetector>,
-    plain: Vec<[Plain; 3]>,
+    plain: Vec<[ThresholdRules; 3]>,
     usual: MeanShares,
     steps: u64,
 }
 
-impl Rules {
+impl DetectionRules {
     pub fn new(edges: usize) -> Self {
         Self {
             watches: vec![AnomalyDetector::default(); edges],
@@ -32,7 +32,7 @@ impl Rules {
     }
 
     /// Adds the next step of all edges, and calls `tell` with the rules' verdicts for each edge.
-    pub fn step(&mut self, counts: &[Counts], mut tell: impl FnMut(usize, Verdict)) {
+    pub fn step(&mut self, counts: &[SimulatedCounts], mut tell: impl FnMut(usize, RuleDetections)) {
         self.steps += 1;
         if self.steps.is_multiple_of(30) {
             self.usual = MeanShares::of(&self.watches);
@@ -49,7 +49,7 @@ impl Rules {
             };
             let watch = &mut self.watches[index];
             watch.take(&step, &self.usual);
-            let mut verdict = Verdict::default();
+            let mut verdict = RuleDetections::default();
             for trouble in watch.troubles() {
                 let kind = KINDS.iter().position(|(kind, _)| *kind == trouble.kind).expect("it has all kinds");
                 verdict[0][kind] = true;

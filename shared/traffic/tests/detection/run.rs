@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use ursa_traffic::cause::{self, AffectedEdge, ChangeId, ChangedEdgeCounts, ConfigChange};
 use ursa_traffic::detector::AnomalyDetector;
 
-use crate::incident::{Commit, Incident, Kind, commits};
-use crate::mesh::{DAY, HOUR, LAG, Mesh};
-use crate::rules::{BEGIN, Rules, SECONDS};
+use crate::incident::{IncidentKind, SimulatedCommit, SimulatedIncident, commits};
+use crate::mesh::{DAY, HOUR, LAG, SimulatedMesh};
+use crate::rules::{BEGIN, DetectionRules, SECONDS};
 
 /// The number of steps until an edge has a baseline.
 const WARM: u64 = HOUR + LAG;
@@ -20,8 +20,8 @@ const AFTER: u64 = 60;
 /// Counts the false alarms of each detection rule on a simulated day without incidents. Edges with the same called service and kind of
 /// problem count as one alarm, as they do for users.
 pub fn quiet_day(seed: u64, edges: usize) -> [usize; 4] {
-    let mut mesh = Mesh::new(seed, edges, edges * 3 / 10);
-    let mut rules = Rules::new(edges);
+    let mut mesh = SimulatedMesh::new(seed, edges, edges * 3 / 10);
+    let mut rules = DetectionRules::new(edges);
     let mut last: HashMap<(usize, usize, usize), u64> = HashMap::new();
     let (mut counts, mut found) = (Vec::new(), [0; 4]);
     for step in 0..WARM + DAY {
@@ -40,7 +40,7 @@ pub fn quiet_day(seed: u64, edges: usize) -> [usize; 4] {
 
 /// The results for one incident.
 #[derive(Default)]
-pub struct Outcome {
+pub struct DetectionOutcome {
     /// Seconds until each rule found the incident at an affected edge.
     pub found: [Option<u64>; 4],
     /// Whether the cause was identified correctly. For an incident that no change caused, it is correct to name no change. `None` if there
@@ -52,14 +52,14 @@ pub struct Outcome {
     pub again: usize,
 }
 
-pub fn outcome(seed: u64, kind: Kind, edges: usize) -> Outcome {
-    let mut mesh = Mesh::new(seed, edges, edges * 3 / 10);
-    let incident = Incident::new(&mut mesh, kind);
-    let mut rules = Rules::new(edges);
+pub fn outcome(seed: u64, kind: IncidentKind, edges: usize) -> DetectionOutcome {
+    let mut mesh = SimulatedMesh::new(seed, edges, edges * 3 / 10);
+    let incident = SimulatedIncident::new(&mut mesh, kind);
+    let mut rules = DetectionRules::new(edges);
     let begin = WARM + 60;
     let end = begin + 60 + kind.ramp();
     let commits = commits(&mut mesh, &incident, begin, end);
-    let mut outcome = Outcome::default();
+    let mut outcome = DetectionOutcome::default();
     let (mut counts, mut before, mut asked) = (Vec::new(), vec![(false, false); edges], None);
     for step in 0..end + AFTER {
         let lasts = (begin..end).contains(&step);
@@ -88,7 +88,13 @@ pub fn outcome(seed: u64, kind: Kind, edges: usize) -> Outcome {
 }
 
 /// Whether the cause that is found at this step is the right one.
-fn is_right(mesh: &Mesh, watches: &[AnomalyDetector], incident: &Incident, commits: &[Commit], now: u64) -> bool {
+fn is_right(
+    mesh: &SimulatedMesh,
+    watches: &[AnomalyDetector],
+    incident: &SimulatedIncident,
+    commits: &[SimulatedCommit],
+    now: u64,
+) -> bool {
     let troubled = watches.iter().zip(&mesh.edges).enumerate();
     let troubled = troubled.filter(|(_, (watch, _))| watch.troubles().next().is_some());
     // An alarm is about one service. Use the first service that the incident hit.

@@ -6,7 +6,7 @@ use ursa_zone_world::demand::MAX_POD_LOOKUPS;
 use super::*;
 
 /// Stores a Pod at 10.244.0.`host` and fd00::`host`. A Service may lead to its ports 8080 and 8081, and the latter bypasses the sidecar.
-fn put_pod(zone: &mut Zone, name: &str, host: u8, reachable: Value) {
+fn put_pod(zone: &mut ZoneFixture, name: &str, host: u8, reachable: Value) {
     let labels = label_map([
         (labels::DISPLAY_NAME, name),
         (labels::ORIGIN, "zone"),
@@ -25,7 +25,7 @@ fn put_pod(zone: &mut Zone, name: &str, host: u8, reachable: Value) {
     zone.put(Kind::Dataplane, name, labels, json!({"networking": networking}));
 }
 
-fn cluster(workdir: &str) -> Zone {
+fn cluster(workdir: &str) -> ZoneFixture {
     let mut zone = zone(workdir);
     for (name, host) in [("web-1", 2), ("cart-1", 3), ("cart-2", 4)] {
         put_pod(&mut zone, name, host, Value::Null);
@@ -35,7 +35,7 @@ fn cluster(workdir: &str) -> Zone {
 }
 
 /// Stores a Service in front of the Pods of `cart`.
-fn put_front(zone: &mut Zone, name: &str, addresses: &[&str]) {
+fn put_front(zone: &mut ZoneFixture, name: &str, addresses: &[&str]) {
     let labels = label_map([
         (labels::DISPLAY_NAME, name),
         (labels::ORIGIN, "zone"),
@@ -87,7 +87,7 @@ fn pods_change_concerns_only_the_sidecars_that_called_its_address() {
         snapshot.calls("kri_msvc_default_east__cart_9100"),
         "the zone must accept its reports"
     );
-    let concerns = |change: &dyn Fn(&mut Zone)| {
+    let concerns = |change: &dyn Fn(&mut ZoneFixture)| {
         let mut zone = zone.clone();
         change(&mut zone);
         reads.is_concerned(&zone.next_world(&first).changes[MESH])
@@ -103,7 +103,7 @@ fn pods_change_concerns_only_the_sidecars_that_called_its_address() {
 }
 
 /// Stores a permission that denies the caller `web` at the Pods of `cart`, after `edit` has changed its spec.
-fn deny(zone: &mut Zone, edit: fn(&mut Value)) {
+fn deny(zone: &mut ZoneFixture, edit: fn(&mut Value)) {
     let target = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "cart"}});
     let entry = json!({"spiffeID": {"type": "Exact", "value": spiffe_id("east", "web")}});
     let mut spec = json!({"targetRef": target, "rules": [{"default": {"deny": [entry]}}]});
@@ -190,7 +190,7 @@ fn service_with_only_ipv6_keeps_a_virtual_ip_from_the_zones_range() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_accepts_pods_and_services_in_both_address_families() {
     let Some(binary) = binary() else { return };
-    let (dir, ads) = (tempfile::tempdir().unwrap(), Ads::start().await);
+    let (dir, ads) = (tempfile::tempdir().unwrap(), TestAdsServer::start().await);
     let mut zone = cluster(dir.path().to_str().unwrap());
     deny(&mut zone, |_| {});
     let world = zone.world();
@@ -205,7 +205,7 @@ async fn envoy_accepts_pods_and_services_in_both_address_families() {
         "the Pods of a port share a cluster"
     );
     ads.serve("default.web-1", snapshot);
-    let envoy = Envoy::start(&binary, "default.web-1", &ads);
+    let envoy = RunningEnvoy::start(&binary, "default.web-1", &ads);
     assert_eq!(ads.settled("default.web-1").await, Vec::<String>::new());
     assert_eq!(envoy.complaints().await, Vec::<String>::new());
 }

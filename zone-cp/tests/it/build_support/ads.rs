@@ -25,7 +25,7 @@ use ursa_zone_envoy::snapshot::{ProxySnapshot, XdsType};
 type Snapshots = BTreeMap<String, Arc<ProxySnapshot>>;
 
 #[derive(Clone)]
-pub struct Ads {
+pub struct TestAdsServer {
     snapshots: Arc<watch::Sender<Snapshots>>,
     pub refusals: Arc<Mutex<Vec<String>>>,
     pub address: SocketAddr,
@@ -42,7 +42,7 @@ struct Progress {
     open: BTreeMap<XdsType, String>,
 }
 
-impl Ads {
+impl TestAdsServer {
     pub async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let ads = Self {
@@ -133,7 +133,7 @@ impl Subscription {
 }
 
 #[tonic::async_trait]
-impl AggregatedDiscoveryService for Ads {
+impl AggregatedDiscoveryService for TestAdsServer {
     type StreamAggregatedResourcesStream = ReceiverStream<Result<DiscoveryResponse, Status>>;
     type DeltaAggregatedResourcesStream = BoxStream<'static, Result<DeltaDiscoveryResponse, Status>>;
 

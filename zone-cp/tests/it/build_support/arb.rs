@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, kind::hostname_generator, labels};
 use ursa_zone_world::proxy::{IssuedSvid, ProxyId};
 
-use crate::support::{MESH, Zone, labels as label_map, spiffe_id};
+use crate::support::{MESH, ZoneFixture, labels as label_map, spiffe_id};
 
 type Addresses = &'static [String];
 type Ports = &'static [u32];
@@ -238,8 +238,8 @@ prop_compose! {
         external in prop::collection::vec((arb_external(addresses, ports), pick(&[None, None, Some("east"), Some("west")])), 0..3),
         identity in any::<bool>(),
         defaults in any::<bool>(),
-    ) -> Zone {
-        let mut zone = Zone::new("east");
+    ) -> ZoneFixture {
+        let mut zone = ZoneFixture::new("east");
         for (name, spec) in hostname_generator::defaults(true).into_iter().chain(hostname_generator::defaults(false)) {
             zone.put_at(Kind::HostnameGenerator, "", name, Labels::new(), spec, None);
         }
@@ -300,7 +300,7 @@ prop_compose! {
 fn svid() -> Arc<IssuedSvid> {
     static SVID: OnceLock<Arc<IssuedSvid>> = OnceLock::new();
     SVID.get_or_init(|| {
-        let mut zone = Zone::new("east");
+        let mut zone = ZoneFixture::new("east");
         zone.issue("p", "a");
         zone.svids.values().next().unwrap().clone()
     })

@@ -11,7 +11,7 @@ use ursa_zone_envoy::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
-use crate::support::{Addresses, Zone, east, west};
+use crate::support::{DemoAddresses, ZoneFixture, east, west};
 
 pub const BACKEND_WEST: &str = "kri_msvc_default_west__backend_http";
 pub const BACKEND_EAST: &str = "kri_msvc_default_east__backend_http";
@@ -19,8 +19,8 @@ pub const IDENTITY: &str = "kri_mid_default___identity_";
 pub const TRUST: &str = "system_trust_bundle";
 pub const INBOUND: &str = "self_inbound_dp_http";
 
-pub fn demo() -> (Zone, Zone) {
-    (east(&Addresses::default()), west(&Addresses::default()))
+pub fn demo() -> (ZoneFixture, ZoneFixture) {
+    (east(&DemoAddresses::default()), west(&DemoAddresses::default()))
 }
 
 pub fn names<T>(map: &BTreeMap<String, T>) -> Vec<&str> {
@@ -39,7 +39,7 @@ pub fn targets(route: &RoutePlan) -> Vec<(&str, u32)> {
 }
 
 /// Stores a MeshHTTPRoute for calls to the backend in west.
-pub fn put_route(zone: &mut Zone, rules: Value) {
+pub fn put_route(zone: &mut ZoneFixture, rules: Value) {
     let to =
         json!([{"targetRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "west"}}, "rules": rules}]);
     zone.put_policy(Kind::MeshHTTPRoute, "backend-canary", json!({"to": to}));

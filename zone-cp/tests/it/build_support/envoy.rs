@@ -16,11 +16,11 @@ use tokio::{
     time::timeout,
 };
 use ursa_test_kit::{
-    at_rest::{self, Ending},
+    at_rest::{self, TeardownAssertions},
     network, patience, wait,
 };
 
-use crate::{ads::Ads, support::Addresses};
+use crate::{ads::TestAdsServer, support::DemoAddresses};
 
 /// Isolates the test in a network namespace, and returns the path of Envoy. If it returns `None`, skip the test.
 pub fn binary() -> Option<PathBuf> {
@@ -37,16 +37,16 @@ const EXPECTED: [&str; 3] = [
 
 /// A running Envoy. Dropping it kills the process and deletes its files, unless the test failed. It first asserts that the Envoy
 /// has accepted its snapshot, and that nothing in it is still warming.
-pub struct Envoy {
+pub struct RunningEnvoy {
     child: Child,
     dir: Option<TempDir>,
     name: String,
-    ads: Ads,
-    pub ending: Ending,
+    ads: TestAdsServer,
+    pub ending: TeardownAssertions,
 }
 
-impl Envoy {
-    pub fn start(binary: &Path, node: &str, ads: &Ads) -> Self {
+impl RunningEnvoy {
+    pub fn start(binary: &Path, node: &str, ads: &TestAdsServer) -> Self {
         let dir = tempfile::Builder::new().prefix("ursa-envoy-").tempdir().unwrap();
         let socket = dir.path().join("a.sock");
         let ads_source = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"});
@@ -98,7 +98,7 @@ impl Envoy {
             dir: Some(dir),
             name: node.into(),
             ads: ads.clone(),
-            ending: Ending::default(),
+            ending: TeardownAssertions::default(),
         }
     }
 
@@ -117,7 +117,7 @@ impl Envoy {
     /// The body of an admin page.
     pub async fn admin(&self, page: &str) -> String {
         let stream = UnixStream::connect(self.path().join("a.sock")).await.unwrap();
-        Connection::new(stream).get(page, &[]).await.unwrap().body
+        EnvoyHttpConnection::new(stream).get(page, &[]).await.unwrap().body
     }
 
     /// Returns the sum of all counters whose name has this suffix.
@@ -135,7 +135,10 @@ impl Envoy {
         self.assert_at_rest();
         self.ending.not_at_rest("the Envoy has exited");
         let stream = UnixStream::connect(self.path().join("a.sock")).await.unwrap();
-        Connection::new(stream).request("POST", "/quitquitquit", &[]).await.unwrap();
+        EnvoyHttpConnection::new(stream)
+            .request("POST", "/quitquitquit", &[])
+            .await
+            .unwrap();
         wait::until(&format!("Envoy {} exits", self.name), async || self.child.try_wait().unwrap()).await;
         let log = std::fs::read_to_string(self.path().join("envoy.log")).unwrap_or_default();
         log.lines()
@@ -146,7 +149,7 @@ impl Envoy {
     }
 }
 
-impl Drop for Envoy {
+impl Drop for RunningEnvoy {
     fn drop(&mut self) {
         let at_rest = catch_unwind(AssertUnwindSafe(|| self.assert_at_rest()));
         let _ = self.child.kill();
@@ -162,13 +165,13 @@ impl Drop for Envoy {
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct EnvoyResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: String,
 }
 
-impl Answer {
+impl EnvoyResponse {
     /// The first value of a header; empty if there is none.
     pub fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(n, _)| n == name).map_or("", |(_, value)| value)
@@ -181,12 +184,12 @@ impl Answer {
 }
 
 /// A kept-alive HTTP/1.1 connection.
-pub struct Connection<S> {
+pub struct EnvoyHttpConnection<S> {
     stream: S,
     buffer: Vec<u8>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> EnvoyHttpConnection<S> {
     pub fn new(stream: S) -> Self {
         Self {
             stream,
@@ -194,15 +197,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    pub async fn get(&mut self, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
+    pub async fn get(&mut self, path: &str, headers: &[(&str, &str)]) -> Result<EnvoyResponse, String> {
         self.request("GET", path, headers).await
     }
 
-    pub async fn request(&mut self, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
+    pub async fn request(&mut self, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<EnvoyResponse, String> {
         self.send(method, path, headers, b"").await
     }
 
-    pub async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<Answer, String> {
+    pub async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<EnvoyResponse, String> {
         let length = body.len().to_string();
         let host = headers.iter().all(|(name, _)| *name != "host").then_some(("host", "test"));
         let length = (!body.is_empty()).then_some(("content-length", length.as_str()));
@@ -234,7 +237,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             .map_err(|_| "no answer within 5 s".to_owned())?
     }
 
-    async fn answer(&mut self) -> Result<Answer, String> {
+    async fn answer(&mut self) -> Result<EnvoyResponse, String> {
         let end = self.until(b"\r\n\r\n").await?;
         let head = String::from_utf8_lossy(&self.buffer[..end]).into_owned();
         self.buffer.drain(..end + 4);
@@ -255,7 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let length = get("content-length").and_then(|l| l.parse().ok()).unwrap_or(0);
             self.take(length).await?
         };
-        Ok(Answer {
+        Ok(EnvoyResponse {
             status,
             headers,
             body: String::from_utf8_lossy(&body).into_owned(),
@@ -302,13 +305,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 }
 
 /// Sends a GET request over a new connection.
-pub async fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
+pub async fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Result<EnvoyResponse, String> {
     let stream = TcpStream::connect(address).await.map_err(|e| e.to_string())?;
-    Connection::new(stream).get(path, headers).await
+    EnvoyHttpConnection::new(stream).get(path, headers).await
 }
 
 /// Repeats a request until the answer is the wanted one. A timeout reports the last answer.
-pub async fn wait_answer(what: &str, address: &str, path: &str, headers: &[(&str, &str)], wanted: impl Fn(&Answer) -> bool) -> Answer {
+pub async fn wait_answer(
+    what: &str,
+    address: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    wanted: impl Fn(&EnvoyResponse) -> bool,
+) -> EnvoyResponse {
     let read = async || get(address, path, headers).await;
     wait::for_state(what, read, |answer| answer.as_ref().is_ok_and(&wanted))
         .await
@@ -316,9 +325,9 @@ pub async fn wait_answer(what: &str, address: &str, path: &str, headers: &[(&str
 }
 
 /// Returns addresses and ports for two zones, which this test has not used yet.
-pub fn free_addresses() -> Addresses {
+pub fn free_addresses() -> DemoAddresses {
     let subnet = network::next_subnet();
-    Addresses {
+    DemoAddresses {
         frontend: subnet.host(1).to_string(),
         ingress: subnet.host(2).to_string(),
         backend_west: subnet.host(3).to_string(),

@@ -11,11 +11,11 @@ use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_world::proxy::{NewStream, ProxyId, ProxyStream};
 
 use crate::{
-    ads::Ads,
-    envoy::{Answer, Connection, Envoy, free_addresses},
+    ads::TestAdsServer,
+    envoy::{EnvoyHttpConnection, EnvoyResponse, RunningEnvoy, free_addresses},
     envoy_config::echo,
     https::PublicCa,
-    support::{Addresses, MESH, Zone, east, spiffe_id},
+    support::{DemoAddresses, MESH, ZoneFixture, east, spiffe_id},
 };
 
 pub fn proxies() -> Value {
@@ -46,7 +46,7 @@ pub fn to_backend() -> Value {
     json!({"backendRefs": [{"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "sectionName": "http"}]})
 }
 
-impl Zone {
+impl ZoneFixture {
     pub fn put_gateway_proxy(&mut self, name: &str, address: &str) {
         self.put_dataplane(name, "edge", json!({"address": address, "gateway": {"type": "DELEGATED"}}));
         self.issue(name, "edge");
@@ -93,18 +93,18 @@ impl Zone {
 }
 
 /// The gateway's proxy `edge-1` at the frontend's address, and the backend of east with its sidecar.
-pub struct Edge {
-    pub a: Addresses,
-    pub zone: Zone,
+pub struct GatewayFixture {
+    pub a: DemoAddresses,
+    pub zone: ZoneFixture,
     pub ca: PublicCa,
     /// Two free ports at the gateway's address.
     pub ports: [u16; 2],
-    ads: Ads,
+    ads: TestAdsServer,
     encoder: ProxyConfigEncoder,
-    envoys: Vec<(&'static str, Envoy)>,
+    envoys: Vec<(&'static str, RunningEnvoy)>,
 }
 
-impl Edge {
+impl GatewayFixture {
     pub async fn start(binary: &Path) -> Self {
         let a = free_addresses();
         echo("east", format!("{}:{}", a.backend_east, a.app_port)).await;
@@ -116,7 +116,7 @@ impl Edge {
             a,
             zone,
             ca: PublicCa::new(),
-            ads: Ads::start().await,
+            ads: TestAdsServer::start().await,
             encoder: ProxyConfigEncoder::default(),
             envoys: Vec::new(),
         };
@@ -126,14 +126,14 @@ impl Edge {
 
     pub fn run(&mut self, binary: &Path, proxy: &'static str) {
         self.envoys
-            .push((proxy, Envoy::start(binary, &format!("default.{proxy}"), &self.ads)));
+            .push((proxy, RunningEnvoy::start(binary, &format!("default.{proxy}"), &self.ads)));
     }
 
     pub fn kill(&mut self, proxy: &str) {
         self.envoys.retain(|(name, _)| *name != proxy);
     }
 
-    pub fn envoy(&self, proxy: &str) -> &Envoy {
+    pub fn envoy(&self, proxy: &str) -> &RunningEnvoy {
         &self.envoys.iter().find(|(name, _)| *name == proxy).unwrap().1
     }
 
@@ -160,13 +160,13 @@ impl Edge {
         format!("{}:{port}", self.a.frontend)
     }
 
-    pub async fn connect(&self, address: &str, name: &str) -> Result<Connection<TlsStream<TcpStream>>, String> {
+    pub async fn connect(&self, address: &str, name: &str) -> Result<EnvoyHttpConnection<TlsStream<TcpStream>>, String> {
         let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        self.ca.connect(stream, name).await.map(Connection::new)
+        self.ca.connect(stream, name).await.map(EnvoyHttpConnection::new)
     }
 
     /// Sends an HTTPS request over a new connection.
-    pub async fn get(&self, address: &str, host: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
+    pub async fn get(&self, address: &str, host: &str, path: &str, headers: &[(&str, &str)]) -> Result<EnvoyResponse, String> {
         self.connect(address, host)
             .await?
             .get(path, &[&[("host", host)], headers].concat())

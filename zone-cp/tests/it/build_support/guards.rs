@@ -10,14 +10,14 @@ use ursa_model::{Kind, hash::hashed, labels};
 use crate::{
     envoy_permissions::path,
     gateway::{rule, to},
-    support::{Addresses, MESH, Zone, labels as label_map, spiffe_id},
+    support::{DemoAddresses, MESH, ZoneFixture, labels as label_map, spiffe_id},
 };
 
 const KEYS: &str = "https://id.test/keys";
 pub const ISSUER: &str = "staff";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub enum Tokens {
+pub enum JwtSetup {
     #[default]
     Off,
     Required,
@@ -29,7 +29,7 @@ pub enum Tokens {
 
 /// The result of resolving the `backendRef` of an `externalAuth`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Service {
+pub enum AuthServiceSetup {
     Found,
     Missing,
     Ambiguous,
@@ -41,16 +41,16 @@ pub enum GatewayRoute {
     #[default]
     Absent,
     Open,
-    Checked(Service),
+    Checked(AuthServiceSetup),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Setup {
+pub struct GuardSetup {
     /// Whether the Mesh has the label `ursa.io/guards: closed`.
     pub is_closed: bool,
-    pub tokens: Tokens,
+    pub tokens: JwtSetup,
     /// The `externalAuth` of a MeshTrafficPermission.
-    pub check: Option<Service>,
+    pub check: Option<AuthServiceSetup>,
     pub fails_open: bool,
     /// Whether a permission denies `/admin` to everybody.
     pub denies_admin: bool,
@@ -63,9 +63,9 @@ pub struct Setup {
     pub is_patched: bool,
 }
 
-/// The ports of the zone, in addition to those in [`Addresses`].
+/// The ports of the zone, in addition to those in [`DemoAddresses`].
 #[derive(Clone, Copy, Debug)]
-pub struct Ports {
+pub struct GuardPorts {
     pub gateway: u16,
     pub gateway_tls: u16,
     pub sql: u16,
@@ -77,14 +77,14 @@ pub struct Ports {
 }
 
 /// Adds the proxies and services that all setups have. The zone must have the gateway's proxy.
-pub fn prepare(zone: &mut Zone, a: &Addresses, ports: Ports) {
+pub fn prepare(zone: &mut ZoneFixture, a: &DemoAddresses, ports: GuardPorts) {
     let inbound = |name, port, app, protocol| json!({"name": name, "port": port, "servicePort": app, "protocol": protocol});
     let inbounds = [
         inbound("http", a.backend_inbound, a.app_port, "http2"),
         inbound("sql", ports.sql, ports.sql_app, "tcp"),
     ];
     let outbound = json!([{"address": a.backend_east, "port": ports.outbound,
-        "backendRef": {"kind": "MeshService", "labels": opa_labels(Service::Found), "port": ports.check}}]);
+        "backendRef": {"kind": "MeshService", "labels": opa_labels(AuthServiceSetup::Found), "port": ports.check}}]);
     let networking = json!({"address": a.backend_east, "inbound": inbounds, "outbound": outbound});
     zone.put_dataplane("backend-1", "backend", networking);
 
@@ -123,21 +123,21 @@ fn everybody() -> Value {
     json!({"spiffeID": {"type": "Prefix", "value": "spiffe://default.east.mesh.local/"}})
 }
 
-fn opa_labels(service: Service) -> Value {
+fn opa_labels(service: AuthServiceSetup) -> Value {
     match service {
-        Service::Found => json!({labels::DISPLAY_NAME: "opa", labels::ZONE: "east"}),
-        Service::Missing => json!({labels::DISPLAY_NAME: "nobody"}),
-        Service::Ambiguous => json!({labels::DISPLAY_NAME: "opa"}),
+        AuthServiceSetup::Found => json!({labels::DISPLAY_NAME: "opa", labels::ZONE: "east"}),
+        AuthServiceSetup::Missing => json!({labels::DISPLAY_NAME: "nobody"}),
+        AuthServiceSetup::Ambiguous => json!({labels::DISPLAY_NAME: "opa"}),
     }
 }
 
-fn opa(service: Service, section: &str) -> Value {
+fn opa(service: AuthServiceSetup, section: &str) -> Value {
     json!({"kind": "MeshService", "labels": opa_labels(service), "sectionName": section})
 }
 
-impl Setup {
+impl GuardSetup {
     pub fn draw(random: &mut StdRng) -> Self {
-        use {GatewayRoute as Route, Service::*, Tokens::*};
+        use {AuthServiceSetup::*, GatewayRoute as Route, JwtSetup::*};
         let routes = [Route::Absent, Route::Open, Route::Open, Route::Checked(Found)];
         let routes = [&routes[..], &[Found, Missing, Ambiguous].map(Route::Checked)].concat();
         let checks = [None, None, None, Some(Found), Some(Found), Some(Missing), Some(Ambiguous)];
@@ -156,15 +156,15 @@ impl Setup {
 
     /// Whether a TCP port that all of the setup's policies select must refuse every connection.
     pub fn closes_tcp(&self) -> bool {
-        self.tokens == Tokens::Unreadable || self.is_closed && (self.tokens != Tokens::Off || self.check.is_some() || self.denies_admin)
+        self.tokens == JwtSetup::Unreadable || self.is_closed && (self.tokens != JwtSetup::Off || self.check.is_some() || self.denies_admin)
     }
 
     /// Replaces the policies of the previous setup. `keys` is the issuer's key set.
-    pub fn apply(&self, zone: &mut Zone, ports: Ports, keys: &str) {
+    pub fn apply(&self, zone: &mut ZoneFixture, ports: GuardPorts, keys: &str) {
         let guards = label_map([("ursa.io/guards", if self.is_closed { "closed" } else { "open" })]);
         zone.put_at(Kind::Mesh, "", MESH, guards, json!({}), None);
         zone.key_sets.clear();
-        if self.tokens != Tokens::WithoutKeys {
+        if self.tokens != JwtSetup::WithoutKeys {
             zone.key_sets.insert(KEYS.to_owned(), keys.into());
         }
         let auth = |service| {
@@ -176,9 +176,9 @@ impl Setup {
             let provider = json!({"name": ISSUER, "issuer": ISSUER, "jwks": {"uri": KEYS}, "from": {"headers": [{"name": "x-token"}]}});
             let tokens = json!({"providers": [provider], "requirements": [{"matches": [{"method": "OPTIONS"}], "token": "Ignored"}]});
             match self.tokens {
-                Tokens::Off => zone.delete_policy(Kind::MeshJWT, workload),
-                Tokens::Required | Tokens::WithoutKeys => zone.put_policy(Kind::MeshJWT, workload, at(workload, tokens)),
-                Tokens::Unreadable => {
+                JwtSetup::Off => zone.delete_policy(Kind::MeshJWT, workload),
+                JwtSetup::Required | JwtSetup::WithoutKeys => zone.put_policy(Kind::MeshJWT, workload, at(workload, tokens)),
+                JwtSetup::Unreadable => {
                     let (name, spec) = (hashed(MESH, workload, &[]), at(workload, json!({"providers": 7})));
                     zone.put_raw(Kind::MeshJWT, MESH, &name, label_map([(labels::ORIGIN, "global")]), spec, None);
                 }
@@ -206,13 +206,13 @@ impl Setup {
             {"name": name, "port": ports.gateway, "protocol": "HTTP"},
             {"name": "tls", "port": ports.gateway_tls, "protocol": "TLS"},
         ]}));
-        let mut forward = json!({"backendRefs": [opa(Service::Found, "open")]});
+        let mut forward = json!({"backendRefs": [opa(AuthServiceSetup::Found, "open")]});
         let passed = json!({"to": [to("tls", &["db.test"], json!([{"default": forward}]))]});
         zone.put_policy(Kind::MeshTCPRoute, "tls", passed);
         if let GatewayRoute::Checked(service) = self.route {
             forward["filters"] = json!([{"type": "ExternalAuth", "externalAuth": auth(service)}]);
         }
-        let mut rules = vec![rule("/login", json!({"backendRefs": [opa(Service::Found, "check")]}))];
+        let mut rules = vec![rule("/login", json!({"backendRefs": [opa(AuthServiceSetup::Found, "check")]}))];
         rules.extend((self.route != GatewayRoute::Absent).then(|| rule("/", forward)));
         zone.put_policy(Kind::MeshHTTPRoute, "http", json!({"to": [to(name, &[], json!(rules))]}));
     }

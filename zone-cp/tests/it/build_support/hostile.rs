@@ -35,7 +35,7 @@ pub const KINDS: [Kind; 18] = [
 ];
 
 #[derive(Clone, Debug)]
-pub struct Policy {
+pub struct HostilePolicy {
     pub kind: Kind,
     /// The policy's spec, which may be invalid.
     pub spec: Value,
@@ -461,8 +461,8 @@ fn patch() -> BoxedStrategy<Value> {
         .boxed()
 }
 
-pub fn arb_policy() -> BoxedStrategy<Policy> {
-    let of = |kind: Kind, spec: BoxedStrategy<Value>| spec.prop_map(move |spec| Policy { kind, spec }).boxed();
+pub fn arb_policy() -> BoxedStrategy<HostilePolicy> {
+    let of = |kind: Kind, spec: BoxedStrategy<Value>| spec.prop_map(move |spec| HostilePolicy { kind, spec }).boxed();
     prop_oneof![
         4 => of(Kind::MeshTrafficPermission, permission()),
         8 => of(Kind::MeshHTTPRoute, route()),

@@ -59,7 +59,7 @@ pub fn spiffe_id(zone: &str, workload: &str) -> String {
 
 /// A test zone: its store, and the certificates of its proxies.
 #[derive(Clone)]
-pub struct Zone {
+pub struct ZoneFixture {
     pub name: String,
     state: StoreState,
     index: u64,
@@ -79,10 +79,10 @@ pub struct Zone {
     pub has_old_envoys: bool,
 }
 
-impl std::fmt::Debug for Zone {
+impl std::fmt::Debug for ZoneFixture {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let all: Vec<_> = self.state.view().iter().map(|r| (&r.key, &r.labels, &r.spec)).collect();
-        f.debug_struct("Zone")
+        f.debug_struct("ZoneFixture")
             .field("name", &self.name)
             .field("resources", &all)
             .field("certified", &self.svids.keys().collect::<Vec<_>>())
@@ -94,7 +94,7 @@ pub fn labels<const N: usize>(pairs: [(&str, &str); N]) -> Labels {
     pairs.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
 }
 
-impl Zone {
+impl ZoneFixture {
     pub fn new(name: &str) -> Self {
         let mut zone = Self {
             name: name.into(),
@@ -465,7 +465,7 @@ impl Zone {
 
 /// The addresses and ports on which the demo's processes listen. Tests with a real Envoy use free ports.
 #[derive(Clone, Debug)]
-pub struct Addresses {
+pub struct DemoAddresses {
     pub frontend: String,
     pub frontend_outbound: u16,
     pub frontend_inbound: u16,
@@ -477,7 +477,7 @@ pub struct Addresses {
     pub app_port: u16,
 }
 
-impl Default for Addresses {
+impl Default for DemoAddresses {
     fn default() -> Self {
         Self {
             frontend: "127.0.1.10".into(),
@@ -493,18 +493,18 @@ impl Default for Addresses {
     }
 }
 
-fn backend_ports(a: &Addresses) -> Value {
+fn backend_ports(a: &DemoAddresses) -> Value {
     json!([{"name": "http", "port": a.backend_inbound, "targetPort": a.backend_inbound, "appProtocol": "http"}])
 }
 
-fn backend_networking(address: &str, a: &Addresses) -> Value {
+fn backend_networking(address: &str, a: &DemoAddresses) -> Value {
     json!({"address": address, "inbound": [{
         "port": a.backend_inbound, "servicePort": a.app_port, "serviceAddress": address, "name": "http", "protocol": "http"}]})
 }
 
 /// Zone east of the demo: the frontend, and its own backend.
-pub fn east(a: &Addresses) -> Zone {
-    let mut zone = Zone::new("east");
+pub fn east(a: &DemoAddresses) -> ZoneFixture {
+    let mut zone = ZoneFixture::new("east");
     zone.put_identity();
     zone.put_trust("east");
     zone.put_trust("west");
@@ -529,8 +529,8 @@ pub fn east(a: &Addresses) -> Zone {
 }
 
 /// Zone west of the demo: the ingress, and a backend.
-pub fn west(a: &Addresses) -> Zone {
-    let mut zone = Zone::new("west");
+pub fn west(a: &DemoAddresses) -> ZoneFixture {
+    let mut zone = ZoneFixture::new("west");
     zone.put_identity();
     zone.put_trust("east");
     zone.put_trust("west");

@@ -9,9 +9,9 @@ use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::ProxyConfigEncoder;
 
 use crate::{
-    ads::Ads,
-    envoy::{Envoy, free_addresses},
-    support::{Addresses, MESH, Zone, east, spiffe_id, west},
+    ads::TestAdsServer,
+    envoy::{RunningEnvoy, free_addresses},
+    support::{DemoAddresses, MESH, ZoneFixture, east, spiffe_id, west},
 };
 
 pub const EAST: usize = 0;
@@ -19,13 +19,13 @@ pub const WEST: usize = 1;
 
 pub struct NewMesh {
     binary: PathBuf,
-    pub a: Addresses,
-    pub zones: [(Zone, Ads); 2],
+    pub a: DemoAddresses,
+    pub zones: [(ZoneFixture, TestAdsServer); 2],
     /// The protocol of each port of the service `backend`, its port, and the application's port.
     ports: Vec<(&'static str, u16, u16)>,
     outbounds: Vec<Value>,
     /// The running Envoys, with zone index and proxy name.
-    envoys: Vec<(usize, String, Envoy)>,
+    envoys: Vec<(usize, String, RunningEnvoy)>,
 }
 
 impl NewMesh {
@@ -34,7 +34,7 @@ impl NewMesh {
         let a = free_addresses();
         let mut it = Self {
             binary: binary.to_owned(),
-            zones: [(east(&a), Ads::start().await), (west(&a), Ads::start().await)],
+            zones: [(east(&a), TestAdsServer::start().await), (west(&a), TestAdsServer::start().await)],
             ports: Vec::from_iter(protocols.iter().map(|name| (*name, network::next_port(), network::next_port()))),
             outbounds: Vec::new(),
             envoys: Vec::new(),
@@ -66,7 +66,7 @@ impl NewMesh {
     }
 
     fn run(&mut self, zone: usize, proxy: &str) {
-        let envoy = Envoy::start(&self.binary, &format!("default.{proxy}"), &self.zones[zone].1);
+        let envoy = RunningEnvoy::start(&self.binary, &format!("default.{proxy}"), &self.zones[zone].1);
         self.envoys.push((zone, proxy.to_owned(), envoy));
     }
 

@@ -8,15 +8,15 @@ use std::{
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use ursa_questions::{in_effect::ZonePropagation, question, survey::ZoneReplies};
-use ursa_test_kit::at_rest::{self, ControlPlane, Ending};
+use ursa_test_kit::at_rest::{self, InspectedControlPlane, TeardownAssertions};
 use ursa_zone_cp::inspection::ProxyInspector;
 
 use crate::common::MemoryStore;
 
 /// The state that the zone and its proxies share for the assertions at the end of a test.
 #[derive(Default)]
-pub struct ZoneEnding {
-    pub ending: Ending,
+pub struct ZoneTeardown {
+    pub ending: TeardownAssertions,
     /// The control plane, while it runs.
     pub(super) plane: Mutex<Option<RunningPlane>>,
 }
@@ -24,18 +24,18 @@ pub struct ZoneEnding {
 #[derive(Clone)]
 pub(super) struct RunningPlane(pub(super) ProxyInspector, pub(super) MemoryStore);
 
-impl ZoneEnding {
+impl ZoneTeardown {
     /// Makes the assertions, with the Envoy in `work_dir` if there is one. Then it calls `clean_up`, and tells it whether the test has failed.
     pub(super) fn assert_before(&self, work_dir: Option<&Path>, clean_up: impl FnOnce(bool)) {
         let (plane, sockets) = (self.plane.lock().clone(), Vec::from_iter(work_dir.map(at_rest::admin_socket)));
-        let check = async || at_rest::check(plane.as_ref().map(|plane| plane as &dyn ControlPlane).as_slice(), &sockets).await;
+        let check = async || at_rest::check(plane.as_ref().map(|plane| plane as &dyn InspectedControlPlane).as_slice(), &sockets).await;
         let at_rest = catch_unwind(AssertUnwindSafe(|| self.ending.assert(check)));
         clean_up(at_rest.is_err() || std::thread::panicking());
         at_rest.unwrap_or_else(|panic| resume_unwind(panic));
     }
 }
 
-impl ControlPlane for RunningPlane {
+impl InspectedControlPlane for RunningPlane {
     fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
         Box::pin(async {
             let ZoneReplies { zones, missing } =

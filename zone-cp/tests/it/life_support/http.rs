@@ -11,7 +11,7 @@ use ursa_test_kit::patience;
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct PlainHttpResponse {
     pub status: u16,
     pub body: String,
     /// Whether the server closes the connection after this response.
@@ -19,9 +19,9 @@ pub struct Answer {
 }
 
 /// An HTTP/1.1 connection that can be reused.
-pub struct Connection(http1::SendRequest<Empty<Bytes>>);
+pub struct PlainHttpConnection(http1::SendRequest<Empty<Bytes>>);
 
-impl Connection {
+impl PlainHttpConnection {
     pub async fn open(address: SocketAddr) -> Result<Self, String> {
         let stream = TcpStream::connect(address).await.map_err(|e| format!("cannot connect: {e}"))?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
@@ -34,7 +34,7 @@ impl Connection {
         !self.0.is_closed()
     }
 
-    pub async fn get(&mut self) -> Result<Answer, String> {
+    pub async fn get(&mut self) -> Result<PlainHttpResponse, String> {
         let request = Request::get("/").header(header::HOST, "test").body(Empty::new()).unwrap();
         let exchange = async {
             self.0.ready().await.map_err(|e| e.to_string())?;
@@ -42,7 +42,7 @@ impl Connection {
             let status = answer.status().as_u16();
             let closes = answer.headers().get(header::CONNECTION).is_some_and(|v| v == "close");
             let body = answer.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
-            Ok(Answer {
+            Ok(PlainHttpResponse {
                 status,
                 body: String::from_utf8_lossy(&body).into_owned(),
                 closes,

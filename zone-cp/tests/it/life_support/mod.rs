@@ -63,33 +63,33 @@ mod ending;
 pub mod http;
 mod traffic;
 
-use ending::{RunningPlane, ZoneEnding};
-use http::{Answer, Connection};
-pub use traffic::{Outcome, Traffic};
+use ending::{RunningPlane, ZoneTeardown};
+use http::{PlainHttpConnection, PlainHttpResponse};
+pub use traffic::{TrafficGenerator, TrafficOutcome};
 use ursa_test_kit::{network, patience, wait};
 
 const ZONE: &str = "west";
 
 /// A test zone. It keeps its store, keys and addresses across restarts of its control plane.
-pub struct Life {
+pub struct RestartableZone {
     pub dir: TempDir,
     pub store: MemoryStore,
     pub observed: ObservedTier,
     key: SigningKey,
     tls: ServerTls,
     envoy: PathBuf,
-    subnet: network::Subnet,
+    subnet: network::LoopbackSubnet,
     /// The host name or address that proxies use for the control plane.
     host: String,
     pub address: SocketAddr,
     /// The mock global control plane that counts the zone's rate limits.
     quotas: Option<Arc<dyn QuotaGrantor>>,
-    pub plane: Option<Plane>,
-    pub end: Arc<ZoneEnding>,
+    pub plane: Option<RunningControlPlane>,
+    pub end: Arc<ZoneTeardown>,
 }
 
 /// A running control plane.
-pub struct Plane {
+pub struct RunningControlPlane {
     pub tasks: TaskGroup,
     pub connections: ProxyRegistry,
     pub metrics: XdsMetrics,
@@ -98,7 +98,7 @@ pub struct Plane {
     pub reports: Router,
 }
 
-impl Life {
+impl RestartableZone {
     /// Starts a zone in which every workload has an identity and may call every other workload.
     /// There are no retries. Certificates are valid for `expiry`.
     pub async fn start(envoy: PathBuf, expiry: &str) -> Self {
@@ -254,7 +254,7 @@ impl Life {
             serve::https(listener, config, app, serve::ListenerLimits::default(), owner, cancel)
         });
         *self.end.plane.lock() = Some(RunningPlane(inspection.clone(), self.store.clone()));
-        self.plane = Some(Plane {
+        self.plane = Some(RunningControlPlane {
             tasks,
             connections,
             metrics,
@@ -306,19 +306,19 @@ impl Life {
     }
 
     /// Starts an application at `host`, and a sidecar in front of it as [`Self::proxy`] does.
-    pub async fn workload(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Sidecar {
+    pub async fn workload(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> RunningSidecar {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
         self.proxy(name, workload, host, outbound).await
     }
 
     /// Starts an Envoy as a stock kuma-dp runs it. Only the Envoy talks to the control plane.
-    pub async fn stock(&self, name: &str, workload: &str, host: u8) -> Stock {
+    pub async fn stock(&self, name: &str, workload: &str, host: u8) -> KumaProxy {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
         self.stock_of(name, workload, self.dataplane(name, workload, host, None)).await
     }
 
     /// Starts a stock proxy with this Dataplane, and without an application.
-    pub async fn stock_of(&self, name: &str, workload: &str, dataplane: Value) -> Stock {
+    pub async fn stock_of(&self, name: &str, workload: &str, dataplane: Value) -> KumaProxy {
         let dir = tempfile::Builder::new().prefix("ursa-dp-").tempdir().unwrap();
         let request = BootstrapRequest {
             mesh: MESH.into(),
@@ -348,7 +348,7 @@ impl Life {
             .stderr(log)
             .spawn()
             .unwrap();
-        Stock {
+        KumaProxy {
             child,
             admin: EnvoyAdminClient::new(AdminAddress::Unix(dir.path().join("kuma-envoy-admin.sock"))),
             dir,
@@ -357,7 +357,7 @@ impl Life {
     }
 
     /// Whether a stock proxy's Envoy has reported over HDS that it is live. Envoy checks and reports once a second.
-    pub async fn stock_is_live(&self, stock: &Stock) -> bool {
+    pub async fn stock_is_live(&self, stock: &KumaProxy) -> bool {
         let stats = stock.admin.stats("system_envoy_admin.health_check.success").await.unwrap();
         let text = String::from_utf8_lossy(&stats).into_owned();
         let successes = text
@@ -396,14 +396,14 @@ impl Life {
 
     /// Starts a sidecar with a real Envoy, and waits until it is ready. `outbound` is a local port
     /// and the workload that it leads to.
-    pub async fn proxy(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Sidecar {
+    pub async fn proxy(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> RunningSidecar {
         let mut spec = ProxySpec::new(MESH, name);
         spec.dataplane = Some(self.dataplane(name, workload, host, outbound).to_string());
         self.sidecar(spec, self.token(name, workload)).await
     }
 
     /// Like [`Self::proxy`], with a certificate and key for the metrics listener.
-    pub async fn proxy_with_certificate(&self, name: &str, host: u8, certificate: (PathBuf, PathBuf)) -> Sidecar {
+    pub async fn proxy_with_certificate(&self, name: &str, host: u8, certificate: (PathBuf, PathBuf)) -> RunningSidecar {
         let mut spec = ProxySpec::new(MESH, name);
         spec.dataplane = Some(self.dataplane(name, name, host, None).to_string());
         spec.metrics_certificate = Some(certificate);
@@ -412,7 +412,7 @@ impl Life {
 
     /// Starts a proxy with this `networking` section. `name` is both the proxy's name and its workload name. See [`Self::token_with`] for
     /// `enabled`.
-    pub async fn run(&self, name: &str, networking: Value, enabled: &[&str]) -> Sidecar {
+    pub async fn run(&self, name: &str, networking: Value, enabled: &[&str]) -> RunningSidecar {
         let dataplane =
             json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": name}, "networking": networking});
         let mut spec = ProxySpec::new(MESH, name);
@@ -420,7 +420,7 @@ impl Life {
         self.sidecar(spec, self.token_with(name, name, enabled)).await
     }
 
-    async fn sidecar(&self, spec: ProxySpec, token: String) -> Sidecar {
+    async fn sidecar(&self, spec: ProxySpec, token: String) -> RunningSidecar {
         let tasks = TaskGroup::new();
         let work_dir = tempfile::Builder::new().prefix("ursa-dp-").tempdir().unwrap();
         let (phase, phases) = watch::channel(SupervisorPhase::Starting);
@@ -463,7 +463,7 @@ impl Life {
             pre_stop: CancellationToken::new(),
         };
         let running = tokio::spawn(supervisor.run(cancel.clone()));
-        let sidecar = Sidecar {
+        let sidecar = RunningSidecar {
             name,
             admin: EnvoyAdminClient::new(AdminAddress::Unix(work_dir.path().join("kuma-envoy-admin.sock"))),
             cancel,
@@ -482,7 +482,7 @@ impl Life {
     }
 }
 
-impl Drop for Life {
+impl Drop for RestartableZone {
     fn drop(&mut self) {
         self.end.assert_before(None, |_| ());
     }
@@ -494,7 +494,7 @@ pub const APPLICATION: u16 = 18080;
 pub const INBOUND: u16 = 8080;
 
 /// A running sidecar; its Envoy is killed when this is dropped.
-pub struct Sidecar {
+pub struct RunningSidecar {
     pub name: String,
     pub admin: EnvoyAdminClient,
     cancel: CancellationToken,
@@ -502,10 +502,10 @@ pub struct Sidecar {
     switch: KillSwitch,
     tasks: TaskGroup,
     dir: Option<TempDir>,
-    end: Arc<ZoneEnding>,
+    end: Arc<ZoneTeardown>,
 }
 
-impl Sidecar {
+impl RunningSidecar {
     /// Stops the sidecar gracefully, as SIGTERM does, and waits for its end.
     pub async fn stop(mut self) {
         self.cancel.cancel();
@@ -526,7 +526,7 @@ impl Sidecar {
     }
 }
 
-impl Drop for Sidecar {
+impl Drop for RunningSidecar {
     fn drop(&mut self) {
         // A sidecar that was stopped has no Envoy any more.
         let Some(dir) = self.dir.take().filter(|_| self.running.is_some() || std::thread::panicking()) else {
@@ -543,14 +543,14 @@ impl Drop for Sidecar {
 }
 
 /// An Envoy that runs as under an unmodified kuma-dp, without Ursa's sidecar process. It is killed when dropped.
-pub struct Stock {
+pub struct KumaProxy {
     child: std::process::Child,
     pub admin: EnvoyAdminClient,
     dir: TempDir,
-    end: Arc<ZoneEnding>,
+    end: Arc<ZoneTeardown>,
 }
 
-impl Drop for Stock {
+impl Drop for KumaProxy {
     fn drop(&mut self) {
         let is_running = self.child.try_wait().is_ok_and(|exit| exit.is_none());
         self.end.assert_before(is_running.then(|| self.dir.path()), |_| {
@@ -573,10 +573,10 @@ pub async fn application(name: &str, at: SocketAddr) {
 
 /// Sends one request over a new connection. Returns the name of the instance that answered.
 pub async fn ask(address: SocketAddr) -> Result<String, String> {
-    named(Connection::open(address).await?.get().await)
+    named(PlainHttpConnection::open(address).await?.get().await)
 }
 
-fn named(answer: Result<Answer, String>) -> Result<String, String> {
+fn named(answer: Result<PlainHttpResponse, String>) -> Result<String, String> {
     let answer = answer?;
     match answer.status {
         200 => Ok(answer.body),

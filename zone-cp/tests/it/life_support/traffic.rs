@@ -9,17 +9,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ask, http::Connection, named};
+use super::{ask, http::PlainHttpConnection, named};
 
 /// The results of the traffic.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct TrafficOutcome {
     pub by: BTreeMap<String, u64>,
     /// Each failure, with its time since the start and its reason.
     pub failed: Vec<(Duration, String)>,
 }
 
-impl Outcome {
+impl TrafficOutcome {
     pub fn right(&self) -> u64 {
         self.by.values().sum()
     }
@@ -27,17 +27,17 @@ impl Outcome {
 
 /// Generates traffic at a constant `rate` of requests per second, without waiting for responses. Half of the requests open a new
 /// connection, and the other half reuse connections.
-pub struct Traffic {
+pub struct TrafficGenerator {
     stop: CancellationToken,
     task: JoinHandle<()>,
-    outcome: Arc<Mutex<Outcome>>,
+    outcome: Arc<Mutex<TrafficOutcome>>,
 }
 
-type Kept = Arc<Mutex<Vec<Connection>>>;
+type Kept = Arc<Mutex<Vec<PlainHttpConnection>>>;
 
-impl Traffic {
+impl TrafficGenerator {
     pub fn start(address: SocketAddr, rate: u32) -> Self {
-        let (stop, outcome) = (CancellationToken::new(), Arc::new(Mutex::new(Outcome::default())));
+        let (stop, outcome) = (CancellationToken::new(), Arc::new(Mutex::new(TrafficOutcome::default())));
         let (cancel, out) = (stop.clone(), outcome.clone());
         let task = tokio::spawn(async move {
             let began = Instant::now();
@@ -71,11 +71,11 @@ impl Traffic {
         Self { stop, task, outcome }
     }
 
-    pub fn so_far(&self) -> Outcome {
+    pub fn so_far(&self) -> TrafficOutcome {
         self.outcome.lock().clone()
     }
 
-    pub async fn stop(self) -> Outcome {
+    pub async fn stop(self) -> TrafficOutcome {
         self.stop.cancel();
         self.task.await.unwrap();
         self.outcome.lock().clone()
@@ -85,12 +85,12 @@ impl Traffic {
 async fn ask_kept(address: SocketAddr, kept: &Kept) -> Result<String, String> {
     let idle = {
         let mut kept = kept.lock();
-        kept.retain(Connection::is_open);
+        kept.retain(PlainHttpConnection::is_open);
         kept.pop()
     };
     let mut connection = match idle {
         Some(connection) => connection,
-        None => Connection::open(address).await?,
+        None => PlainHttpConnection::open(address).await?,
     };
     let answer = connection.get().await;
     if answer.as_ref().is_ok_and(|a| !a.closes) {

@@ -30,7 +30,7 @@ pub fn message(response: &AdsResponse) -> DeltaDiscoveryResponse {
 /// A test configuration, in which each resource has a version. Listener `l<i>` uses route `r<i>`,
 /// and a route names clusters.
 #[derive(Clone, Debug, Default)]
-pub struct Config {
+pub struct VersionedXdsConfig {
     pub clusters: BTreeMap<String, u8>,
     pub endpoints: BTreeMap<String, u8>,
     pub routes: BTreeMap<String, (BTreeSet<String>, u8)>,
@@ -56,7 +56,7 @@ fn clusters_of(route: &str) -> impl Iterator<Item = &str> {
     clusters.split(',').filter(|c| !c.is_empty())
 }
 
-pub fn snapshot(config: &Config, revision: u64) -> Arc<ProxySnapshot> {
+pub fn snapshot(config: &VersionedXdsConfig, revision: u64) -> Arc<ProxySnapshot> {
     let resource = |kind, name: &str, text: String| XdsResource::new(kind, name, text.clone().into(), text.into_bytes());
     let mut snapshot = ProxySnapshot {
         zone_revision: revision,
@@ -104,7 +104,7 @@ fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)
 
 /// How the model of Envoy reacts to a response that contains an invalid resource.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum Refusal {
+pub enum NackBehavior {
     /// Nothing in the response is accepted, as when a message cannot be decoded.
     #[default]
     Whole,
@@ -117,8 +117,8 @@ pub enum Refusal {
 
 /// A model of Envoy. It holds what it accepted, and behaves as Envoy 1.40 was observed to: it requests endpoints before it ACKs the clusters.
 #[derive(Default)]
-pub struct Envoy {
-    pub refusal: Refusal,
+pub struct EnvoyModel {
+    pub refusal: NackBehavior,
     /// Listeners whose sockets another process holds.
     pub busy: BTreeSet<String>,
     pub held: BTreeMap<XdsType, BTreeMap<String, String>>,
@@ -135,7 +135,7 @@ pub struct Envoy {
     pub listeners_asked: bool,
 }
 
-impl Envoy {
+impl EnvoyModel {
     pub fn request(kind: XdsType) -> DeltaDiscoveryRequest {
         DeltaDiscoveryRequest {
             type_url: kind.type_url().into(),
@@ -227,13 +227,13 @@ impl Envoy {
             let message = match self.refusal {
                 // Envoy binds sockets only after it has decoded the message, so it accepts the other listeners.
                 _ if bad.is_empty() => format!("Error adding/updating listener(s) {}", unbound.join("\n")),
-                Refusal::Whole => "Proto constraint validation failed".into(),
-                Refusal::Named => format!("Error adding/updating {}\n{}", names(&bad), unbound.join("\n")),
-                Refusal::Lying => format!("Error adding/updating {}", names(&good)),
+                NackBehavior::Whole => "Proto constraint validation failed".into(),
+                NackBehavior::Named => format!("Error adding/updating {}\n{}", names(&bad), unbound.join("\n")),
+                NackBehavior::Lying => format!("Error adding/updating {}", names(&good)),
             };
             answer.error_detail = Some(ErrorDetail { code: 13, message });
         }
-        if bad.is_empty() || matches!(self.refusal, Refusal::Named) {
+        if bad.is_empty() || matches!(self.refusal, NackBehavior::Named) {
             for (name, version) in good {
                 // Ignore a resource that Envoy unsubscribed from while the response was in transit.
                 let unasked = !kind.is_wildcard() && !self.asked.get(&kind).is_some_and(|a| a.contains(&name));
@@ -282,14 +282,14 @@ impl Envoy {
     }
 }
 
-pub struct Link {
+pub struct XdsLink {
     pub machine: AdsStateMachine,
-    pub envoy: Envoy,
+    pub envoy: EnvoyModel,
     pub unanswered: BTreeMap<XdsType, usize>,
     pub settled: Option<u64>,
 }
 
-impl Link {
+impl XdsLink {
     pub fn feed(&mut self, event: AdsEvent) -> Result<(), TestCaseError> {
         for action in self.machine.handle(event) {
             match action {

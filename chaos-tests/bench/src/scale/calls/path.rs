@@ -7,17 +7,17 @@ use axum::Router;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::START;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
-use crate::scale::federation::Federation;
-use crate::scale::process::{ControlPlane, MESH, put};
+use crate::scale::federation::MultiZoneDeployment;
+use crate::scale::process::{BenchControlPlane, MESH, put};
 use crate::scale::topology::dataplane;
 use crate::scale::traffic::caller::pids;
-use crate::store::usage::Usage;
+use crate::store::usage::ProcessUsage;
 
 /// The proxies that a call passes, in that order.
 pub(crate) const ENVOYS: [&str; 3] = ["caller", "ingress", "callee"];
@@ -26,14 +26,14 @@ pub(crate) const ENVOYS: [&str; 3] = ["caller", "ingress", "callee"];
 #[derive(Debug)]
 pub(crate) struct CallPath {
     /// A client that calls the application directly, without proxies.
-    pub(super) direct: Api,
-    pub(crate) through_proxies: Api,
+    pub(super) direct: TestHttpClient,
+    pub(crate) through_proxies: TestHttpClient,
     /// The zone of the caller, which is an instance of service 1.
-    pub(crate) east: ControlPlane,
+    pub(crate) east: BenchControlPlane,
     /// The zone of the ingress and of the callee, which is an instance of service 0.
-    pub(crate) west: ControlPlane,
+    pub(crate) west: BenchControlPlane,
     envoys: [i32; 3],
-    pub(crate) federation: Federation,
+    pub(crate) federation: MultiZoneDeployment,
     _application: JoinSet<std::io::Result<()>>,
 }
 
@@ -41,13 +41,13 @@ impl CallPath {
     /// Starts the control planes and the proxies, and returns once a test call through the proxies succeeds. The global control plane gets
     /// `ip`, and the zones get the next two addresses.
     pub(crate) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
-        let federation = Federation::start(bin, data, ip).await?;
+        let federation = MultiZoneDeployment::start(bin, data, ip).await?;
         Box::pin(Self::join(federation, &json!({}), bin, envoy, policy)).await
     }
 
     /// Like [`CallPath::start`], for a global control plane that already runs. The zones get `settings`.
     pub(crate) async fn join(
-        mut federation: Federation,
+        mut federation: MultiZoneDeployment,
         settings: &Value,
         bin: &Path,
         envoy: &Path,
@@ -81,11 +81,11 @@ impl CallPath {
         }
         west.fleet().start(west.ingress(ingress, port::READINESS + 1, bin, envoy).await?)?;
 
-        let through_proxies = Api::new(Target::Tcp((east.ip, port::OUTBOUND).into()));
-        let look = async || Ok(Poll::Ready(through_proxies.get("/").await.and_then(Answer::success)?));
+        let through_proxies = TestHttpClient::new(HttpTarget::Tcp((east.ip, port::OUTBOUND).into()));
+        let look = async || Ok(PollOutcome::Ready(through_proxies.get("/").await.and_then(TimedResponse::success)?));
         wait_through("a call to the other zone is answered", START, POLL, look).await?;
         Ok(Self {
-            direct: Api::new(Target::Tcp((west.ip, port::APPLICATION).into())),
+            direct: TestHttpClient::new(HttpTarget::Tcp((west.ip, port::APPLICATION).into())),
             through_proxies,
             envoys: [pids(&east, caller)?.1, pids(&west, ingress)?.1, pids(&west, callee)?.1],
             east,
@@ -97,7 +97,7 @@ impl CallPath {
 
     /// Seconds of processor time that each of the [`ENVOYS`] has used.
     pub(super) fn cpu_s(&self) -> anyhow::Result<[f64; 3]> {
-        let [caller, ingress, callee] = self.envoys.map(Usage::of);
+        let [caller, ingress, callee] = self.envoys.map(ProcessUsage::of);
         Ok([caller?.cpu_s, ingress?.cpu_s, callee?.cpu_s])
     }
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ursa_harness::processes::wait::Pace;
-use ursa_harness::report::{Bound, Report};
+use ursa_harness::processes::wait::RateSchedule;
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
 use ursa_traffic::tap::LEASE_SECONDS;
 
 use super::path::CallPath;
@@ -15,11 +15,11 @@ use crate::scale::topology::{dataplane, service_name};
 
 const INSTANCES: usize = 1000;
 /// The ratio of the time of a call with a tap to its time without one. The aim applies to the median, the limit to the lower quartile.
-const SLOWDOWN: Bound = Bound::strict(1.1);
+const SLOWDOWN: MeasurementBound = MeasurementBound::strict(1.1);
 
 /// Measures `rounds` pairs of periods without and with a tap. Single pairs differ by a third on a shared machine, so the check
 /// fails only if three quarters of them exceed the limit.
-pub(super) async fn run(path: &CallPath, rounds: usize, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn run(path: &CallPath, rounds: usize, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!("A tap on a service of {INSTANCES} instances"));
     let add = async |api: &_, number| {
         let name = format!("idle-{number}");
@@ -37,7 +37,7 @@ pub(super) async fn run(path: &CallPath, rounds: usize, report: &mut Report) -> 
     };
     let (mut ratios, mut update) = (CALLERS.map(|_| Vec::new()), Value::Null);
     // A round has two seconds without a tap and three with one. Then the tap must expire.
-    let mut pace = Pace::every(Duration::from_secs(5 + LEASE_SECONDS + 2));
+    let mut pace = RateSchedule::every(Duration::from_secs(5 + LEASE_SECONDS + 2));
     let tap = format!("/meshes/{MESH}/_tap/{}?by=path", service_name(0));
     pace.slot().await;
     for _ in 0..rounds {

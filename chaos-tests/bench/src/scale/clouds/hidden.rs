@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use ursa_harness::clouds::proxies::Destination;
-use ursa_harness::clouds::{Clouds, until};
+use ursa_harness::clouds::proxies::BackendDestination;
+use ursa_harness::clouds::{TestMesh, until};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::report::{Bound, Report, milliseconds};
-use ursa_test_kit::links::Link;
-use ursa_test_kit::workloads::{Call, Caller, Protocol};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
+use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol};
 
 use super::{BESIDE_DOWNLOADS, OVERHEAD, Results, SETTLE, SMALL_CALLS, succeeded, time_downloads, warm_call};
 
 /// The seconds within which calls must work again after a fault.
-const RECOVERY: Bound = Bound::strict(10.0);
+const RECOVERY: MeasurementBound = MeasurementBound::strict(10.0);
 
 /// The median times of direct calls to zone west (through its ingress, without a relay), for one round-trip time.
 pub(super) struct Direct {
@@ -25,18 +25,18 @@ pub(super) struct Direct {
     pub(super) beside_downloads: Duration,
 }
 
-pub(super) async fn measure(clouds: &mut Clouds, direct: &Direct, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn measure(clouds: &mut TestMesh, direct: &Direct, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("Zone west becomes a hidden zone");
     clouds.signal("ingress-1", Signal::SIGTERM)?.wait().await?;
     clouds.network.cut(&clouds.east, &clouds.west);
     clouds.start_zone("hub", port::KDS, &[]).await?;
     clouds.start_ingress_in("hub", 2, &[]).await?;
     let nat = clouds.network.add_nat(&[&clouds.west], Duration::from_secs(350));
-    let (link, round_trip) = (Link::new(direct.round_trip), direct.round_trip);
-    let set_link = |clouds: &Clouds, link| clouds.network.set_link(&clouds.hub, &clouds.west, link);
+    let (link, round_trip) = (LinkProfile::new(direct.round_trip), direct.round_trip);
+    let set_link = |clouds: &TestMesh, link| clouds.network.set_link(&clouds.hub, &clouds.west, link);
     set_link(clouds, link);
     clouds.start_ingress_in("west", 3, &["--relay", "hub"]).await?;
-    let caller = clouds.caller(Destination::West, Protocol::Http1).await?;
+    let caller = clouds.caller(BackendDestination::West, WorkloadProtocol::Http1).await?;
     report.step(&format!(
         "A hidden zone against the direct way, at {}",
         milliseconds(direct.round_trip)
@@ -61,8 +61,8 @@ pub(super) async fn measure(clouds: &mut Clouds, direct: &Direct, report: &mut R
 }
 
 /// Reports the time from `began` until a call succeeds. Calls overlap, so that a hanging one does not delay the result.
-async fn recovery(fault: &str, caller: &Caller, began: Instant, results: &mut Results<'_>) -> anyhow::Result<()> {
-    let steady = caller.call_steadily(Call::default(), SMALL_CALLS);
+async fn recovery(fault: &str, caller: &WorkloadClient, began: Instant, results: &mut Results<'_>) -> anyhow::Result<()> {
+    let steady = caller.call_steadily(CallSpec::default(), SMALL_CALLS);
     let first = until("a call succeeds", async || {
         let outcomes = caller.outcomes();
         let later = outcomes.iter().filter(|outcome| outcome.started >= began);

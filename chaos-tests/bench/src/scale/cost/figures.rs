@@ -1,6 +1,6 @@
 //! Collects the measurements of each round, and reports the medians of Ursa and its peers side by side.
 use serde_json::json;
-use ursa_harness::report::Report;
+use ursa_harness::report::ScenarioReport;
 
 /// The measurements of one round: name, unit and value. Lower is better for all of them.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ pub(super) fn median_of(rounds: &[Figures], name: &str) -> Option<f64> {
 }
 
 /// Reports the median, minimum and maximum of each figure.
-pub(super) fn report_results(ours: &[Figures], peers: [(&str, &[Figures]); 2], report: &mut Report) {
+pub(super) fn report_results(ours: &[Figures], peers: [(&str, &[Figures]); 2], report: &mut ScenarioReport) {
     let shown = |values: &[f64]| Some(format!("{:.2} ({:.2} to {:.2})", median(values)?, values.first()?, values.last()?));
     for (name, unit, _) in ours.iter().take(1).flat_map(|round| &round.0) {
         let own = sorted(ours, name);

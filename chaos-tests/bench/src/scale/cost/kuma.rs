@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context as _;
-use ursa_harness::client::{Api, Target, Trust};
-use ursa_harness::processes::{Fleet, ports};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
+use ursa_harness::processes::{ProcessFleet, ports};
 
 use super::{Planes, START, ZONES, Zone};
 
@@ -46,7 +46,7 @@ enum Server {
 
 pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Result<Planes> {
     std::fs::create_dir_all(data).with_context(|| format!("cannot make {}", data.display()))?;
-    let fleet = Fleet::new(data)?;
+    let fleet = ProcessFleet::new(data)?;
     let program = program
         .canonicalize()
         .with_context(|| format!("{} is missing", program.display()))?;
@@ -80,7 +80,7 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
         anyhow::Ok(own)
     };
     let ca_file = pki.join("ca.crt");
-    let api = |ports: &Ports| Api::new(Target::Tcp(ports.at(Server::Api)));
+    let api = |ports: &Ports| TestHttpClient::new(HttpTarget::Tcp(ports.at(Server::Api)));
     let global = process(0, "global", &[("KUMA_MODE", "global".into())]).await?;
     let mut zones = Vec::new();
     for (number, name) in (1..).zip(ZONES) {
@@ -98,7 +98,7 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
             name,
             api: api(&own),
             server: own.at(Server::Proxies),
-            trust: Trust::from_ca_file(&ca_file)?,
+            trust: TlsTrustRoots::from_ca_file(&ca_file)?,
             ca: std::fs::read_to_string(&ca_file)?,
         });
     }

@@ -17,19 +17,19 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::builder::Issuer as _;
-use ursa_harness::client::{Answer, Api, Trust};
-use ursa_harness::processes::Fleet;
-use ursa_harness::processes::wait::{POLL, Poll, pause_until, wait_through, wait_until};
-use ursa_harness::report::{Bound, Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::builder::TokenIssuer as _;
+use ursa_harness::client::{TestHttpClient, TimedResponse, TlsTrustRoots};
+use ursa_harness::processes::ProcessFleet;
+use ursa_harness::processes::wait::{POLL, PollOutcome, pause_until, wait_through, wait_until};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 
 use self::figures::Figures;
 use super::earlier::judge_ratio;
 use super::process::{IDENTITY, MESH, identity};
-use super::sidecar::{Shared, Sidecar};
+use super::sidecar::{SharedSidecarState, SimulatedSidecar};
 use super::topology::{dataplane, service_name};
-use crate::store::usage::{Usage, cpu_above_idle, own_memory, proportional};
+use crate::store::usage::{ProcessUsage, cpu_above_idle, own_memory, proportional};
 
 /// The zones.
 const ZONES: [&str; 2] = ["east", "west"];
@@ -60,7 +60,7 @@ const EARLIER: &str = "earlier";
 
 /// Options of the comparison benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct CostBenchOptions {
     /// Kuma's control plane program. With `None`, only Ursa is measured.
     pub kuma: Option<PathBuf>,
     /// The folder with the programs of an earlier release, which are measured too.
@@ -81,9 +81,9 @@ pub struct Options {
 #[derive(Debug)]
 struct Zone {
     name: &'static str,
-    api: Api,
+    api: TestHttpClient,
     server: SocketAddr,
-    trust: Trust,
+    trust: TlsTrustRoots,
     /// The CA certificate to trust, as PEM.
     ca: String,
 }
@@ -91,10 +91,10 @@ struct Zone {
 /// All control planes of a mesh. They end when this is dropped.
 #[derive(Debug)]
 struct Planes {
-    global: Api,
+    global: TestHttpClient,
     zones: Vec<Zone>,
     /// The processes, with those of the global control plane first.
-    fleets: Vec<Fleet>,
+    fleets: Vec<ProcessFleet>,
     /// Kuma 2 needs service tags, and has MeshServices only if the Mesh asks for them.
     is_kuma_2: bool,
 }
@@ -103,7 +103,7 @@ struct Planes {
 ///
 /// # Errors
 /// If a program is missing or exits, or a change does not arrive.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &CostBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let (mut own, mut peers, mut old) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=options.rounds {
         report.step(&format!("Round {round}: Ursa"));
@@ -145,7 +145,12 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     }
     if sidecars <= JUDGED_SIDECARS && !options.replicated {
         for (name, limit) in LIMITS {
-            report.judge(name, figures::median_of(&own, name).unwrap_or(f64::NAN), Bound::strict(limit), "");
+            report.judge(
+                name,
+                figures::median_of(&own, name).unwrap_or(f64::NAN),
+                MeasurementBound::strict(limit),
+                "",
+            );
         }
     }
     Ok(())
@@ -153,10 +158,10 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 
 async fn measure(
     planes: Planes,
-    options: &Options,
+    options: &CostBenchOptions,
     (system, dir): (&str, &Path),
     figures: &mut Figures,
-    report: &mut Report,
+    report: &mut ScenarioReport,
 ) -> anyhow::Result<()> {
     let settle = SETTLE + Duration::from_secs((options.proxies as u64 / COUNTERS_PER_SECOND).min(60));
     planes.make_mesh().await?;
@@ -176,7 +181,7 @@ async fn measure(
         running.spawn(sidecar.clone().run());
     }
     // A proxy has endpoints only once the service that it calls exists.
-    let has_all = |sidecar: &Arc<Sidecar>| sidecar.complete_at().is_some() && sidecar.progress().has_endpoints;
+    let has_all = |sidecar: &Arc<SimulatedSidecar>| sidecar.complete_at().is_some() && sidecar.progress().has_endpoints;
     wait_for("every proxy has its configuration", &sidecars, || {
         sidecars.iter().rev().all(has_all)
     })
@@ -195,7 +200,7 @@ async fn measure(
     figures.add_memory("memory when idle", planes.memory(report)?);
 
     let (began, before) = (Instant::now(), planes.cpu()?);
-    let mut times = Times::default();
+    let mut times = DurationHistogram::default();
     for change in 0..options.changes {
         times.record(planes.change(&sidecars, change).await?);
     }
@@ -218,7 +223,7 @@ async fn measure(
     // Check that no proxy reconnected. A reconnect also delivers new clusters, which would be mistaken for the change.
     let ended = problems();
     report.check("no stream ended afterwards", ended.is_empty(), format!("{ended:?}"));
-    report.times(vec![Row {
+    report.times(vec![TimingRow {
         group: system.into(),
         name: "from the write to the last proxy".into(),
         times,
@@ -229,8 +234,8 @@ async fn measure(
     Ok(())
 }
 
-async fn wait_for(what: &str, sidecars: &[Arc<Sidecar>], is_so: impl Fn() -> bool) -> anyhow::Result<()> {
-    let waited = wait_until(what, START, POLL, async || Ok(Poll::when(is_so(), (), String::new))).await;
+async fn wait_for(what: &str, sidecars: &[Arc<SimulatedSidecar>], is_so: impl Fn() -> bool) -> anyhow::Result<()> {
+    let waited = wait_until(what, START, POLL, async || Ok(PollOutcome::when(is_so(), (), String::new))).await;
     let problems = || Vec::from_iter(sidecars.iter().flat_map(|sidecar| sidecar.take_problems()));
     waited
         .map(drop)
@@ -250,17 +255,17 @@ impl Planes {
     }
 
     /// Creates one sidecar per service. Each calls the next service of its zone.
-    async fn sidecars(&self, proxies: usize) -> anyhow::Result<Vec<Arc<Sidecar>>> {
+    async fn sidecars(&self, proxies: usize) -> anyhow::Result<Vec<Arc<SimulatedSidecar>>> {
         let mut all = Vec::new();
         for zone in &self.zones {
-            let shared = Arc::new(Shared::at(zone.server, &zone.trust, Some(zone.ca.clone()))?);
+            let shared = Arc::new(SharedSidecarState::at(zone.server, &zone.trust, Some(zone.ca.clone()))?);
             for n in 0..proxies {
                 let (name, next) = (format!("dp-{n}"), (n + 1) % proxies);
                 let claims = json!({"mesh": MESH, "name": name, "workload": service_name(n), "validFor": "24h"});
                 // Retry, because the zone must first get the signing key from the global control plane.
                 let what = format!("zone {} issues a token", zone.name);
                 let got = wait_through(&what, START, POLL, async || {
-                    Ok(Poll::Ready(zone.api.issue("dataplane", &claims).await?))
+                    Ok(PollOutcome::Ready(zone.api.issue("dataplane", &claims).await?))
                 });
                 let (token, _) = got.await?;
                 let number = all.len();
@@ -268,22 +273,22 @@ impl Planes {
                 if self.is_kuma_2 {
                     dataplane["networking"]["inbound"][0]["tags"] = json!({"kuma.io/service": service_name(n), "kuma.io/protocol": "http"});
                 }
-                all.push(Arc::new(Sidecar::new(shared.clone(), name, token, dataplane.to_string())));
+                all.push(Arc::new(SimulatedSidecar::new(shared.clone(), name, token, dataplane.to_string())));
             }
         }
         Ok(all)
     }
 
     /// Changes the mesh-wide policy, and waits until every sidecar has accepted new clusters. Returns how long that took.
-    async fn change(&self, sidecars: &[Arc<Sidecar>], number: usize) -> anyhow::Result<Duration> {
+    async fn change(&self, sidecars: &[Arc<SimulatedSidecar>], number: usize) -> anyhow::Result<Duration> {
         let began = Instant::now();
         self.put_timeout(1 + number).await?;
         let (last, _) = wait_until("every proxy has the change", CHANGE, POLL_INTERVAL, async || {
             let times = sidecars.iter().map(|sidecar| sidecar.progress().clusters.filter(|at| *at > began));
             let last = times.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
             Ok(match last {
-                Some(last) => Poll::Ready(last),
-                None => Poll::NotYet("some lack it".into()),
+                Some(last) => PollOutcome::Ready(last),
+                None => PollOutcome::NotYet("some lack it".into()),
             })
         })
         .await?;
@@ -299,23 +304,23 @@ impl Planes {
     }
 
     async fn put(&self, path: &str, resource: &Value) -> anyhow::Result<()> {
-        let answer = self.global.put(path, resource).await.and_then(Answer::success);
+        let answer = self.global.put(path, resource).await.and_then(TimedResponse::success);
         answer.map(drop).with_context(|| format!("PUT {path}"))
     }
 
     fn processes(&self) -> impl Iterator<Item = (String, i32)> {
-        self.fleets.iter().flat_map(Fleet::pids)
+        self.fleets.iter().flat_map(ProcessFleet::pids)
     }
 
     /// Returns the total CPU seconds that all control planes have used.
     fn cpu(&self) -> anyhow::Result<f64> {
         self.processes()
-            .map(|(name, pid)| anyhow::Ok(Usage::of(pid).with_context(|| name)?.cpu_s))
+            .map(|(name, pid)| anyhow::Ok(ProcessUsage::of(pid).with_context(|| name)?.cpu_s))
             .sum()
     }
 
     /// Returns the total memory of all control planes, in bytes. Shared memory is counted once.
-    fn memory(&self, report: &mut Report) -> anyhow::Result<u64> {
+    fn memory(&self, report: &mut ScenarioReport) -> anyhow::Result<u64> {
         let each: Vec<(String, u64)> = self
             .processes()
             .map(|(name, pid)| anyhow::Ok((name, proportional(pid)?)))

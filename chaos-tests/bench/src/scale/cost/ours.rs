@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde_json::json;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::Fleet;
+use ursa_harness::processes::ProcessFleet;
 
 use super::{Planes, ZONES, Zone};
-use crate::scale::federation::{Federation, Zones};
-use crate::store::cluster::{Cluster, Paths, System};
+use crate::scale::federation::{MultiZoneDeployment, ZoneLauncher};
+use crate::store::cluster::{BenchCluster, StoreBenchPaths, SystemUnderTest};
 
 /// Address of the global control plane. The zones get the following addresses.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 10);
@@ -17,7 +17,7 @@ pub(super) async fn start(bin: &Path, data: &Path, replicated: bool) -> anyhow::
     let (fleet, mut zones) = if replicated {
         three_nodes(bin, data).await?
     } else {
-        Federation::start(bin, data, ADDRESS).await?.into_parts()
+        MultiZoneDeployment::start(bin, data, ADDRESS).await?.into_parts()
     };
     let mut planes = Planes {
         is_kuma_2: false,
@@ -39,16 +39,16 @@ pub(super) async fn start(bin: &Path, data: &Path, replicated: bool) -> anyhow::
     Ok(planes)
 }
 
-async fn three_nodes(bin: &Path, data: &Path) -> anyhow::Result<(Fleet, Zones)> {
-    let places = Paths {
+async fn three_nodes(bin: &Path, data: &Path) -> anyhow::Result<(ProcessFleet, ZoneLauncher)> {
+    let places = StoreBenchPaths {
         global_cp: bin.join("global-cp").canonicalize()?,
         etcd: None,
         strace: None,
         data: data.to_owned(),
         network: 221,
     };
-    let cluster = Cluster::start(System::Ursa, &places, "global", false).await?;
-    let zones = Zones {
+    let cluster = BenchCluster::start(SystemUnderTest::Ursa, &places, "global", false).await?;
+    let zones = ZoneLauncher {
         global: cluster.api(&cluster.leader().await?)?,
         nodes: cluster.members.iter().map(|member| member.ip).collect(),
         ca_file: cluster.ca_file(),

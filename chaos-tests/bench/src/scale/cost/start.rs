@@ -8,17 +8,17 @@ use anyhow::Context as _;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
-use ursa_harness::builder::Issuer as _;
-use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::builder::TokenIssuer as _;
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::wait::{Poll, wait_through};
-use ursa_harness::processes::{Fleet, Spec};
+use ursa_harness::processes::wait::{PollOutcome, wait_through};
+use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 
 use super::figures::Figures;
 use super::{START, Zone};
 use crate::scale::process::MESH;
 use crate::scale::topology::{MOST, dataplane, service_name};
-use crate::store::usage::Usage;
+use crate::store::usage::ProcessUsage;
 
 /// The name of the Envoy's Dataplane and process.
 const NAME: &str = "real";
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
     let called: Vec<usize> = (0..services.min(SERVICES)).collect();
     std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
-    let fleet = Fleet::new(dir)?;
+    let fleet = ProcessFleet::new(dir)?;
     let claims = json!({"mesh": MESH, "name": NAME, "workload": service_name(services), "validFor": "1h"});
     let request = json!({
         "mesh": MESH, "name": NAME, "proxyType": "dataplane", "caCert": zone.ca,
@@ -39,8 +39,8 @@ pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Pa
         "dataplaneResource": dataplane(zone.name, NAME, MOST, services, Some(&called)).to_string(),
         "workdir": fleet.dir(), "readinessPort": port::READINESS,
     });
-    let server = Api::new(Target::Tls(zone.server, zone.trust.of_many("http/1.1")));
-    let answer = server.post("/bootstrap", &request).await.and_then(Answer::success);
+    let server = TestHttpClient::new(HttpTarget::Tls(zone.server, zone.trust.of_many("http/1.1")));
+    let answer = server.post("/bootstrap", &request).await.and_then(TimedResponse::success);
     let text = answer.context("bootstrap")?.text();
     // Envoy chooses its parser by the name of the file.
     let config = fleet.dir().join(if text.starts_with('{') {
@@ -51,17 +51,17 @@ pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Pa
     std::fs::write(&config, text).with_context(|| format!("cannot write {}", config.display()))?;
 
     let began = Instant::now();
-    let spec = Spec::new(NAME, envoy)
+    let spec = ProcessSpec::new(NAME, envoy)
         .opt("--config-path", config.display())
         .opt("--concurrency", 2);
     fleet.start(spec.arg("--disable-hot-restart"))?;
     // Envoy opens no port before it has its whole first configuration.
     for port in (port::OUTBOUND..).take(called.len()) {
-        let listens = async || Ok(Poll::Ready(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
+        let listens = async || Ok(PollOutcome::Ready(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
         wait_through("the Envoy listens", START, POLL_INTERVAL, listens).await?;
     }
     let (_, pid) = fleet.pids().pop().context("the Envoy was not started")?;
-    let used = Usage::of(pid)?;
+    let used = ProcessUsage::of(pid)?;
     figures.add("an Envoy starts: until it listens", "s", began.elapsed().as_secs_f64());
     figures.add("an Envoy starts: its processor time", "s", used.cpu_s);
     figures.add_memory("an Envoy starts: its memory", used.resident);

@@ -13,12 +13,12 @@ use ursa_harness::mesh::START;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::report::{Bound, Report};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
 
-use crate::scale::federation::Federation;
+use crate::scale::federation::MultiZoneDeployment;
 use crate::scale::large::{LIMIT, admin, is_at_rest, store_pods};
-use crate::scale::process::{ControlPlane, MESH, builder_in, put};
+use crate::scale::process::{BenchControlPlane, MESH, builder_in, put};
 use crate::scale::sidecars::counter;
 use crate::scale::topology::service_name;
 use crate::scale::traffic::caller::pids;
@@ -44,7 +44,7 @@ pub(super) struct Measured {
 pub(super) async fn measure(bin: &Path, envoy: &Path, data: &Path, is_quick: bool) -> anyhow::Result<Measured> {
     let services = if is_quick { 200 } else { 2000 };
     let size = async |services: usize, last: u8| {
-        let federation = Federation::start(bin, &data.join(format!("edge-{services}")), Ipv4Addr::new(127, 0, 226, last)).await?;
+        let federation = MultiZoneDeployment::start(bin, &data.join(format!("edge-{services}")), Ipv4Addr::new(127, 0, 226, last)).await?;
         Box::pin(measure_size(federation, services, (bin, envoy), is_quick)).await
     };
     let figures = [size(FEW, 41).await?, size(services, 51).await?];
@@ -52,7 +52,7 @@ pub(super) async fn measure(bin: &Path, envoy: &Path, data: &Path, is_quick: boo
 }
 
 impl Measured {
-    pub(super) fn check(&self, report: &mut Report) {
+    pub(super) fn check(&self, report: &mut ScenarioReport) {
         report.step(&format!("Real proxies among {FEW} and {} services", self.services));
         let [small, large] = &self.figures;
         for ((name, (small, limit)), (large, _)) in small.iter().zip(large.values()) {
@@ -60,7 +60,7 @@ impl Measured {
             report.judge(
                 &format!("{name}, ratio"),
                 large / small,
-                Bound::strict(*limit),
+                MeasurementBound::strict(*limit),
                 &format!("{small:.1} and {large:.1}"),
             );
         }
@@ -72,7 +72,7 @@ fn cpu_ms(processes: &[i32]) -> anyhow::Result<f64> {
 }
 
 async fn measure_size(
-    mut federation: Federation,
+    mut federation: MultiZoneDeployment,
     services: usize,
     (bin, envoy): (&Path, &Path),
     is_quick: bool,
@@ -121,7 +121,7 @@ async fn measure_size(
             .stats()
             .await?
             .sum(|name| name.starts_with("cluster.kri_extsvc_") && name.ends_with(".membership_total"));
-        Ok(Poll::when(hosts > 0, (), String::new))
+        Ok(PollOutcome::when(hosts > 0, (), String::new))
     };
     wait_through("the egress has the external service", START, POLL, is_egress).await?;
     for (name, own) in &processes {
@@ -144,7 +144,7 @@ async fn measure_size(
 }
 
 /// Stores a MeshGateway with a route to service 0, and returns the Dataplane of its proxy.
-async fn put_gateway(global: &ControlPlane, ip: Ipv4Addr) -> anyhow::Result<serde_json::Value> {
+async fn put_gateway(global: &BenchControlPlane, ip: Ipv4Addr) -> anyhow::Result<serde_json::Value> {
     let labels = json!({"kuma.io/workload": "gateway"});
     let gateway =
         json!({"targetRef": {"kind": "Dataplane", "labels": labels}, "listeners": [{"name": "http", "port": 8000, "protocol": "HTTP"}]});
@@ -161,7 +161,7 @@ async fn put_gateway(global: &ControlPlane, ip: Ipv4Addr) -> anyhow::Result<serd
 }
 
 /// Fails unless a new instance rebuilds only endpoints. It tries several, because other changes may still cause a whole build.
-async fn needs_no_whole_build(zone_cp: &ControlPlane, first: usize) -> anyhow::Result<()> {
+async fn needs_no_whole_build(zone_cp: &BenchControlPlane, first: usize) -> anyhow::Result<()> {
     let count = async || {
         let all = counter(zone_cp, "xds_configurations_built_total").await?;
         anyhow::Ok((all, counter(zone_cp, "xds_endpoint_only_builds_total").await?))
@@ -169,7 +169,7 @@ async fn needs_no_whole_build(zone_cp: &ControlPlane, first: usize) -> anyhow::R
     for pod in first..first + ROUNDS {
         let before = count().await?;
         store_pods(zone_cp, pod..pod + 1, |_| 0).await?;
-        let is_built = async || Ok(Poll::when(count().await?.0 > before.0, (), String::new));
+        let is_built = async || Ok(PollOutcome::when(count().await?.0 > before.0, (), String::new));
         wait_through("a new instance causes a build", LIMIT, Duration::from_millis(50), is_built).await?;
         is_at_rest(zone_cp).await?;
         let after = count().await?;
@@ -181,7 +181,7 @@ async fn needs_no_whole_build(zone_cp: &ControlPlane, first: usize) -> anyhow::R
 }
 
 /// Returns the CPU time that each group of `processes` needs for a new instance. `first` is the number of the next Pod.
-async fn cost_of_instance(zone_cp: &ControlPlane, first: usize, processes: &[(String, Vec<i32>)]) -> anyhow::Result<Figures> {
+async fn cost_of_instance(zone_cp: &BenchControlPlane, first: usize, processes: &[(String, Vec<i32>)]) -> anyhow::Result<Figures> {
     let mut costs = vec![Vec::new(); processes.len()];
     for pod in first..first + ROUNDS {
         let before = processes.iter().map(|(_, own)| cpu_ms(own)).collect::<anyhow::Result<Vec<_>>>()?;

@@ -9,15 +9,15 @@ use futures::future::try_join_all;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api};
+use ursa_harness::client::{TestHttpClient, TimedResponse};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::report::{Bound, Report};
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
 
 use super::{KIB, LIMIT, Mesh, STEP, address, admin, has_hosts, is_at_rest, store_pods};
 use crate::scale::calls::path::ENVOYS;
 use crate::scale::traffic::caller::pids;
-use crate::store::usage::{Usage, own_memory};
+use crate::store::usage::{ProcessUsage, own_memory};
 
 /// Number of Pods in the large service, beside its real instance.
 const INSTANCES: usize = 1000;
@@ -31,7 +31,7 @@ const SPREAD: Duration = Duration::from_secs(180);
 const PODS: usize = 10_000;
 const SERVICES: usize = 5000;
 /// An ingress' own memory in MiB: half of `ingress.resources.limits.memory` in the zone's chart.
-pub(super) const MEMORY: Bound = Bound::strict(256.0);
+pub(super) const MEMORY: MeasurementBound = MeasurementBound::strict(256.0);
 
 /// Stands in for a Pod: notes that it was called, and passes each connection on to the real instance.
 pub(super) async fn pass_on(listener: TcpListener, to: SocketAddr, was_called: Arc<AtomicBool>) -> std::io::Result<()> {
@@ -44,14 +44,17 @@ pub(super) async fn pass_on(listener: TcpListener, to: SocketAddr, was_called: A
     }
 }
 
-async fn call(api: &Api, times: usize) -> anyhow::Result<()> {
+async fn call(api: &TestHttpClient, times: usize) -> anyhow::Result<()> {
     for _ in 0..times {
-        api.get("/").await.and_then(Answer::success).context("a call to the other zone")?;
+        api.get("/")
+            .await
+            .and_then(TimedResponse::success)
+            .context("a call to the other zone")?;
     }
     Ok(())
 }
 
-pub(super) async fn measure_spread(mesh: &Mesh<'_>, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn measure_spread(mesh: &Mesh<'_>, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!(
         "{CALLERS} sidecars call a service of {INSTANCES} instances in another zone"
     ));
@@ -89,14 +92,14 @@ pub(super) async fn measure_spread(mesh: &Mesh<'_>, report: &mut Report) -> anyh
     let detail = format!("{} after {} s", reached(), began.elapsed().as_secs());
     report.check("every instance gets calls, and none fails", reached() == INSTANCES, detail);
     anyhow::ensure!(most > 0, "the callers have counted no connection");
-    report.judge("connections of a caller", most as f64, Bound::strict(200.0), "");
+    report.judge("connections of a caller", most as f64, MeasurementBound::strict(200.0), "");
 
     // The Pods stay stored, so their listeners must outlive the calls of `measure_memory`.
     pods.detach_all();
     Ok(())
 }
 
-pub(super) async fn measure_memory(mesh: &Mesh<'_>, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn measure_memory(mesh: &Mesh<'_>, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!("An ingress with {PODS} Pods of {SERVICES} services"));
     let ([_, ingress, _], west) = (ENVOYS, &mesh.path.west);
     store_pods(west, INSTANCES..PODS, |pod| 1 + pod % (SERVICES - 1)).await?;
@@ -109,8 +112,8 @@ pub(super) async fn measure_memory(mesh: &Mesh<'_>, report: &mut Report) -> anyh
         last.outbound
             .get("/")
             .await
-            .and_then(Answer::success)
-            .map(Poll::Ready)
+            .and_then(TimedResponse::success)
+            .map(PollOutcome::Ready)
             .map_err(Into::into)
     };
     tokio::select! {
@@ -119,7 +122,7 @@ pub(super) async fn measure_memory(mesh: &Mesh<'_>, report: &mut Report) -> anyh
     }
     call(&mesh.path.through_proxies, 1000).await?;
     let (program, envoy) = pids(west, ingress)?;
-    let resident = Usage::of(program)?.resident + Usage::of(envoy)?.resident;
+    let resident = ProcessUsage::of(program)?.resident + ProcessUsage::of(envoy)?.resident;
     let bytes = [admin.heap().await?, own_memory(program)? + own_memory(envoy)?, resident];
     let [heap, own, resident] = bytes.map(|bytes| bytes as f64 / KIB / KIB);
     report.fact("Envoy's heap", format!("{heap:.0} MiB"));

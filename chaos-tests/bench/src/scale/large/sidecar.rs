@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::report::{Bound, Report};
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
 
 use super::{Caller, KIB, Mesh, has_hosts, store_pods};
 use crate::scale::earlier::judge_ratio;
@@ -25,7 +25,7 @@ const FIGURES: [(&str, &str, Option<f64>); 3] = [
     ("memory for each Pod", "KiB", Some(3.5)),
 ];
 
-pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, report: &mut Report) -> anyhow::Result<()> {
+pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let mut callers = Vec::new();
     for mesh in [mesh].into_iter().chain(old) {
         callers.push((mesh, mesh.caller(0, "east", SERVICE).await?));
@@ -47,7 +47,7 @@ pub(super) async fn measure(mesh: &Mesh<'_>, old: Option<&Mesh<'_>>, report: &mu
         report.fact(name, format!("{new:.2} {unit}{earlier}"));
         report.about(name, *new);
         match limit {
-            Some(limit) => report.judge(name, *new, Bound::strict(*limit), unit),
+            Some(limit) => report.judge(name, *new, MeasurementBound::strict(*limit), unit),
             None => judge_ratio(name, old.map(|old| new / old), IDLE_RATIO, report),
         }
     }

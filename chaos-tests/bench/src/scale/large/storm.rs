@@ -13,20 +13,20 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::builder::{Issuer as _, merge};
-use ursa_harness::client::Answer;
+use ursa_harness::builder::{TokenIssuer as _, merge};
+use ursa_harness::client::TimedResponse;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::wait::{Pace, pause_until};
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::report::{Bound, Report};
-use ursa_harness::times::Times;
+use ursa_harness::processes::wait::{RateSchedule, pause_until};
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
+use ursa_harness::times::DurationHistogram;
 
 use super::ingress::{MEMORY, pass_on};
 use super::{KIB, LIMIT, STEP, address, is_at_rest, pod, store_pods};
 use crate::scale::calls::path::CallPath;
-use crate::scale::process::{ControlPlane, MESH, put};
-use crate::scale::sidecar::{Shared, Sidecar};
+use crate::scale::process::{BenchControlPlane, MESH, put};
+use crate::scale::sidecar::{SharedSidecarState, SimulatedSidecar};
 use crate::scale::topology::dataplane;
 use crate::scale::traffic::caller::pids;
 use crate::store::usage::{exact_cpu_s, own_memory};
@@ -40,11 +40,11 @@ const HALF: Duration = Duration::from_millis(500);
 /// Interval of the real calls, and of the checks whether a caller has a change. A caller records the exact time.
 const POLL: Duration = Duration::from_millis(20);
 /// The ratio of the large zone's p99 to the small zone's.
-const RATIO: Bound = Bound::strict(3.0);
+const RATIO: MeasurementBound = MeasurementBound::strict(3.0);
 
 /// Options of the storm.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct StormBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// Number of services in the large zone. Each has two lasting Pods.
@@ -59,7 +59,7 @@ pub struct Options {
 ///
 /// # Errors
 /// If a program does not start, a change does not arrive, or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &StormBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let mut p99 = [0.0; 2];
     for ((services, last), p99) in [(FEW, 21), (options.services, 31)].into_iter().zip(&mut p99) {
         report.step(&format!(
@@ -70,7 +70,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         let path = Box::pin(CallPath::start(bin, &data, &options.envoy, ip, None)).await?;
         *p99 = Box::pin(measure(
             &path,
-            &Options {
+            &StormBenchOptions {
                 services,
                 ..options.clone()
             },
@@ -83,7 +83,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 }
 
 /// Starts a simulated caller of a service in the zone west, and waits until it has the endpoints.
-async fn watch(zone_cp: &ControlPlane, service: usize, tasks: &mut JoinSet<()>) -> anyhow::Result<Arc<Sidecar>> {
+async fn watch(zone_cp: &BenchControlPlane, service: usize, tasks: &mut JoinSet<()>) -> anyhow::Result<Arc<SimulatedSidecar>> {
     let name = format!("watcher-{service}");
     let mut own = dataplane("west", &name, service, 0, Some(&[service]));
     merge(
@@ -92,10 +92,15 @@ async fn watch(zone_cp: &ControlPlane, service: usize, tasks: &mut JoinSet<()>) 
     );
     let claims = json!({"mesh": MESH, "name": name, "workload": "watchers", "validFor": "24h"});
     let token = zone_cp.api().issue("dataplane", &claims).await?;
-    let sidecar = Arc::new(Sidecar::new(Arc::new(Shared::new(zone_cp)?), name, token, own.to_string()));
+    let sidecar = Arc::new(SimulatedSidecar::new(
+        Arc::new(SharedSidecarState::new(zone_cp)?),
+        name,
+        token,
+        own.to_string(),
+    ));
     tasks.spawn(sidecar.clone().run());
     let look = async || {
-        Ok(Poll::when(sidecar.progress().has_endpoints, (), || {
+        Ok(PollOutcome::when(sidecar.progress().has_endpoints, (), || {
             format!("{:?}", sidecar.take_problems())
         }))
     };
@@ -104,7 +109,7 @@ async fn watch(zone_cp: &ControlPlane, service: usize, tasks: &mut JoinSet<()>) 
 }
 
 /// Runs the storm in one zone. Returns the p99 in milliseconds.
-async fn measure(path: &CallPath, options: &Options, report: &mut Report) -> anyhow::Result<f64> {
+async fn measure(path: &CallPath, options: &StormBenchOptions, report: &mut ScenarioReport) -> anyhow::Result<f64> {
     let (west, services, mut tasks) = (&path.west, options.services, JoinSet::new());
     for pod in [0, services, 2 * services] {
         let stand_in = pass_on(
@@ -125,14 +130,14 @@ async fn measure(path: &CallPath, options: &Options, report: &mut Report) -> any
     is_at_rest(west).await?;
     let planes = [("zone", west), ("global", &path.federation.global), ("other zone", &path.east)];
     for (name, plane) in planes {
-        let is_idle = async || Ok(Poll::when(plane.idle(STEP).await? < 0.05, (), String::new));
+        let is_idle = async || Ok(PollOutcome::when(plane.idle(STEP).await? < 0.05, (), String::new));
         wait_through(&format!("the {name} is idle"), LIMIT, POLL, is_idle).await?;
     }
     let (program, envoy) = pids(west, "ingress")?;
     let envoy_before = exact_cpu_s(envoy)?;
     let before = planes.map(|(_, plane)| plane.usage());
     let deploys = (0..options.rate).map(|number| deploy(west, options, number, callers.get(number)));
-    let (mut changes, mut times, mut calls) = (Vec::new(), Times::default(), 0);
+    let (mut changes, mut times, mut calls) = (Vec::new(), DurationHistogram::default(), 0);
     tokio::select! {
         done = try_join_all(deploys) => changes = done?.concat(),
         failed = call(path, &mut calls) => failed?,
@@ -168,24 +173,24 @@ async fn measure(path: &CallPath, options: &Options, report: &mut Report) -> any
 
 /// Makes real calls until one fails.
 async fn call(path: &CallPath, count: &mut usize) -> anyhow::Result<()> {
-    let mut pace = Pace::every(POLL);
+    let mut pace = RateSchedule::every(POLL);
     loop {
         pace.slot().await;
-        path.through_proxies.get("/").await.and_then(Answer::success)?;
+        path.through_proxies.get("/").await.and_then(TimedResponse::success)?;
         *count += 1;
     }
 }
 
 /// Lets one Pod a second come and go. With `callers`, the Pods belong to the service `number`, and it returns the second and the time of each change.
 async fn deploy(
-    zone_cp: &ControlPlane,
-    options: &Options,
+    zone_cp: &BenchControlPlane,
+    options: &StormBenchOptions,
     number: usize,
-    callers: Option<&[Arc<Sidecar>; 2]>,
+    callers: Option<&[Arc<SimulatedSidecar>; 2]>,
 ) -> anyhow::Result<Vec<(usize, Duration)>> {
     // The golden ratio spreads both the watched services and all others evenly over time.
     pause_until(Instant::now() + HALF.mul_f64((number as f64 * 0.618).fract())).await;
-    let (api, mut pace, mut times) = (zone_cp.api().fork(), Pace::every(HALF), Vec::new());
+    let (api, mut pace, mut times) = (zone_cp.api().fork(), RateSchedule::every(HALF), Vec::new());
     for second in 0..options.seconds {
         let any = WATCHED + (second * options.rate + number) % (options.services - WATCHED);
         let own = pod(2 * options.services + number, callers.map_or(any, |_| number));
@@ -194,12 +199,12 @@ async fn deploy(
             if comes {
                 put(&api, &path_of(&own)?, &own).await?;
             } else {
-                api.delete(&path_of(&own)?).await.and_then(Answer::success)?;
+                api.delete(&path_of(&own)?).await.and_then(TimedResponse::success)?;
             }
             let Some(callers) = callers else { continue };
             let look = async || {
                 let [here, there] = callers.each_ref().map(|caller| caller.progress().accepted.filter(|at| *at > sent));
-                Ok(Poll::when(here.and(there).is_some(), here.max(there).unwrap_or(due), || {
+                Ok(PollOutcome::when(here.and(there).is_some(), here.max(there).unwrap_or(due), || {
                     format!("{here:?}, {there:?}")
                 }))
             };

@@ -9,16 +9,16 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use ursa_harness::builder::merge;
-use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::wait::Pace;
-use ursa_harness::processes::{POLL, Poll, wait_through};
-use ursa_harness::report::Report;
+use ursa_harness::processes::wait::RateSchedule;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
+use ursa_harness::report::ScenarioReport;
 
 use super::JOIN;
 use crate::scale::calls::path::ENVOYS;
-use crate::scale::process::{ControlPlane, MESH, put};
-use crate::scale::topology::{Size, ZONE, dataplane, service_name};
+use crate::scale::process::{BenchControlPlane, MESH, put};
+use crate::scale::topology::{ZONE, ZoneSize, dataplane, service_name};
 use crate::scale::traffic::caller::pids;
 use crate::store::usage::own_memory;
 
@@ -35,7 +35,7 @@ pub(super) struct Real {
 
 impl Real {
     /// Starts the proxies, and returns once calls pass.
-    pub(super) async fn start(zone_cp: &ControlPlane, size: Size, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
+    pub(super) async fn start(zone_cp: &BenchControlPlane, size: ZoneSize, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
         let ([caller, ingress, callee], ip, called) = (ENVOYS, zone_cp.ip, size.services);
         let allow = json!([{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{MESH}.{ZONE}.mesh.local/")}}]);
         let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": service_name(called)}});
@@ -67,21 +67,21 @@ impl Real {
         for name in ENVOYS {
             fleet.wait_ready(name, JOIN).await?;
         }
-        let outbound = Api::new(Target::Tcp(SocketAddr::from((ip, port::OUTBOUND))));
-        let look = async || Ok(Poll::Ready(outbound.get("/").await.and_then(Answer::success)?));
+        let outbound = TestHttpClient::new(HttpTarget::Tcp(SocketAddr::from((ip, port::OUTBOUND))));
+        let look = async || Ok(PollOutcome::Ready(outbound.get("/").await.and_then(TimedResponse::success)?));
         wait_through("a call between the real sidecars is answered", JOIN, POLL, look).await?;
         running.spawn(async move {
-            let mut pace = Pace::every(CALLS);
+            let mut pace = RateSchedule::every(CALLS);
             loop {
                 pace.slot().await;
-                outbound.get("/").await.and_then(Answer::success)?;
+                outbound.get("/").await.and_then(TimedResponse::success)?;
             }
         });
         Ok(Self { running })
     }
 
     /// Checks that no call has failed, and reports the memory of each proxy. Returns that memory in MiB.
-    pub(super) fn finish(mut self, zone_cp: &ControlPlane, report: &mut Report) -> anyhow::Result<Value> {
+    pub(super) fn finish(mut self, zone_cp: &BenchControlPlane, report: &mut ScenarioReport) -> anyhow::Result<Value> {
         let failure = self.running.try_join_next().transpose()?.and_then(Result::err);
         let detail = failure.as_ref().map_or_else(String::new, |error| format!("{error:#}"));
         report.check("no call between the real sidecars failed", failure.is_none(), detail);

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Map, Value, json};
-use ursa_harness::client::{Api, Mode, Target};
-use ursa_harness::echo::{Config, Workload};
+use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient};
+use ursa_harness::echo::{EchoConfig, EchoWorkload};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::mesh::{START, describe, echo_reply};
-use ursa_harness::processes::{Poll, Spec, wait_through};
+use ursa_harness::processes::{PollOutcome, ProcessSpec, wait_through};
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::load::{Load, Plan};
-use ursa_test_kit::workloads::{Call, Caller, Fault, Protocol, Server, SteadyCalls};
+use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
+use ursa_test_kit::workloads::{CallSpec, ServerFault, SteadyCalls, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
-use crate::scale::federation::Federation;
-use crate::scale::process::{ControlPlane, put};
+use crate::scale::federation::MultiZoneDeployment;
+use crate::scale::process::{BenchControlPlane, put};
 use crate::scale::topology::{dataplane, service_name};
 
 /// The zones.
@@ -32,26 +32,27 @@ const WELL: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The running programs of the mesh. Dropping it stops them.
-pub struct Mesh {
-    federation: Federation,
-    zones: Vec<(ControlPlane, Workload)>,
+pub struct RolloutBenchMesh {
+    federation: MultiZoneDeployment,
+    zones: Vec<(BenchControlPlane, EchoWorkload)>,
     services: usize,
     has_all_protocols: bool,
     /// The applications of the gRPC and TCP services.
-    _servers: Vec<Server>,
+    _servers: Vec<WorkloadServer>,
 }
 
-impl Drop for Mesh {
+impl Drop for RolloutBenchMesh {
     fn drop(&mut self) {
         let (global, zones) = ([self.global().clone()], Vec::from_iter(self.zones().map(|zone| zone.api().clone())));
         let sockets = Vec::from_iter(self.zones().flat_map(|zone| zone.fleet().admin_sockets()));
-        ursa_test_kit::at_rest::Ending::default().assert(async || ursa_harness::at_rest::check(&global, &zones, &sockets).await);
+        ursa_test_kit::at_rest::TeardownAssertions::default()
+            .assert(async || ursa_harness::at_rest::check(&global, &zones, &sockets).await);
     }
 }
 
 /// Settings beyond the defaults.
 #[derive(Debug, Default)]
-pub struct Extras {
+pub struct BenchMeshOptions {
     /// Settings of the zone control planes, in the order of [`ZONES`].
     pub zones: [Map<String, Value>; 3],
     /// Flags of every sidecar.
@@ -63,10 +64,11 @@ pub struct Extras {
 }
 
 /// The protocols besides HTTP, each with its name and the port of its application.
-const OTHER_PROTOCOLS: [(Protocol, &str, u16); 2] = [(Protocol::Grpc, "grpc", 18_081), (Protocol::Tcp, "tcp", 18_082)];
+const OTHER_PROTOCOLS: [(WorkloadProtocol, &str, u16); 2] =
+    [(WorkloadProtocol::Grpc, "grpc", 18_081), (WorkloadProtocol::Tcp, "tcp", 18_082)];
 
 /// Returns the entry of [`OTHER_PROTOCOLS`] for a service, or `None` if the service uses HTTP.
-fn other_protocol(service: usize, has_all_protocols: bool) -> Option<(Protocol, &'static str, u16)> {
+fn other_protocol(service: usize, has_all_protocols: bool) -> Option<(WorkloadProtocol, &'static str, u16)> {
     let index = (service % 3).checked_sub(1).filter(|_| has_all_protocols)?;
     OTHER_PROTOCOLS.get(index).copied()
 }
@@ -91,21 +93,28 @@ fn resource(zone: &str, ip: Ipv4Addr, service: usize, services: usize) -> Value 
     resource
 }
 
-impl Mesh {
+impl RolloutBenchMesh {
     /// Starts the mesh, and returns once every service answers in every zone. The zones get the addresses after `ip`.
     ///
     /// # Errors
     /// If a program does not start.
     pub async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, services: usize) -> anyhow::Result<Self> {
-        Box::pin(Self::start_with(bin, data, envoy, ip, services, Extras::default())).await
+        Box::pin(Self::start_with(bin, data, envoy, ip, services, BenchMeshOptions::default())).await
     }
 
     /// Like [`Self::start`], with extra settings.
     ///
     /// # Errors
     /// If a program does not start.
-    pub async fn start_with(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, services: usize, extras: Extras) -> anyhow::Result<Self> {
-        let mut federation = Federation::start(bin, data, ip).await?;
+    pub async fn start_with(
+        bin: &Path,
+        data: &Path,
+        envoy: &Path,
+        ip: Ipv4Addr,
+        services: usize,
+        extras: BenchMeshOptions,
+    ) -> anyhow::Result<Self> {
+        let mut federation = MultiZoneDeployment::start(bin, data, ip).await?;
         federation.global.make_mesh().await?;
         let allow = ZONES.map(|zone| json!({"spiffeID": {"type": "Prefix", "value": format!("spiffe://default.{zone}.mesh.local/")}}));
         let permission =
@@ -127,17 +136,19 @@ impl Mesh {
                     zone_cp.fleet().start(ingress)?;
                 }
                 let spec = zone_cp.sidecar(&own, offset(port::READINESS, service), bin, envoy).await?;
-                zone_cp.fleet().start(extras.sidecars.iter().fold(spec, Spec::arg))?;
+                zone_cp.fleet().start(extras.sidecars.iter().fold(spec, ProcessSpec::arg))?;
             }
             for (protocol, _, port) in OTHER_PROTOCOLS.into_iter().filter(|_| extras.all_protocols) {
-                let server = Server::start("all", protocol, (zone_cp.ip, port).into()).await.without_record();
-                server.fail(Fault::Delay(Duration::from_millis(100)));
+                let server = WorkloadServer::start("all", protocol, (zone_cp.ip, port).into())
+                    .await
+                    .without_record();
+                server.fail(ServerFault::Delay(Duration::from_millis(100)));
                 servers.push(server);
             }
             let listen = (zone_cp.ip, port::APPLICATION).into();
-            let application = Workload::start(Config {
+            let application = EchoWorkload::start(EchoConfig {
                 listen,
-                ..Config::local("all", zone)
+                ..EchoConfig::local("all", zone)
             })
             .await
             .context("the application")?;
@@ -151,8 +162,8 @@ impl Mesh {
             _servers: servers,
         };
         for call in mesh.calls() {
-            let api = Api::new(call.target);
-            let look = async || Ok(echo_reply(&api.get("/").await?).map_or_else(Poll::NotYet, Poll::Ready));
+            let api = TestHttpClient::new(call.target);
+            let look = async || Ok(echo_reply(&api.get("/").await?).map_or_else(PollOutcome::NotYet, PollOutcome::Ready));
             wait_through("a service answers", START, POLL_INTERVAL, look).await?;
         }
         Ok(mesh)
@@ -160,23 +171,23 @@ impl Mesh {
 
     /// The REST API of the global control plane.
     #[must_use]
-    pub fn global(&self) -> &Api {
+    pub fn global(&self) -> &TestHttpClient {
         self.federation.global.api()
     }
 
     /// The zones' control planes, in the order of [`ZONES`].
-    pub fn zones(&self) -> impl Iterator<Item = &ControlPlane> {
+    pub fn zones(&self) -> impl Iterator<Item = &BenchControlPlane> {
         self.zones.iter().map(|(zone, _)| zone)
     }
 
     /// The protocol of a service.
     #[must_use]
-    pub fn protocol(&self, service: usize) -> Protocol {
-        other_protocol(service, self.has_all_protocols).map_or(Protocol::Http1, |(protocol, ..)| protocol)
+    pub fn protocol(&self, service: usize) -> WorkloadProtocol {
+        other_protocol(service, self.has_all_protocols).map_or(WorkloadProtocol::Http1, |(protocol, ..)| protocol)
     }
 
     /// The address and the protocol of each outbound in each zone, in the order of [`ZONES`].
-    fn outbounds(&self) -> impl Iterator<Item = (SocketAddr, Protocol)> {
+    fn outbounds(&self) -> impl Iterator<Item = (SocketAddr, WorkloadProtocol)> {
         let outbound = |ip, service| (SocketAddr::from((ip, offset(port::OUTBOUND, service))), self.protocol(service));
         let zones = self.zones.iter().map(|(zone, _)| zone.ip);
         zones.flat_map(move |ip| (0..self.services).map(move |service| outbound(ip, service)))
@@ -184,37 +195,37 @@ impl Mesh {
 
     /// A call to each HTTP service in each zone, in the order of [`ZONES`].
     pub fn calls(&self) -> impl Iterator<Item = RequestTemplate> {
-        let outbounds = self.outbounds().filter(|(_, protocol)| *protocol == Protocol::Http1);
+        let outbounds = self.outbounds().filter(|(_, protocol)| *protocol == WorkloadProtocol::Http1);
         outbounds.map(|(address, _)| RequestTemplate {
             path: PATH.into(),
-            ..RequestTemplate::get(Target::Tcp(address))
+            ..RequestTemplate::get(HttpTarget::Tcp(address))
         })
     }
 
     /// Starts the traffic to the gRPC and TCP services. Each TCP call opens a connection, unless `is_pooled`.
     pub async fn other_load(&self, is_pooled: bool) -> Vec<SteadyCalls> {
         let mut loads = Vec::new();
-        for (address, protocol) in self.outbounds().filter(|(_, protocol)| *protocol != Protocol::Http1) {
-            let caller = Caller::start(protocol, address).await.without_record();
+        for (address, protocol) in self.outbounds().filter(|(_, protocol)| *protocol != WorkloadProtocol::Http1) {
+            let caller = WorkloadClient::start(protocol, address).await.without_record();
             let caller = if protocol.is_tcp() && !is_pooled {
                 caller
             } else {
                 caller.reuse_connections()
             };
-            loads.push(caller.call_steadily(Call::default().deadline(Duration::from_secs(5)), Duration::from_secs(1) / RATE));
+            loads.push(caller.call_steadily(CallSpec::default().deadline(Duration::from_secs(5)), Duration::from_secs(1) / RATE));
         }
         loads
     }
 
     /// Starts the traffic to the HTTP services. A call that takes longer than `slow` counts as failed.
     #[must_use]
-    pub fn load(&self, slow: Duration) -> Vec<Load> {
+    pub fn load(&self, slow: Duration) -> Vec<LoadGenerator> {
         let start = |template| {
-            Load::start(Plan {
+            LoadGenerator::start(LoadPlan {
                 name: "calls".into(),
                 template,
                 rate: RATE,
-                mode: Mode::KeptAlive,
+                mode: ConnectionMode::KeptAlive,
                 judge: Arc::new(move |answer| {
                     echo_reply(answer).and_then(|said| (answer.took() < slow).then_some(said.zone).ok_or_else(|| describe(answer)))
                 }),
@@ -250,7 +261,7 @@ impl Mesh {
                 .filter(is_well)
                 .filter(has_earlier)
                 .count();
-            Ok(Poll::when(well == ZONES.len(), (), || picture["edges"].to_string()))
+            Ok(PollOutcome::when(well == ZONES.len(), (), || picture["edges"].to_string()))
         };
         wait_through("the calls of a service are well", START, POLL_INTERVAL, look)
             .await

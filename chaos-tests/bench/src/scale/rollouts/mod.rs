@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::try_join_all;
-use mesh::{Extras, Mesh, ZONES};
+use mesh::{BenchMeshOptions, RolloutBenchMesh, ZONES};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use ursa_harness::mesh::START;
-use ursa_harness::report::{Bound, Report, Row};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
 use ursa_harness::rollout::{ROLLOUTS, settled};
-use ursa_harness::times::Times;
-use ursa_test_kit::workloads::Protocol;
+use ursa_harness::times::DurationHistogram;
+use ursa_test_kit::workloads::WorkloadProtocol;
 
 /// Options of the rollout benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RolloutBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// Number of bad policies.
@@ -43,13 +43,18 @@ type Policies = fn(usize, usize) -> (&'static str, Value);
 struct End {
     sort: &'static str,
     service: usize,
-    protocol: Protocol,
+    protocol: WorkloadProtocol,
     status: Value,
     took: Duration,
 }
 
 /// Rolls out one policy, and then restores the mesh to its previous state.
-async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy): (&'static str, Value)) -> anyhow::Result<End> {
+async fn roll_out(
+    mesh: &RolloutBenchMesh,
+    options: &RolloutBenchOptions,
+    number: usize,
+    (sort, policy): (&'static str, Value),
+) -> anyhow::Result<End> {
     let (api, service) = (mesh.global(), number % options.services);
     mesh.is_well(service).await?;
     // Rotate the order, so that each zone is the first wave in turn.
@@ -75,7 +80,12 @@ async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy):
     })
 }
 
-async fn roll_out_all(mesh: &Mesh, options: &Options, count: usize, [for_requests, for_tcp]: [Policies; 2]) -> anyhow::Result<Vec<End>> {
+async fn roll_out_all(
+    mesh: &RolloutBenchMesh,
+    options: &RolloutBenchOptions,
+    count: usize,
+    [for_requests, for_tcp]: [Policies; 2],
+) -> anyhow::Result<Vec<End>> {
     let of_service = async |service: usize| {
         let mut ends = Vec::new();
         let policy = if mesh.protocol(service).is_tcp() { for_tcp } else { for_requests };
@@ -95,18 +105,18 @@ async fn roll_out_all(mesh: &Mesh, options: &Options, count: usize, [for_request
 ///
 /// # Errors
 /// If a program does not start, or a rollout is refused.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &RolloutBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     Box::pin(judge_policies(options, bin, data, report)).await?;
     Box::pin(situations::run(options, bin, &data.join("situations"), report)).await
 }
 
-async fn judge_policies(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+async fn judge_policies(options: &RolloutBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step(&format!("Rollouts in three zones, each wave watched for {} s", options.bake));
-    let extras = Extras {
+    let extras = BenchMeshOptions {
         all_protocols: true,
-        ..Extras::default()
+        ..BenchMeshOptions::default()
     };
-    let mesh = Box::pin(Mesh::start_with(
+    let mesh = Box::pin(RolloutBenchMesh::start_with(
         bin,
         data,
         &options.envoy,
@@ -139,7 +149,7 @@ async fn judge_policies(options: &Options, bin: &Path, data: &Path, report: &mut
     report.judge(
         "good policies in 60 that do not succeed",
         in_sixty(stopped.len(), good.len()),
-        Bound::strict(1.0),
+        MeasurementBound::strict(1.0),
         &detail,
     );
     let (caught, missed): (Vec<&End>, Vec<&End>) = bad
@@ -149,7 +159,7 @@ async fn judge_policies(options: &Options, bin: &Path, data: &Path, report: &mut
     report.judge(
         "bad policies in 60 that pass their first wave",
         in_sixty(missed.len(), bad.len()),
-        Bound::strict(3.0),
+        MeasurementBound::strict(3.0),
         &detail,
     );
     let kept: Vec<&End> = bad.iter().filter(|end| end.status["phase"] != "TakenBack").collect();
@@ -168,9 +178,9 @@ async fn judge_policies(options: &Options, bin: &Path, data: &Path, report: &mut
     report.fact("calls that failed or were slow", format!("{hurt} of {calls}"));
     let mut rows = Vec::new();
     for sort in policies::BAD {
-        let mut times = Times::default();
+        let mut times = DurationHistogram::default();
         caught.iter().filter(|end| end.sort == sort).for_each(|end| times.record(end.took));
-        rows.push(Row {
+        rows.push(TimingRow {
             group: "From the start until it is rolled back".into(),
             name: sort.into(),
             times,

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use ursa_harness::mesh::START;
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::report::Report;
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::report::ScenarioReport;
 use ursa_harness::rollout::{ROLLOUTS, settled};
 
-use super::mesh::{self, Extras, Mesh, ZONES};
-use super::{Options, policies};
+use super::mesh::{self, BenchMeshOptions, RolloutBenchMesh, ZONES};
+use super::{RolloutBenchOptions, policies};
 use crate::scale::topology::service_name;
 
 /// The HTTP service, which is joined across zones.
@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 type Verdict = (&'static str, bool, String);
 
 struct Bench<'a> {
-    mesh: Mesh,
-    options: &'a Options,
+    mesh: RolloutBenchMesh,
+    options: &'a RolloutBenchOptions,
 }
 
 impl Bench<'_> {
@@ -56,7 +56,7 @@ impl Bench<'_> {
             let edges = self.mesh.global().get_json(&path).await?["edges"].take();
             let rests = |edge: &&Value| edge["calls"] == 0 && edge["open"].as_u64() > Some(0);
             let resting = edges.as_array().into_iter().flatten().filter(rests).count();
-            Ok(Poll::when(resting == ZONES.len(), (), || edges.to_string()))
+            Ok(PollOutcome::when(resting == ZONES.len(), (), || edges.to_string()))
         };
         wait_through("the pools rest", START * 2, POLL_INTERVAL, look).await.map(drop)
     }
@@ -78,7 +78,7 @@ impl Bench<'_> {
         self.mesh.is_well(JOINED).await?;
         let drain = async || {
             let answer = self.mesh.global().post("/zones/east/_drain", &json!({"now": true})).await?;
-            Ok(Poll::Ready(answer.success()?))
+            Ok(PollOutcome::Ready(answer.success()?))
         };
         wait_through("east is drained", START, POLL_INTERVAL, drain).await?;
         let request = |waves: &str, policy: Value| json!({"waves": waves, "minCalls": 20, "put": [policy]});
@@ -121,15 +121,23 @@ impl Bench<'_> {
 ///
 /// # Errors
 /// If a program does not start, or a rollout is refused.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &RolloutBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     report.step("Rollouts with pooled connections, with a drained zone, and right after a bad one");
     std::fs::create_dir_all(data)?;
-    let extras = Extras {
+    let extras = BenchMeshOptions {
         all_protocols: true,
         joined: true,
-        ..Extras::default()
+        ..BenchMeshOptions::default()
     };
-    let mesh = Box::pin(Mesh::start_with(bin, data, &options.envoy, [127, 0, 240, 11].into(), 3, extras)).await?;
+    let mesh = Box::pin(RolloutBenchMesh::start_with(
+        bin,
+        data,
+        &options.envoy,
+        [127, 0, 240, 11].into(),
+        3,
+        extras,
+    ))
+    .await?;
     let _loads = (mesh.load(mesh::SLOW), mesh.other_load(true).await);
     let bench = Bench { mesh, options };
     let (pooled, drained, corrected) = Box::pin(futures::future::try_join3(bench.pooled(), bench.drained(), bench.corrected())).await?;

@@ -8,15 +8,15 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::builder::{Issuer as _, merge};
-use ursa_harness::client::Api;
+use ursa_harness::builder::{TokenIssuer as _, merge};
+use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::START;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::wait::Pace;
+use ursa_harness::processes::wait::RateSchedule;
 
 use crate::scale::calls::path::CallPath;
-use crate::scale::process::{ControlPlane, MESH, put, put_timeout};
-use crate::scale::sidecar::{Reports, Shared, Sidecar};
+use crate::scale::process::{BenchControlPlane, MESH, put, put_timeout};
+use crate::scale::sidecar::{SharedSidecarState, SimulatedSidecar, TrafficReportControl};
 use crate::scale::topology::{MOST, dataplane, service_name};
 
 /// The zone of the Pods. It has the real ingress.
@@ -36,10 +36,10 @@ const RARE: usize = 50;
 
 /// Makes the changes of a soak.
 pub(super) struct Churn<'a> {
-    global: &'a Api,
-    zone_cp: &'a ControlPlane,
-    shared: Arc<Shared>,
-    reports: Arc<Reports>,
+    global: &'a TestHttpClient,
+    zone_cp: &'a BenchControlPlane,
+    shared: Arc<SharedSidecarState>,
+    reports: Arc<TrafficReportControl>,
 }
 
 impl<'a> Churn<'a> {
@@ -63,14 +63,14 @@ impl<'a> Churn<'a> {
         Ok(Self {
             global: path.federation.global.api(),
             zone_cp,
-            shared: Arc::new(Shared::new(zone_cp)?),
+            shared: Arc::new(SharedSidecarState::new(zone_cp)?),
             reports: Arc::default(),
         })
     }
 
     /// Changes policies at the global control plane until `end`. Returns the number of changes.
     pub(super) async fn policies(&self, end: Instant) -> anyhow::Result<usize> {
-        let (mut pace, mut count, mut stored) = (Pace::every(CHANGES), 0, VecDeque::new());
+        let (mut pace, mut count, mut stored) = (RateSchedule::every(CHANGES), 0, VecDeque::new());
         while pace.slot().await < end {
             count += 1;
             if count % RARE == 0 {
@@ -92,7 +92,7 @@ impl<'a> Churn<'a> {
 
     /// Replaces the oldest Pod with one of a new name and address, again and again until `end`. Returns the number of Pods.
     pub(super) async fn pods(&self, end: Instant) -> anyhow::Result<usize> {
-        let (mut pace, mut count, mut running) = (Pace::every(NEW_PODS), 0, VecDeque::new());
+        let (mut pace, mut count, mut running) = (RateSchedule::every(NEW_PODS), 0, VecDeque::new());
         while pace.slot().await < end {
             count += 1;
             running.push_back(self.pod(count).await?);
@@ -111,14 +111,14 @@ impl<'a> Churn<'a> {
     }
 
     /// Starts a simulated Pod. It runs until the returned tasks end.
-    async fn pod(&self, number: usize) -> anyhow::Result<(String, Arc<Sidecar>, JoinSet<()>)> {
+    async fn pod(&self, number: usize) -> anyhow::Result<(String, Arc<SimulatedSidecar>, JoinSet<()>)> {
         let (service, called) = (service_of(number), [service_of(number + 1), service_of(number + 2)]);
         let name = format!("pod-{number:07}");
         // A day of the month lasts two minutes. The zone keeps a record of each token until it expires.
         let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "2m"});
         let token = self.zone_cp.api().issue("dataplane", &claims).await?;
         let own = dataplane(ZONE, &name, number % (MOST / 2), service, Some(&called));
-        let sidecar = Arc::new(Sidecar::new(self.shared.clone(), name.clone(), token, own.to_string()));
+        let sidecar = Arc::new(SimulatedSidecar::new(self.shared.clone(), name.clone(), token, own.to_string()));
         let counted = |service: usize| {
             let counts = json!({"requests": 1000, "status5xx": number % 3, "latency": [(91 + number % 50, 1000)]});
             json!({"name": format!("kri_msvc_{MESH}_{ZONE}__{}_http", service_name(service)), "open": 1, "counts": counts})

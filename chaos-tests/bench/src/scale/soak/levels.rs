@@ -4,13 +4,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use ursa_harness::processes::procfs;
-use ursa_harness::report::{Bound, Report};
+use ursa_harness::report::{MeasurementBound, ScenarioReport};
 
-use crate::scale::process::ControlPlane;
+use crate::scale::process::BenchControlPlane;
 use crate::store::usage::own_memory;
 
 /// The ratio of the mean in the last quarter of a run to the mean in the third.
-const GROWTH: Bound = Bound::strict(1.05);
+const GROWTH: MeasurementBound = MeasurementBound::strict(1.05);
 
 /// The samples of each measured size, in bytes, oldest first.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Levels(BTreeMap<String, Vec<u64>>);
 
 impl Levels {
     /// Measures a control plane, and the proxies that were started beside it.
-    pub(super) fn sample(&mut self, site: &str, plane: &ControlPlane) -> anyhow::Result<()> {
+    pub(super) fn sample(&mut self, site: &str, plane: &BenchControlPlane) -> anyhow::Result<()> {
         let mut add = |name: String, bytes| self.0.entry(name).or_default().push(bytes);
         add(format!("{site}: disk"), allocated(&plane.data_dir()));
         for (name, pid) in plane.fleet().pids() {
@@ -30,7 +30,7 @@ impl Levels {
         Ok(())
     }
 
-    pub(super) fn judge(&self, report: &mut Report) {
+    pub(super) fn judge(&self, report: &mut ScenarioReport) {
         for (name, samples) in &self.0 {
             let means = quarters(samples);
             let [first, second, third, last] = means;
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn steady_memory_growth_fails_and_early_growth_passes() {
         let failed = |samples: Vec<u64>| {
-            let mut report = Report::quiet("");
+            let mut report = ScenarioReport::quiet("");
             Levels([("memory".to_owned(), samples)].into()).judge(&mut report);
             report.finish().1
         };

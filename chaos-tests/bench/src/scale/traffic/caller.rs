@@ -10,25 +10,25 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::START;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::wait::Pace;
-use ursa_harness::processes::{POLL, Poll, Spec, procfs, wait_through};
+use ursa_harness::processes::wait::RateSchedule;
+use ursa_harness::processes::{POLL, PollOutcome, ProcessSpec, procfs, wait_through};
 
-use crate::scale::process::{ControlPlane, MESH, put};
+use crate::scale::process::{BenchControlPlane, MESH, put};
 use crate::scale::topology::{dataplane, service_name};
-use crate::store::usage::Usage;
+use crate::store::usage::ProcessUsage;
 
 /// The name of the caller's process and Dataplane.
 pub const NAME: &str = "caller";
 
-/// A real sidecar that calls many services, and a client for each service. The sidecar stops when the [`ControlPlane`] of its zone is
+/// A real sidecar that calls many services, and a client for each service. The sidecar stops when the [`BenchControlPlane`] of its zone is
 /// dropped.
 #[derive(Debug)]
-pub struct Caller {
+pub struct CallingSidecar {
     /// A client for each service.
-    outbounds: Vec<Api>,
+    outbounds: Vec<TestHttpClient>,
     /// Calls that were made.
     calls: AtomicU64,
     dataplane: i32,
@@ -38,7 +38,7 @@ pub struct Caller {
 
 /// The CPU time and memory that a sidecar has used.
 #[derive(Clone, Copy, Debug)]
-pub struct Used {
+pub struct SidecarUsage {
     /// CPU seconds of `dataplane`.
     pub dataplane_s: f64,
     /// CPU seconds of Envoy's main thread, which answers the requests for its statistics.
@@ -49,19 +49,19 @@ pub struct Used {
     pub resident: [u64; 2],
 }
 
-impl Caller {
+impl CallingSidecar {
     /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar itself belongs to an
     /// additional service, whose number is `services`. Returns once the sidecar has a listener for each service.
     ///
     /// # Errors
     /// If the sidecar does not start.
-    pub async fn start(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
+    pub async fn start(zone_cp: &BenchControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
         let ip = zone_cp.ip;
         // This server stands in for the services' sidecars, so it must accept HTTP/2, which sidecars use between them.
         let listener = TcpListener::bind((ip, port::INBOUND)).await.context("the server of all services")?;
         let mut server = JoinSet::new();
         server.spawn(async { axum::serve(listener, Router::new().fallback(async || "ok")).await });
-        let store = async |api: &Api, n: usize| {
+        let store = async |api: &TestHttpClient, n: usize| {
             let name = format!("still-{n}");
             let mut still = dataplane(zone, &name, 0, n, Some(&[]));
             still["networking"]["address"] = json!(ip);
@@ -74,11 +74,14 @@ impl Caller {
         let (dataplane, envoy) = pids(zone_cp, NAME)?;
         // Probe each listener with a bare connection, which does not count as a call.
         for address in &addresses {
-            let listens = async || Ok(Poll::Ready(TcpStream::connect(address).await?));
+            let listens = async || Ok(PollOutcome::Ready(TcpStream::connect(address).await?));
             wait_through("the sidecar has all services", START, POLL, listens).await?;
         }
         Ok(Self {
-            outbounds: addresses.into_iter().map(|address| Api::new(Target::Tcp(address))).collect(),
+            outbounds: addresses
+                .into_iter()
+                .map(|address| TestHttpClient::new(HttpTarget::Tcp(address)))
+                .collect(),
             calls: AtomicU64::new(0),
             dataplane,
             envoy,
@@ -93,7 +96,7 @@ impl Caller {
     pub async fn call(&self, service: usize) -> anyhow::Result<()> {
         let answer = self.outbounds.get(service).context("no such service")?.get("/").await;
         answer
-            .and_then(Answer::success)
+            .and_then(TimedResponse::success)
             .with_context(|| format!("a call to {}", service_name(service)))?;
         self.calls.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -104,7 +107,7 @@ impl Caller {
     /// # Errors
     /// If a call fails.
     pub async fn load(&self, services: usize, rate: u32, time: Duration) -> anyhow::Result<()> {
-        let (mut pace, end) = (Pace::every(Duration::from_secs(1) / rate), Instant::now() + time);
+        let (mut pace, end) = (RateSchedule::every(Duration::from_secs(1) / rate), Instant::now() + time);
         for service in (0..services).cycle() {
             if pace.slot().await >= end {
                 break;
@@ -124,13 +127,13 @@ impl Caller {
     ///
     /// # Errors
     /// If a process has ended.
-    pub fn used(&self) -> anyhow::Result<Used> {
+    pub fn used(&self) -> anyhow::Result<SidecarUsage> {
         let envoy_s = ran(Path::new(&format!("/proc/{0}/task/{0}", self.envoy)))?;
-        Ok(Used {
+        Ok(SidecarUsage {
             dataplane_s: all_ran(self.dataplane)?,
             envoy_s,
             workers_s: all_ran(self.envoy)? - envoy_s,
-            resident: [Usage::of(self.dataplane)?.resident, Usage::of(self.envoy)?.resident],
+            resident: [ProcessUsage::of(self.dataplane)?.resident, ProcessUsage::of(self.envoy)?.resident],
         })
     }
 }
@@ -151,7 +154,7 @@ fn ran(thread: &Path) -> anyhow::Result<f64> {
     Ok(numbers.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
 }
 
-async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+async fn spec(zone_cp: &BenchControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<ProcessSpec> {
     let ip = zone_cp.ip;
     let mut own = dataplane(zone, NAME, 0, services, Some(&(0..services).collect::<Vec<_>>()));
     own["networking"]["address"] = json!(ip);
@@ -166,7 +169,7 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
 ///
 /// # Errors
 /// If the program or its Envoy is not running.
-pub fn pids(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<(i32, i32)> {
+pub fn pids(zone_cp: &BenchControlPlane, name: &str) -> anyhow::Result<(i32, i32)> {
     let found = zone_cp.fleet().pids().into_iter().find(|(started, _)| started == name);
     let (_, program) = found.with_context(|| format!("{name} was not started"))?;
     let envoy = procfs::descendants(program).into_iter().find(|(_, command)| command == "envoy");

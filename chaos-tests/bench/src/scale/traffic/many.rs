@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::client::Answer;
+use ursa_harness::client::TimedResponse;
 use ursa_harness::mesh::SOON;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::report::{Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::report::{ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 
 use super::counted;
 use crate::scale::proxies::{start, tell_problems};
-use crate::scale::sidecar::Reports;
-use crate::scale::sidecars::Sidecars;
-use crate::scale::topology::Size;
+use crate::scale::sidecar::TrafficReportControl;
+use crate::scale::sidecars::SimulatedSidecarFleet;
+use crate::scale::topology::ZoneSize;
 
 /// Maximum number of services. A zone keeps statistics for a limited number of caller-to-service pairs. With five outbounds for each
 /// service, this many services reach that limit.
@@ -40,8 +40,8 @@ const ASKED: usize = 10;
 ///
 /// # Errors
 /// If the control plane does not start, or ends.
-pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let size = Size {
+pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
+    let size = ZoneSize {
         proxies,
         services: proxies.clamp(5, MOST_SERVICES) + 1,
         callers: 0,
@@ -51,7 +51,7 @@ pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report
     let title = format!("{proxies} sidecars report {} edges", 5 * proxies.min(MOST_SERVICES));
     report.step(&title);
     let zone_cp = start(bin, data).await?;
-    let mut sidecars = Sidecars::new(&zone_cp)?;
+    let mut sidecars = SimulatedSidecarFleet::new(&zone_cp)?;
     sidecars.prepare(&zone_cp, size).await?;
     sidecars.connect();
     let joined = sidecars.wait_complete(Instant::now(), JOIN).await.count();
@@ -59,13 +59,13 @@ pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report
     sidecars.settle(&zone_cp, JOIN).await?;
     let (quiet, before) = (zone_cp.idle(time).await? * 100.0, zone_cp.usage()?);
 
-    let reports = Arc::new(Reports {
+    let reports = Arc::new(TrafficReportControl {
         spread: PERIOD.min(time),
-        ..Reports::default()
+        ..TrafficReportControl::default()
     });
     sidecars.report(size, &reports);
     pause_until(Instant::now() + 2 * reports.spread).await;
-    *reports.times.lock() = Times::default();
+    *reports.times.lock() = DurationHistogram::default();
     let (busy, now) = (zone_cp.idle(time).await? * 100.0, zone_cp.usage()?);
     let times = reports.times.lock().clone();
     let (rate, more) = (
@@ -92,16 +92,16 @@ pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report
         json!({"percent": [busy, quiet], "reports_per_s": rate, "mib": [now.resident >> 20, before.resident >> 20]}),
     );
 
-    let row = |name: &str, times| Row {
+    let row = |name: &str, times| TimingRow {
         group: title.clone(),
         name: name.to_owned(),
         times,
     };
     let mut rows = vec![row("a report is answered", times)];
     for path in QUESTIONS {
-        let mut times = Times::default();
+        let mut times = DurationHistogram::default();
         for _ in 0..ASKED {
-            times.record(zone_cp.api().get(path).await.and_then(Answer::success)?.took());
+            times.record(zone_cp.api().get(path).await.and_then(TimedResponse::success)?.took());
         }
         rows.push(row(&format!("GET {path}"), times));
     }
@@ -110,7 +110,7 @@ pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report
     reports.is_over.store(true, Ordering::Relaxed);
     let same = async || {
         let (found, sent) = (counted(zone_cp.api()).await?, reports.calls.load(Ordering::Relaxed));
-        Ok(Poll::when(found == sent && sent > 0, sent, || format!("{found} of {sent}")))
+        Ok(PollOutcome::when(found == sent && sent > 0, sent, || format!("{found} of {sent}")))
     };
     let same = wait_through("the zone has every call", SOON, PERIOD / 10, same).await;
     let detail = same

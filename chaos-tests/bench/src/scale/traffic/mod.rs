@@ -12,12 +12,12 @@ pub mod one;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ursa_harness::client::Api;
-use ursa_harness::report::Report;
+use ursa_harness::client::TestHttpClient;
+use ursa_harness::report::ScenarioReport;
 
 /// Options of the call statistics benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct TrafficBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// The numbers of services that the real sidecar calls. The benchmark runs once for each entry.
@@ -34,7 +34,7 @@ pub struct Options {
 ///
 /// # Errors
 /// If a program does not start, or a call fails.
-pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(options: &TrafficBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     for (n, services) in options.services.iter().enumerate() {
         let counted = (n == 0).then_some(options.counted);
         Box::pin(one::run(
@@ -64,7 +64,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 ///
 /// # Errors
 /// If the control plane does not answer.
-pub async fn counted(api: &Api) -> anyhow::Result<u64> {
+pub async fn counted(api: &TestHttpClient) -> anyhow::Result<u64> {
     let picture = api.get_json("/traffic?window=1h&size=1").await?;
     Ok(picture["total"]["calls"].as_u64().unwrap_or(0))
 }

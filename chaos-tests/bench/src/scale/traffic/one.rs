@@ -8,17 +8,17 @@ use std::time::Duration;
 use futures::future::{try_join, try_join3};
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::client::Api;
+use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::SOON;
 use ursa_harness::processes::wait::pause_until;
-use ursa_harness::processes::{Poll, wait_through};
-use ursa_harness::report::{Bound, Report, Row};
-use ursa_harness::times::Times;
+use ursa_harness::processes::{PollOutcome, wait_through};
+use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
+use ursa_harness::times::DurationHistogram;
 
-use super::caller::{Caller, Used};
-use super::{Options, counted};
-use crate::scale::federation::Federation;
-use crate::scale::process::{ControlPlane, MESH, put};
+use super::caller::{CallingSidecar, SidecarUsage};
+use super::{TrafficBenchOptions, counted};
+use crate::scale::federation::MultiZoneDeployment;
+use crate::scale::process::{BenchControlPlane, MESH, put};
 use crate::scale::topology::service_name;
 
 /// Address of the global control plane. The zones get the following addresses.
@@ -38,18 +38,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// If a program does not start, or a call fails.
 pub async fn run(
-    options: &Options,
+    options: &TrafficBenchOptions,
     services: usize,
     restart: Option<Duration>,
     bin: &Path,
     data: &Path,
-    report: &mut Report,
+    report: &mut ScenarioReport,
 ) -> anyhow::Result<()> {
     let title = format!("A sidecar that calls {services} services, {RATE} times a second");
     report.step(&title);
     // A sidecar's report lists at most `MOST` services separately, and merges all further services into one total.
     let services = services.min(MOST - SAMPLES);
-    let mut federation = Federation::start(bin, data, ADDRESS).await?;
+    let mut federation = MultiZoneDeployment::start(bin, data, ADDRESS).await?;
     // Create the mesh without a MeshIdentity, because the server behind the services has no sidecar for mutual TLS.
     put(
         federation.global.api(),
@@ -60,7 +60,7 @@ pub async fn run(
     let mut start = async |name: &str, enabled: bool| {
         let zone_cp = federation.zone(name, json!({"traffic": {"enabled": enabled}})).await?;
         zone_cp.wait_for_mesh().await?;
-        let caller = Box::pin(Caller::start(&zone_cp, name, services + SAMPLES, bin, &options.envoy)).await?;
+        let caller = Box::pin(CallingSidecar::start(&zone_cp, name, services + SAMPLES, bin, &options.envoy)).await?;
         anyhow::Ok((zone_cp, caller))
     };
     let ((zone_cp, on), (_other, off)) = (start("on", true).await?, start("off", false).await?);
@@ -80,7 +80,7 @@ pub async fn run(
         rows = soon(&on, services, zone_cp.api(), federation.global.api()) => rows?,
         failed = on.load(services, RATE, Duration::from_secs(3600)) => return failed,
     };
-    let row = |(name, times): (&str, Times)| Row {
+    let row = |(name, times): (&str, DurationHistogram)| TimingRow {
         group: title.clone(),
         name: name.to_owned(),
         times,
@@ -92,8 +92,14 @@ pub async fn run(
     }
 }
 
-fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duration, report: &mut Report) {
-    let percent = |of: fn(&Used) -> f64| {
+fn tell_cost(
+    title: &str,
+    before: (SidecarUsage, SidecarUsage),
+    now: (SidecarUsage, SidecarUsage),
+    time: Duration,
+    report: &mut ScenarioReport,
+) {
+    let percent = |of: fn(&SidecarUsage) -> f64| {
         [(before.0, now.0), (before.1, now.1)].map(|(before, now)| (of(&now) - of(&before)) / time.as_secs_f64() * 100.0)
     };
     let (dataplane, envoy) = (percent(|used| used.dataplane_s), percent(|used| used.envoy_s));
@@ -119,19 +125,25 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
 
 /// Measures how long a single call takes to appear in the statistics. The test calls go to the services numbered `first` and higher, which
 /// get no other calls.
-async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow::Result<[(&'static str, Times); 3]> {
-    let mut rows = ["a call is at the zone", "its latency is at the zone", "both are at the global"].map(|name| (name, Times::default()));
+async fn soon(
+    caller: &CallingSidecar,
+    first: usize,
+    zone: &TestHttpClient,
+    global: &TestHttpClient,
+) -> anyhow::Result<[(&'static str, DurationHistogram); 3]> {
+    let mut rows =
+        ["a call is at the zone", "its latency is at the zone", "both are at the global"].map(|name| (name, DurationHistogram::default()));
     for service in first..first + SAMPLES {
         // Wait a random time. Otherwise each call would be made just after the sidecar has reported its statistics, which would bias the
         // result.
         pause_until(Instant::now() + Duration::from_secs(2).mul_f64(rand::random())).await;
         caller.call(service).await?;
         let path = format!("/traffic?to={}", service_name(service));
-        let seen = async |api: &Api, field: &str| {
+        let seen = async |api: &TestHttpClient, field: &str| {
             let look = async || {
                 let picture = api.get_json(&path).await?;
                 let is_there = picture["total"]["calls"] == 1 && !picture["total"][field].is_null();
-                Ok(Poll::when(is_there, (), || picture.to_string()))
+                Ok(PollOutcome::when(is_there, (), || picture.to_string()))
             };
             anyhow::Ok(wait_through("the call is counted", SOON * 2, POLL_INTERVAL, look).await?.1)
         };
@@ -144,7 +156,13 @@ async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow
 }
 
 /// Makes calls for `time`, restarts the zone control plane halfway, and checks that the calls were counted.
-async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: Duration, report: &mut Report) -> anyhow::Result<()> {
+async fn count(
+    caller: &CallingSidecar,
+    services: usize,
+    zone_cp: &BenchControlPlane,
+    time: Duration,
+    report: &mut ScenarioReport,
+) -> anyhow::Result<()> {
     let restart = async {
         pause_until(Instant::now() + time / 2).await;
         zone_cp.stop().await?;
@@ -152,7 +170,7 @@ async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: D
     };
     try_join(caller.load(services, RATE, time), restart).await?;
     let made = caller.calls();
-    let all = async || Ok(Poll::when(counted(zone_cp.api()).await? >= made, (), String::new));
+    let all = async || Ok(PollOutcome::when(counted(zone_cp.api()).await? >= made, (), String::new));
     // Ignore a timeout here, because the check below reports it.
     let _waited = wait_through("all calls are counted", SOON, POLL_INTERVAL, all).await;
     let found = counted(zone_cp.api()).await?;
@@ -160,7 +178,7 @@ async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: D
     report.judge(
         &name,
         (found.abs_diff(made) * 1000) as f64 / made as f64,
-        Bound::strict(1.0),
+        MeasurementBound::strict(1.0),
         &format!("{found} of {made}"),
     );
     Ok(())

@@ -2,9 +2,9 @@
 //! caller, and a denial that was deleted since. Zone west returns late.
 use serde_json::{Value, json};
 use ursa_harness::faults::kill;
-use ursa_harness::mesh::{Demo, SOON, START, final_checks};
+use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
 
-use super::{Background, NEW_CONNECTIONS, back_up, roots, until, ursactl};
+use super::{BackgroundTraffic, NEW_CONNECTIONS, back_up, roots, until, ursactl};
 use crate::scenarios::restored;
 
 fn permission(name: &str, lists: &Value) -> Value {
@@ -13,7 +13,7 @@ fn permission(name: &str, lists: &Value) -> Value {
 }
 
 /// Makes the backup. Nobody may be calling yet, because the backup's policies refuse all calls.
-pub(super) async fn prepare(demo: &mut Demo) -> anyhow::Result<()> {
+pub(super) async fn prepare(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let callers = |prefix: &str| json!([{"spiffeID": {"type": "Prefix", "value": prefix}}]);
     for policy in [
         permission("allow-frontend", &json!({"allow": callers("spiffe://nobody/")})),
@@ -26,7 +26,7 @@ pub(super) async fn prepare(demo: &mut Demo) -> anyhow::Result<()> {
     crate::scenarios::background::open_the_way(demo).await
 }
 
-pub(super) async fn run(demo: &mut Demo, background: &Background) -> anyhow::Result<()> {
+pub(super) async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic) -> anyhow::Result<()> {
     demo.allowed.extend(restored::ALLOWED);
     ursactl(demo, "ca rotate identity --follow").await?.ok()?;
     let (west, rotated) = (demo.topology.zone("west").control_plane(), roots(demo, "west").await?);

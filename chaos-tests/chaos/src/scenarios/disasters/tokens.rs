@@ -1,22 +1,22 @@
 //! Tokens leak, and are replaced as `docs/operate/tokens.md` says.
 use anyhow::Context as _;
 use serde_json::Value;
-use ursa_harness::mesh::{Demo, SOON};
-use ursa_harness::processes::logs::Allowed;
-use ursa_harness::processes::metrics::Metrics;
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::mesh::{DemoMesh, SOON};
+use ursa_harness::processes::logs::AllowedLogLine;
+use ursa_harness::processes::metrics::ScrapedMetrics;
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 use super::{command, until, ursactl, ursactl_with};
 use crate::scenarios::outage;
 
-const ALLOWED: [Allowed; 1] = [Allowed {
+const ALLOWED: [AllowedLogLine; 1] = [AllowedLogLine {
     process: "",
     text: "is revoked",
     reason: "the scenario has revoked the token",
 }];
 
 /// Returns the id of the valid token that has this holder, or that this proxy uses.
-async fn id_of(demo: &Demo, holder: &str) -> anyhow::Result<String> {
+async fn id_of(demo: &DemoMesh, holder: &str) -> anyhow::Result<String> {
     let list: Value = serde_json::from_str(&ursactl(demo, "token list -o json").await?.ok()?)?;
     let token = list["items"]
         .as_array()
@@ -30,18 +30,18 @@ async fn id_of(demo: &Demo, holder: &str) -> anyhow::Result<String> {
 }
 
 /// Waits until a metric of zone west has this value.
-async fn west_has(demo: &mut Demo, what: &str, metric: &str, wanted: usize) -> anyhow::Result<()> {
+async fn west_has(demo: &mut DemoMesh, what: &str, metric: &str, wanted: usize) -> anyhow::Result<()> {
     let (diagnostics, wanted) = (demo.diagnostics(demo.topology.zone("west").ip), f64::from(u32::try_from(wanted)?));
     let (_, took) = wait_through(what, SOON, POLL, async || {
-        let value = Metrics::parse(&diagnostics.get("/metrics").await?.text()).sum(metric);
-        Ok(Poll::when(value == Some(wanted), (), || format!("{metric} is {value:?}")))
+        let value = ScrapedMetrics::parse(&diagnostics.get("/metrics").await?.text()).sum(metric);
+        Ok(PollOutcome::when(value == Some(wanted), (), || format!("{metric} is {value:?}")))
     })
     .await?;
     demo.report.did(what, took);
     Ok(())
 }
 
-async fn administrator(demo: &mut Demo) -> anyhow::Result<()> {
+async fn administrator(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let data = demo.places.data.clone();
     std::fs::copy(data.join("global-1/admin-user-token"), data.join("leaked"))?;
     let thief = ursactl_with(
@@ -81,7 +81,7 @@ async fn administrator(demo: &mut Demo) -> anyhow::Result<()> {
     .await
 }
 
-async fn proxy(demo: &mut Demo) -> anyhow::Result<()> {
+async fn proxy(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let zone = demo.topology.zone("west").clone();
     let (proxy, all) = (zone.sidecars.first().context("a sidecar")?, zone.proxies().count());
     ursactl(demo, "token rotate-key dataplane").await?.ok()?;
@@ -102,14 +102,14 @@ async fn proxy(demo: &mut Demo) -> anyhow::Result<()> {
     west_has(demo, "it connects with a new token in its file", "xds_connected_proxies", all).await
 }
 
-async fn zone(demo: &mut Demo) -> anyhow::Result<()> {
+async fn zone(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let (file, id) = (
         demo.places.token_file(&demo.topology.zone("west").control_plane()),
         id_of(demo, "west").await?,
     );
     ursactl(demo, &format!("token revoke {id}")).await?.ok()?;
     west_has(demo, "the revoked zone is disconnected", "kds_zone_active_connections", 0).await?;
-    let issue = async |demo: &Demo, life: &str| ursactl(demo, &format!("token zone --zone west --valid-for {life}")).await?.ok();
+    let issue = async |demo: &DemoMesh, life: &str| ursactl(demo, &format!("token zone --zone west --valid-for {life}")).await?.ok();
     std::fs::write(&file, issue(demo, "24h").await?)?;
     west_has(demo, "it connects with a new token in its file", "kds_zone_active_connections", 1).await?;
     std::fs::write(&file, issue(demo, "2s").await?)?;
@@ -122,7 +122,7 @@ async fn zone(demo: &mut Demo) -> anyhow::Result<()> {
     until(demo, "all is well", "check", |check| check.succeeded).await
 }
 
-pub(super) async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+pub(super) async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     demo.allowed.extend(outage::GONE);
     administrator(demo).await?;

@@ -3,30 +3,30 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use ursa_harness::faults::kill;
-use ursa_harness::mesh::{Demo, SOON, START, final_checks};
-use ursa_harness::processes::logs::{self, Allowed};
-use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::processes::logs::{self, AllowedLogLine};
+use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
-use super::{Background, NEW_CONNECTIONS, back_up, command, marker, roots, until, ursactl};
+use super::{BackgroundTraffic, NEW_CONNECTIONS, back_up, command, marker, roots, until, ursactl};
 
 const TIMEOUTS: &str = "/meshes/default/meshtimeouts";
-const ALLOWED: [Allowed; 4] = [
-    Allowed {
+const ALLOWED: [AllowedLogLine; 4] = [
+    AllowedLogLine {
         process: "zone-west",
         text: "proxy refused",
         reason: "a proxy came before the zone had its mesh again",
     },
-    Allowed {
+    AllowedLogLine {
         process: "zone-west",
         text: "has no dataplane token signing key",
         reason: "a sidecar came before the zone had its keys again",
     },
-    Allowed {
+    AllowedLogLine {
         process: "backend-west",
         text: "has no dataplane token signing key",
         reason: "the sidecar logs the same refusal",
     },
-    Allowed {
+    AllowedLogLine {
         process: "zone-ingress-west",
         text: "has no dataplane token signing key",
         reason: "the ingress logs the same refusal",
@@ -34,7 +34,7 @@ const ALLOWED: [Allowed; 4] = [
 ];
 
 /// Destroys the zone's data, restores `backup` if there is one, and waits until the zone has recovered.
-async fn lose(demo: &mut Demo, background: &Background, backup: Option<&str>) -> anyhow::Result<()> {
+async fn lose(demo: &mut DemoMesh, background: &BackgroundTraffic, backup: Option<&str>) -> anyhow::Result<()> {
     let name = demo.topology.zone("west").control_plane();
     final_checks::counters_before_the_end_of(demo, &name).await;
     kill::begin(&demo.fleet, &name, SOON).await?;
@@ -59,7 +59,7 @@ async fn lose(demo: &mut Demo, background: &Background, backup: Option<&str>) ->
     kill::end(&demo.fleet, &name)?;
     let (_, took) = wait_through("the recovery is over", START, POLL, async || {
         let is_over = logs::since(&demo.fleet.log(&name), length).contains("the recovery is over");
-        Ok(Poll::when(is_over, (), || "it is not".to_owned()))
+        Ok(PollOutcome::when(is_over, (), || "it is not".to_owned()))
     })
     .await?;
     demo.report.did("the zone has recovered", took);
@@ -72,7 +72,7 @@ async fn lose(demo: &mut Demo, background: &Background, backup: Option<&str>) ->
 }
 
 /// Checks which of its own policies the zone has.
-async fn check_policies(demo: &mut Demo, wanted: &[&str]) -> anyhow::Result<()> {
+async fn check_policies(demo: &mut DemoMesh, wanted: &[&str]) -> anyhow::Result<()> {
     let list = demo.zone(demo.topology.zone("west"))?.get_json(TIMEOUTS).await?;
     let own = list["items"]
         .as_array()
@@ -89,7 +89,7 @@ async fn check_policies(demo: &mut Demo, wanted: &[&str]) -> anyhow::Result<()> 
 }
 
 /// Writes or deletes a policy in the zone, and waits until the global control plane has the recovery kit with that change.
-async fn change(demo: &Demo, name: &str, exists: bool) -> anyhow::Result<()> {
+async fn change(demo: &DemoMesh, name: &str, exists: bool) -> anyhow::Result<()> {
     let (zone, path) = (demo.zone(demo.topology.zone("west"))?, format!("{TIMEOUTS}/{name}"));
     let mut policy = marker(name, 5);
     policy["labels"] = json!({"kuma.io/origin": "zone"});
@@ -102,21 +102,23 @@ async fn change(demo: &Demo, name: &str, exists: bool) -> anyhow::Result<()> {
     saved(demo, name, exists).await
 }
 
-async fn saved(demo: &Demo, text: &str, is_wanted: bool) -> anyhow::Result<()> {
+async fn saved(demo: &DemoMesh, text: &str, is_wanted: bool) -> anyhow::Result<()> {
     wait_through("the recovery kit is saved", SOON, POLL, async || {
         let secret = demo.global()?.get_json("/globalsecrets/zone-recovery.west.resources").await?;
         let kit = serde_json::from_value::<ursa_model::kind::secret::Secret>(secret)?
             .bytes()
             .unwrap_or_default();
-        Ok(Poll::when(String::from_utf8_lossy(&kit).contains(text) == is_wanted, (), || {
-            format!("{text}: not yet")
-        }))
+        Ok(PollOutcome::when(
+            String::from_utf8_lossy(&kit).contains(text) == is_wanted,
+            (),
+            || format!("{text}: not yet"),
+        ))
     })
     .await?;
     Ok(())
 }
 
-pub(super) async fn run(demo: &mut Demo, background: &Background) -> anyhow::Result<()> {
+pub(super) async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     let (name, first) = (demo.topology.zone("west").control_plane(), roots(demo, "west").await?);
     change(demo, "first-own", true).await?;
@@ -169,7 +171,7 @@ pub(super) async fn run(demo: &mut Demo, background: &Background) -> anyhow::Res
         POLL * 10,
         async || {
             let now = roots(demo, "west").await?;
-            Ok(Poll::when(now.len() == 1 && now.last() == third.last(), (), || {
+            Ok(PollOutcome::when(now.len() == 1 && now.last() == third.last(), (), || {
                 format!("{} roots", now.len())
             }))
         },

@@ -1,5 +1,5 @@
 //! The zone's chart is uninstalled, and installed again.
-use ursa_test_kit::cluster::Cluster;
+use ursa_test_kit::cluster::KubeTestCluster;
 
 use crate::installation::{install_zone, uninstall_zone};
 use crate::shop::{CLIENT, secure_mesh};
@@ -8,7 +8,7 @@ use crate::timeouts;
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn reinstall_keeps_policies_and_syncs_changes_of_both_sides() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (mesh, global) = (cluster.mesh("again").await, cluster.global().await);
     let shop = mesh.namespace("again").await;
     timeouts::apply(&shop, "default", "20s").run().await;
@@ -35,7 +35,7 @@ async fn reinstall_keeps_policies_and_syncs_changes_of_both_sides() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn running_pods_connect_to_a_release_with_another_name() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let mesh = secure_mesh(&cluster, "renamed").await;
     let shop = mesh.namespace("renamed").await;
     shop.apply(CLIENT).run().await;

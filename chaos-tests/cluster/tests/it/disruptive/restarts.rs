@@ -2,14 +2,14 @@
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use ursa_test_kit::cluster::{Cluster, Mesh, wait_for, wait_for_list};
+use ursa_test_kit::cluster::{KubeTestCluster, KubeTestMesh, wait_for, wait_for_list};
 
 use crate::installation::zone_release;
 use crate::shop::{self, secure_mesh};
 use crate::timeouts;
 
 /// Deletes all Pods of the control plane without a grace period. Returns their names.
-async fn kill_all(cluster: &Cluster) -> String {
+async fn kill_all(cluster: &KubeTestCluster) -> String {
     let kill = "delete pod -l app.kubernetes.io/name=ursa-zone --grace-period 0 --force -o name";
     let killed = cluster.system().kubectl(kill).run().await;
     assert!(killed.contains("zone-cp"), "no Pod was killed: {killed}");
@@ -17,7 +17,7 @@ async fn kill_all(cluster: &Cluster) -> String {
 }
 
 /// Returns the name of the control plane's Deployment and Lease.
-async fn name(cluster: &Cluster) -> String {
+async fn name(cluster: &KubeTestCluster) -> String {
     format!("{}-zone-cp", zone_release(cluster).await)
 }
 
@@ -26,7 +26,7 @@ fn holder(lease: &Lease) -> Option<&str> {
 }
 
 /// Waits until a Pod that `gone` does not name is active and serves, and all replicas are ready. Returns the active Pod's name, and all.
-async fn wait_for_successor(cluster: &Cluster, gone: &str) -> (String, Vec<Pod>) {
+async fn wait_for_successor(cluster: &KubeTestCluster, gone: &str) -> (String, Vec<Pod>) {
     let (system, name) = (cluster.system(), name(cluster).await);
     let is_new = |lease: &Lease| holder(lease).is_some_and(|holder| !gone.contains(holder));
     let lease = wait_for(&system.api(), &name, "another Pod has the Lease", is_new).await;
@@ -38,7 +38,7 @@ async fn wait_for_successor(cluster: &Cluster, gone: &str) -> (String, Vec<Pod>)
 }
 
 /// Waits until the Envoy of each of the mesh's `count` proxies answers through the zone, and runs what the zone has built for it.
-async fn wait_for_proxies(cluster: &Cluster, mesh: &Mesh<'_>, count: usize) {
+async fn wait_for_proxies(cluster: &KubeTestCluster, mesh: &KubeTestMesh<'_>, count: usize) {
     let zone = cluster.zone().await;
     let list = zone
         .wait_for(&mesh.path("/dataplanes"), "all are there", |list| list["total"] == count)
@@ -54,7 +54,7 @@ async fn wait_for_proxies(cluster: &Cluster, mesh: &Mesh<'_>, count: usize) {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn no_change_is_lost_when_the_control_plane_is_killed_during_writes() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (mesh, global) = (cluster.mesh("killed").await, cluster.global().await);
     let shop = mesh.namespace("killed").await;
     timeouts::apply(&shop, "default", "20s").run().await;
@@ -76,7 +76,7 @@ async fn no_change_is_lost_when_the_control_plane_is_killed_during_writes() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn no_call_fails_while_the_control_plane_is_replaced_and_the_standby_takes_over() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let mesh = secure_mesh(&cluster, "replaced").await;
     let shop = mesh.namespace("replaced").await;
     shop::start(&shop, 2).await;
@@ -96,7 +96,7 @@ async fn no_call_fails_while_the_control_plane_is_replaced_and_the_standby_takes
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn control_plane_starts_though_its_own_namespace_asks_for_sidecars() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let system = cluster.system();
     system
         .kubectl("label namespace $NAMESPACE kuma.io/sidecar-injection=enabled")
@@ -110,7 +110,7 @@ async fn control_plane_starts_though_its_own_namespace_asks_for_sidecars() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn active_label_returns_to_the_active_pod_when_moved() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (system, name) = (cluster.system(), name(&cluster).await);
     let (active, pods) = wait_for_successor(&cluster, "").await;
     let standby = pods.iter().map(ResourceExt::name_any).find(|pod| *pod != active).unwrap();

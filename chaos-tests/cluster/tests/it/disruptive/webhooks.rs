@@ -1,13 +1,13 @@
 //! The control plane restores its webhooks. The chart has their objects without webhooks, so `kubectl replace` of its files empties them.
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Cluster, Command};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand};
 
 use crate::admission::{PATCHED_LIMIT, assert_typo_is_refused, dry_run_pod, write_patch};
 use crate::installation::zone_release;
 
 /// Returns a webhook configuration as the chart has it.
 async fn without_webhooks(kind: &str, name: &str) -> String {
-    let stored = Command::new(&format!("kubectl get {kind} {name} -o json")).run().await;
+    let stored = TestCommand::new(&format!("kubectl get {kind} {name} -o json")).run().await;
     let stored: Value = serde_json::from_str(&stored).unwrap();
     let metadata = json!({"name": name, "labels": stored["metadata"]["labels"], "annotations": stored["metadata"]["annotations"]});
     json!({"apiVersion": stored["apiVersion"], "kind": kind, "metadata": metadata}).to_string()
@@ -16,7 +16,7 @@ async fn without_webhooks(kind: &str, name: &str) -> String {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn emptied_webhooks_are_restored_and_a_deleted_object_is_reported() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (mesh, system) = (cluster.mesh("webhooks").await, cluster.system());
     let shop = mesh.namespace("webhooks").await;
     write_patch(&mesh).await;
@@ -32,7 +32,7 @@ async fn emptied_webhooks_are_restored_and_a_deleted_object_is_reported() {
         .kubectl("delete events --field-selector involvedObject.kind=Service")
         .run()
         .await;
-    Command::new("kubectl replace -f -")
+    TestCommand::new("kubectl replace -f -")
         .stdin(format!("{mutating}\n{validating}"))
         .run()
         .await;
@@ -42,7 +42,7 @@ async fn emptied_webhooks_are_restored_and_a_deleted_object_is_reported() {
     cluster.zone_serves().await;
     assert_typo_is_refused(&shop).await;
 
-    Command::new("kubectl delete -f -").stdin(&mutating).run().await;
+    TestCommand::new("kubectl delete -f -").stdin(&mutating).run().await;
     system
         .event(
             "reason=WebhooksMissing",
@@ -57,6 +57,6 @@ async fn emptied_webhooks_are_restored_and_a_deleted_object_is_reported() {
     ] {
         dry_run_pod(&shop, "a=b").args("--labels").arg(exempt).run().await;
     }
-    Command::new("kubectl create -f -").stdin(&mutating).run().await;
+    TestCommand::new("kubectl create -f -").stdin(&mutating).run().await;
     patched_pod.prints(PATCHED_LIMIT).await;
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use tokio::time::Instant;
-use ursa_test_kit::cluster::{Command, setting};
+use ursa_test_kit::cluster::{TestCommand, setting};
 
 /// Answers the questions of the page's commands, and gives `install` the values of the test clusters.
 const PRELUDE: &str = r#"exec 2>&1; set -eo pipefail; cd "$WORK"; export URSACTL_CONFIG=$WORK/config.yaml
@@ -29,8 +29,8 @@ const CALLS: &str = "outside '(while sleep 0.1; do echo $(busybox date +%T) $(bu
 const FRONT: &str = "front create namespace front; front create deployment front --image $SHELL_IMAGE -- \
     sh -c 'trap exit TERM; while sleep 1; do wget -qO- http://store.shop.svc.cluster.local; done'";
 
-pub fn shell(script: &str) -> Command {
-    Command::new("bash -c").arg(format!("{PRELUDE}{script}"))
+pub fn shell(script: &str) -> TestCommand {
+    TestCommand::new("bash -c").arg(format!("{PRELUDE}{script}"))
 }
 
 /// Runs a script once, and returns what it has printed. `ursactl` has its own time limits.

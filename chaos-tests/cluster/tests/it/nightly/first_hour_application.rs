@@ -4,7 +4,7 @@
 //! and `frontend`. Flux's library applies the manifests again after each step. Only the callers' own results count.
 mod steps;
 
-use steps::{Excused, Steps};
+use steps::{AllowedCallFailures, CommandSteps};
 
 /// The routes of `frontend`. Each calls one service.
 const ROUTES: [&str; 6] = ["cart", "pay", "redis", "files", "files-443", "mail"];
@@ -26,7 +26,7 @@ fn section(output: &str, title: &str) -> String {
     Vec::from_iter(lines.take_while(|line| line.starts_with(' '))).join("\n")
 }
 
-async fn start_application(steps: &Steps) {
+async fn start_application(steps: &CommandSteps) {
     steps
         .require("check_out; flux; kubectl apply -f $MANIFESTS/lab.yaml; rolled_out")
         .await;
@@ -44,44 +44,44 @@ async fn start_application(steps: &Steps) {
 /// Restarts the stateless services under calls, also from a Pod without a sidecar that keeps its connections.
 ///
 /// That Pod calls only `frontend`, because `lock` keeps open what it calls. Flux undoes kubectl's restart, which restarts the Pods again.
-async fn restart_under_calls(steps: &Steps, step: &str) {
+async fn restart_under_calls(steps: &CommandSteps, step: &str) {
     steps
         .run("start_caller direct http=http://frontend.shop grpc=grpc://frontend.shop:9000")
         .await;
     steps
         .run("shop rollout restart deployment frontend cart-blue pay legacy; rolled_out; flux; rolled_out")
         .await;
-    steps.calls("direct", step, Excused::Nothing).await;
+    steps.calls("direct", step, AllowedCallFailures::Nothing).await;
     steps.run("others delete pod direct").await;
-    steps.calls("visitor", step, Excused::Nothing).await;
+    steps.calls("visitor", step, AllowedCallFailures::Nothing).await;
 }
 
-async fn add(steps: &Steps) {
+async fn add(steps: &CommandSteps) {
     steps.refused("ursactl add east/shop # expect: redis").await;
     steps.run("ursactl add east/shop --yes # expect: search").await;
-    steps.calls("visitor", "add", Excused::RedisRestart).await;
+    steps.calls("visitor", "add", AllowedCallFailures::RedisRestart).await;
     steps.run("flux_changes_nothing").await;
     steps.run("shop get pods").await;
     steps.run(RARE_CALL).await;
 }
 
 /// `add` must name the port of `lab` that is named `http` and speaks Redis, with a command that corrects it.
-async fn add_misnamed_port(steps: &Steps) {
+async fn add_misnamed_port(steps: &CommandSteps) {
     steps.run("add_lab").await;
     steps
         .eventually("lab exec deploy/worker -c worker -- shop call redis://cache:80")
         .await;
 }
 
-async fn outage_raises_alarm(steps: &Steps) {
+async fn outage_raises_alarm(steps: &CommandSteps) {
     steps.run("shop exec deploy/cart-blue -c cart -- touch /tmp/outage").await;
     steps.eventually("alarms # expect: calls-fail shop cart").await;
     steps.run("ursactl alarms; ursactl traffic").await;
     steps.run("shop exec deploy/cart-blue -c cart -- rm /tmp/outage").await;
-    steps.calls("visitor", "outage", Excused::CartOutage).await;
+    steps.calls("visitor", "outage", AllowedCallFailures::CartOutage).await;
 }
 
-async fn lock(steps: &Steps) {
+async fn lock(steps: &CommandSteps) {
     let output = steps.run("ursactl lock shop").await;
     for (title, names) in [
         ("Allowed", ["reports", "redis"].as_slice()),
@@ -94,7 +94,7 @@ async fn lock(steps: &Steps) {
             steps.expect(is_named, format!("`lock` does not name {name} under \"{title}\""));
         }
     }
-    steps.calls("visitor", "lock", Excused::TcpClose).await;
+    steps.calls("visitor", "lock", AllowedCallFailures::TcpClose).await;
     steps.run("flux_changes_nothing").await;
     steps.run(RARE_CALL).await;
     steps.run(REPLICATE).await;
@@ -104,7 +104,7 @@ async fn lock(steps: &Steps) {
 }
 
 /// Releases `cart` in another color that did not exist at `lock`, with a switch back in between.
-async fn switch_blue_to_green(steps: &Steps) {
+async fn switch_blue_to_green(steps: &CommandSteps) {
     steps
         .run("sed s/blue/green/ git/cart-blue.yaml >git/cart-green.yaml; flux; rolled_out")
         .await;
@@ -115,17 +115,17 @@ async fn switch_blue_to_green(steps: &Steps) {
             .await;
     }
     steps.run("rm git/cart-blue.yaml; flux; rolled_out").await;
-    steps.calls("visitor", "blue-green switch", Excused::Nothing).await;
+    steps.calls("visitor", "blue-green switch", AllowedCallFailures::Nothing).await;
 }
 
-async fn access_log_reaches_kubectl(steps: &Steps) {
+async fn access_log_reaches_kubectl(steps: &CommandSteps) {
     steps.run("kubectl apply -f $MANIFESTS/access-log.yaml").await;
     let read = "shop logs deploy/pay -c kuma-sidecar --tail 10 # expect: access log: 200 /grpc.health.v1.Health/Check";
     steps.eventually(read).await;
 }
 
 /// Locks `lab`, and takes its sidecars away.
-async fn check_fails_without_sidecars(steps: &Steps) {
+async fn check_fails_without_sidecars(steps: &CommandSteps) {
     steps.run("ursactl lock lab --bake 10s").await;
     steps.refused("check_fails_for lab").await;
     steps
@@ -134,7 +134,7 @@ async fn check_fails_without_sidecars(steps: &Steps) {
     steps.eventually("check_fails_for lab").await;
 }
 
-async fn strangers_stay_out(steps: &Steps) {
+async fn strangers_stay_out(steps: &CommandSteps) {
     steps
         .run("LABELS=kuma.io/sidecar-injection=enabled start_caller meshed-stranger")
         .await;
@@ -153,17 +153,17 @@ async fn strangers_stay_out(steps: &Steps) {
 }
 
 /// Opens two ports again, so that a Pod without a sidecar calls them during `uninstall`.
-async fn uninstall(steps: &Steps) {
+async fn uninstall(steps: &CommandSteps) {
     steps.run("ursactl allow outside cart.shop; ursactl allow outside pay.shop").await;
     steps.refused("call_from stranger http://files.shop # expect: the call of").await;
     steps
         .run("start_caller direct cart=http://cart.shop pay=grpc://pay.shop:9000")
         .await;
-    steps.calls("visitor", "after lock", Excused::Nothing).await;
+    steps.calls("visitor", "after lock", AllowedCallFailures::Nothing).await;
     steps.run("ursactl uninstall east").await;
     steps.run("flux_changes_nothing").await;
-    steps.calls("visitor", "uninstall", Excused::RedisRestart).await;
-    steps.calls("direct", "uninstall", Excused::Nothing).await;
+    steps.calls("visitor", "uninstall", AllowedCallFailures::RedisRestart).await;
+    steps.calls("direct", "uninstall", AllowedCallFailures::Nothing).await;
     steps.run(&format!("call_from stranger {}", INNER_PORTS.join(" "))).await;
     steps.run(REPLICATE).await;
     steps.run(CALL_WEBHOOK).await;
@@ -172,7 +172,7 @@ async fn uninstall(steps: &Steps) {
 #[tokio::test]
 #[ignore = "needs an empty cluster: make test-first-hour TEST=application"]
 async fn ordinary_application_survives_the_four_command_quickstart() {
-    let steps = &Steps::default();
+    let steps = &CommandSteps::default();
     start_application(steps).await;
     tokio::join!(
         steps.require("ursactl install east"),
@@ -184,7 +184,7 @@ async fn ordinary_application_survives_the_four_command_quickstart() {
     restart_under_calls(steps, "rolling update").await;
     outage_raises_alarm(steps).await;
     steps.run("restart_zone").await;
-    steps.calls("visitor", "restart of the zone", Excused::Nothing).await;
+    steps.calls("visitor", "restart of the zone", AllowedCallFailures::Nothing).await;
 
     lock(steps).await;
     tokio::join!(

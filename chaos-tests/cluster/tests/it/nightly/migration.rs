@@ -4,7 +4,7 @@
 //! `MESH_SERVICES` is the mode of Kuma's mesh.
 use std::fs;
 
-use ursa_test_kit::cluster::{Failure, setting, wait};
+use ursa_test_kit::cluster::{CommandFailure, setting, wait};
 
 use super::first_hour::{read, run, shell};
 
@@ -56,7 +56,7 @@ impl Judge {
                 if right >= 12 {
                     Ok(all.len())
                 } else {
-                    Err(Failure(format!("{:?}", all.last())))
+                    Err(CommandFailure(format!("{:?}", all.last())))
                 }
             };
             *read = wait(&format!("Kuma's policies apply to {caller}")).until(settled).await;
@@ -70,7 +70,7 @@ impl Judge {
             let more = async || {
                 Some(calls(caller))
                     .filter(|all| all.len() >= count + 12)
-                    .ok_or(Failure("too few".into()))
+                    .ok_or(CommandFailure("too few".into()))
             };
             let new = wait(&format!("{caller} makes more calls")).until(more).await.split_off(*read);
             let wrong = Vec::from_iter(new.iter().filter(|call| is_answered(call) != is_allowed));

@@ -3,8 +3,8 @@
 //! Their manifests are in `chaos-tests/cluster/neighbours`. They mount the programs `TRAEFIK_BIN` and `PROMETHEUS_BIN` from the node.
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Cluster, Command, Mesh, Namespace, setting, wait};
-use ursa_test_kit::workloads::{Call, Caller, Code, Fault, Protocol, Server};
+use ursa_test_kit::cluster::{KubeTestCluster, KubeTestMesh, TestCommand, TestNamespace, setting, wait};
+use ursa_test_kit::workloads::{CallSpec, Code, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 use super::two_nodes::traffic::enter;
 use crate::leaving::set_tls_mode;
@@ -17,25 +17,25 @@ fn manifest(name: &str) -> String {
 }
 
 /// Starts Traefik in `kube-system`, with an Ingress from its port 8000 to the Service `web` of `shop`. It ends with that namespace.
-pub async fn start_traefik(shop: &Namespace<'_>) -> Pod {
+pub async fn start_traefik(shop: &TestNamespace<'_>) -> Pod {
     let owner = shop.kubectl("get namespace $NAMESPACE -o jsonpath={.metadata.uid}").run().await;
     let objects = shop.expand(&manifest("traefik")).replace("$OWNER", owner.trim());
     // To validate a List, kubectl would download all schemas of the cluster.
-    Command::new("kubectl apply --validate=false -f -").stdin(objects).run().await;
+    TestCommand::new("kubectl apply --validate=false -f -").stdin(objects).run().await;
     let pod = shop.expand("-n kube-system pod/traefik-$NAMESPACE");
-    Command::new("kubectl wait --for=condition=Ready --timeout=5s")
+    TestCommand::new("kubectl wait --for=condition=Ready --timeout=5s")
         .args(&pod)
         .prints("condition met")
         .await;
-    serde_json::from_str(&Command::new("kubectl get -o json").args(&pod).run().await).unwrap()
+    serde_json::from_str(&TestCommand::new("kubectl get -o json").args(&pod).run().await).unwrap()
 }
 
 /// Permits one ServiceAccount to call the Pods of `shop`.
-async fn permit(shop: &Namespace<'_>, account: &str) {
+async fn permit(shop: &TestNamespace<'_>, account: &str) {
     shop.apply(&manifest("permission").replace("$ACCOUNT", account)).run().await;
 }
 
-async fn expect_counted(cluster: &Cluster, mesh: &Mesh<'_>, from: &str, to: &str) {
+async fn expect_counted(cluster: &KubeTestCluster, mesh: &KubeTestMesh<'_>, from: &str, to: &str) {
     let is_counted = |traffic: &Value| {
         let mut edges = traffic["edges"].as_array().into_iter().flatten();
         edges.any(|edge| edge["from"].to_string().contains(from) && edge["to"].to_string().contains(to) && edge["calls"].as_u64() > Some(0))
@@ -47,7 +47,7 @@ async fn expect_counted(cluster: &Cluster, mesh: &Mesh<'_>, from: &str, to: &str
 #[tokio::test]
 #[ignore = "needs a cluster: make test-neighbours"]
 async fn traefik_needs_only_a_sidecar_and_a_permission() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("traefik").await;
     let all = json!({"type": "Mesh", "name": mesh.name, "labels": {"ursa.io/destinations": "all"}});
     cluster.global().await.put(&mesh.path(""), &all).await;
@@ -72,7 +72,7 @@ async fn traefik_needs_only_a_sidecar_and_a_permission() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-neighbours"]
 async fn prometheus_scrapes_each_pod_itself() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = cluster.mesh("scrape").await;
     mesh.enable_identities().await;
     let shop = mesh.namespace("scrape").await;
@@ -101,7 +101,7 @@ async fn prometheus_scrapes_each_pod_itself() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-neighbours"]
 async fn grpc_reaches_each_address_of_a_pod_and_an_undeclared_port_has_the_pods_name() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let mesh = shop::secure_mesh(&cluster, "grpc").await;
     let shop = mesh.namespace("grpc").await;
     let client = CLIENT.replace(r#"wait"]"#, r#"wait", client-$NAMESPACE]"#);
@@ -118,16 +118,19 @@ spec: { selector: { app: api }, ports: [{ port: 9090, appProtocol: grpc }] }";
     let (in_api, _api) = enter(&shop.expand("api-$NAMESPACE")).await;
     let (in_client, _client) = enter(&shop.expand("client-$NAMESPACE")).await;
     for port in [9090, 9091] {
-        let start = Server::start("api", Protocol::Grpc, socket(address(&pod), port).parse().unwrap());
+        let start = WorkloadServer::start("api", WorkloadProtocol::Grpc, socket(address(&pod), port).parse().unwrap());
         let server = in_api.spawn(start).await.unwrap();
         for own in pod.status.as_ref().unwrap().pod_ips.as_ref().unwrap() {
             let to = socket(&own.ip, port);
-            let caller = in_client.spawn(Caller::start(Protocol::Grpc, to.parse().unwrap())).await.unwrap();
+            let caller = in_client
+                .spawn(WorkloadClient::start(WorkloadProtocol::Grpc, to.parse().unwrap()))
+                .await
+                .unwrap();
             wait(&format!("{to} answers"))
-                .until(async || caller.call(Call::default()).await.is_ok())
+                .until(async || caller.call(CallSpec::default()).await.is_ok())
                 .await;
-            server.fail(Fault::GrpcStatus(Code::NotFound));
-            assert_eq!(caller.call(Call::default()).await.grpc_status, Some(Code::NotFound), "{to}");
+            server.fail(ServerFault::GrpcStatus(Code::NotFound));
+            assert_eq!(caller.call(CallSpec::default()).await.grpc_status, Some(Code::NotFound), "{to}");
             server.recover();
         }
     }
@@ -147,7 +150,7 @@ mod disruptive {
     #[tokio::test]
     #[ignore = "needs a cluster: make test-neighbours"]
     async fn known_pods_and_external_servers_stay_reachable_during_zone_outage() {
-        let cluster = Cluster::exclusive().await;
+        let cluster = KubeTestCluster::exclusive().await;
         let shop = shop::secure_mesh(&cluster, "outage").await.namespace("outage").await;
         let outside = cluster.namespace("outside").await;
         outside.apply(&shop::web(1)).run().await;

@@ -3,7 +3,7 @@
 //! `KUBECONFIG` has the page's contexts `one` and `east`. The folder `WORK` gets the files that the commands write.
 use std::time::Duration;
 
-use ursa_test_kit::cluster::{Command, setting, wait};
+use ursa_test_kit::cluster::{TestCommand, setting, wait};
 
 use crate::installation::deploy;
 
@@ -16,9 +16,9 @@ const HELM: &str = r#"helm() {
 /// The page's longest step starts three nodes, and waits for a backup.
 const STEP: Duration = Duration::from_secs(600);
 
-fn shell(script: &str) -> Command {
+fn shell(script: &str) -> TestCommand {
     let script = script.replace("deploy/", &deploy(""));
-    Command::new("bash -euo pipefail -c").arg(format!("cd \"$WORK\"\nexport URSACTL_CONFIG=$WORK/ursactl.yaml\n{HELM}\n{script}"))
+    TestCommand::new("bash -euo pipefail -c").arg(format!("cd \"$WORK\"\nexport URSACTL_CONFIG=$WORK/ursactl.yaml\n{HELM}\n{script}"))
 }
 
 /// Runs a script once, and returns its output.

@@ -3,7 +3,7 @@ mod disruptive {
     use k8s_openapi::api::core::v1::Pod;
     use kube::ResourceExt;
     use serde_json::json;
-    use ursa_test_kit::cluster::{Cluster, Namespace, condition, wait_for_list};
+    use ursa_test_kit::cluster::{KubeTestCluster, TestNamespace, condition, wait_for_list};
 
     use crate::gateway_api::install_crds;
     use crate::installation::{install_zone, zone_release};
@@ -30,7 +30,7 @@ spec:
   rules: [{ default: { backends: [{ type: File, file: { path: /logs/access } }] } }]";
 
     /// Gives a Deployment's only Pod an access log, and then rolls out a Pod that lacks its folder. Returns the good Pod and the held one.
-    async fn hold(space: &Namespace<'_>, system: &Namespace<'_>, name: &str, container: &str) -> [String; 2] {
+    async fn hold(space: &TestNamespace<'_>, system: &TestNamespace<'_>, name: &str, container: &str) -> [String; 2] {
         space.rolled_out(name).await;
         let container = json!({"name": container, "volumeMounts": [{"name": "logs", "mountPath": "/logs"}]});
         let patch = json!({"spec": {"template": {"spec": {"containers": [container], "volumes": [{"name": "logs", "emptyDir": {}}]}}}});
@@ -56,7 +56,7 @@ spec:
     #[tokio::test]
     #[ignore = "needs a cluster: make nightly"]
     async fn ready_pods_stay_ready_while_config_is_rejected_across_zone_restart() {
-        let cluster = Cluster::exclusive().await;
+        let cluster = KubeTestCluster::exclusive().await;
         install_crds().await;
         let (mesh, release) = (secure_mesh(&cluster, "held").await, zone_release(&cluster).await);
         let (shop, system) = (mesh.namespace("held").await, mesh.system());

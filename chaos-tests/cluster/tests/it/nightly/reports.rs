@@ -1,11 +1,11 @@
 //! Tests the status of a team's policies, and the names of its workloads in reports.
 use serde_json::Value;
-use ursa_test_kit::cluster::{Cluster, Command, Namespace};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand, TestNamespace};
 
 use crate::shop::{self, response, secure_mesh};
 
 /// Applies a policy, and returns the command that prints its number of proxies and its conditions.
-async fn apply(shop: &Namespace<'_>, kind: &str, app: &str, conf: &str) -> Command {
+async fn apply(shop: &TestNamespace<'_>, kind: &str, app: &str, conf: &str) -> TestCommand {
     let spec = format!("{{ targetRef: {{ kind: Dataplane, labels: {{ app: {app} }} }}, rules: [{{ default: {conf} }}] }}");
     let metadata = "{ name: a, labels: { kuma.io/mesh: $MESH } }";
     shop.apply(&format!(
@@ -20,7 +20,7 @@ async fn apply(shop: &Namespace<'_>, kind: &str, app: &str, conf: &str) -> Comma
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn status_says_whether_the_policy_has_an_effect() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = secure_mesh(&cluster, "effect").await.namespace("effect").await;
     let abort = "{ http: [{ abort: { httpStatus: 418, percentage: 100 } }] }";
     let status = apply(&shop, "MeshFaultInjection", "web", abort).await;
@@ -56,7 +56,7 @@ async fn status_says_whether_the_policy_has_an_effect() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn workloads_with_the_default_account_have_their_own_names() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let (mesh, global) = (secure_mesh(&cluster, "names").await, cluster.global().await);
     let shop = mesh.namespace("names").await;
     shop::start(&shop, 1).await;

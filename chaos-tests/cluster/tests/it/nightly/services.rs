@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
-use ursa_test_kit::cluster::{Cluster, Failure, Namespace, condition, wait, wait_for_list};
+use ursa_test_kit::cluster::{CommandFailure, KubeTestCluster, TestNamespace, condition, wait, wait_for_list};
 
 use crate::leaving::set_tls_mode;
 use crate::shop::{address, secure_mesh, socket};
@@ -191,7 +191,7 @@ spec:
 ---"#;
 
 /// Starts the backends and the clients. A backend whose name ends with `-unready` has a readiness gate that never opens.
-async fn start_pods(shop: &Namespace<'_>) -> Vec<Pod> {
+async fn start_pods(shop: &TestNamespace<'_>) -> Vec<Pod> {
     let (inside, outside) = ("inside: x, mixed: x", "outside: x, mixed: x, kuma.io/sidecar-injection: disabled");
     let pods = [
         ("in", inside),
@@ -306,7 +306,7 @@ type Answers = BTreeSet<String>;
 type Expected = (Answers, Option<&'static str>);
 
 /// Calls each cell from `client` until its answers are the expected ones. An answer of an unexpected endpoint makes a round fail.
-async fn compare(shop: &Namespace<'_>, client: &str, cells: &[Cell<'_>], expected: impl Fn(&Cell<'_>) -> Expected) {
+async fn compare(shop: &TestNamespace<'_>, client: &str, cells: &[Cell<'_>], expected: impl Fn(&Cell<'_>) -> Expected) {
     let mut open: BTreeMap<&str, (&Cell<'_>, Answers)> = cells.iter().map(|cell| (cell.name.as_str(), (cell, Answers::new()))).collect();
     let check = async || {
         let calls = open.values().flat_map(|(cell, _)| {
@@ -338,7 +338,11 @@ async fn compare(shop: &Namespace<'_>, client: &str, cells: &[Cell<'_>], expecte
         let wrong = open
             .iter()
             .map(|(name, (cell, answers))| format!("\n{name}: {answers:?}, not {:?}", expected(cell).0));
-        if open.is_empty() { Ok(()) } else { Err(Failure(wrong.collect())) }
+        if open.is_empty() {
+            Ok(())
+        } else {
+            Err(CommandFailure(wrong.collect()))
+        }
     };
     wait(&format!("{client} gets the expected answers")).until(check).await;
     for cell in cells {
@@ -350,7 +354,7 @@ async fn compare(shop: &Namespace<'_>, client: &str, cells: &[Cell<'_>], expecte
 }
 
 /// Waits until a datagram from `client` reaches each backend. BusyBox has no UDP server, so the backend's kernel counts it as undeliverable.
-async fn udp_arrives(shop: &Namespace<'_>, client: &str) {
+async fn udp_arrives(shop: &TestNamespace<'_>, client: &str) {
     for (set, backend) in [("inside", "in"), ("outside", "out")] {
         let undelivered = shop.exec(backend, "busybox awk '/^Udp: [0-9]/ { print $3 } /^Udp6NoPorts/' /proc/net/snmp*");
         let send = shop.exec(
@@ -369,7 +373,7 @@ async fn udp_arrives(shop: &Namespace<'_>, client: &str) {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-platforms"]
 async fn each_service_type_works_unchanged_or_gets_an_event() {
-    let cluster = Cluster::shared().await;
+    let cluster = KubeTestCluster::shared().await;
     let shop = secure_mesh(&cluster, "table").await.namespace("table").await;
     set_tls_mode(&shop, "Permissive").await;
     let pods = start_pods(&shop).await;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, ResourceExt};
 use tokio::time::Instant;
-use ursa_test_kit::cluster::{Cluster, Command, Namespace, condition, wait_for, wait_for_list};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand, TestNamespace, condition, wait_for, wait_for_list};
 use ursa_test_kit::patience;
-use ursa_test_kit::workloads::{Protocol, Server};
+use ursa_test_kit::workloads::{WorkloadProtocol, WorkloadServer};
 
 use self::traffic::Traffic;
 
@@ -108,7 +108,7 @@ fn variable(name: &str) -> String {
 }
 
 async fn run_variable(name: &str) {
-    Command::new("sh -c").arg(variable(name)).run().await;
+    TestCommand::new("sh -c").arg(variable(name)).run().await;
 }
 
 fn client(name: &str) -> String {
@@ -123,7 +123,7 @@ fn is_ready(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none() && condition(pod, "Ready") == Some(true)
 }
 
-async fn second_node_is(cluster: &Cluster, ready: &str) {
+async fn second_node_is(cluster: &KubeTestCluster, ready: &str) {
     let has_status = |node: &Node| {
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.any(|condition| condition.type_ == "Ready" && condition.status == ready)
@@ -133,18 +133,18 @@ async fn second_node_is(cluster: &Cluster, ready: &str) {
 }
 
 /// Waits until `selector` selects exactly two Pods, both ready, and returns them.
-async fn two_ready(namespace: &Namespace<'_>, selector: &str) -> Vec<Pod> {
+async fn two_ready(namespace: &TestNamespace<'_>, selector: &str) -> Vec<Pod> {
     let accept = |pods: &[Pod]| pods.len() == 2 && pods.iter().all(is_ready);
     wait_for_list(&namespace.api(), selector, &format!("two Pods with {selector} are ready"), accept).await
 }
 
-async fn active_pod(system: &Namespace<'_>) -> Pod {
+async fn active_pod(system: &TestNamespace<'_>) -> Pod {
     let accept = |pods: &[Pod]| matches!(pods, [pod] if is_ready(pod));
     wait_for_list(&system.api(), ACTIVE, "one Pod is active", accept).await.remove(0)
 }
 
 /// Puts one Pod of the control plane and one ingress on each node, with the active Pod on the second. Only the chart's affinities spread them.
-async fn spread(system: &Namespace<'_>) {
+async fn spread(system: &TestNamespace<'_>) {
     for selector in [CONTROL_PLANE, INGRESS] {
         let mut pods = two_ready(system, selector).await;
         if is_on_second_node(&pods[0]) == is_on_second_node(&pods[1]) {
@@ -167,7 +167,7 @@ async fn spread(system: &Namespace<'_>) {
 }
 
 /// Arranges the Pods, and returns once the calls succeed. The server is the one outside of the mesh.
-async fn arrange(cluster: &Cluster) -> (Namespace<'_>, Traffic, Server) {
+async fn arrange(cluster: &KubeTestCluster) -> (TestNamespace<'_>, Traffic, WorkloadServer) {
     let (system, node) = (cluster.system(), variable("SECOND_NODE"));
     run_variable("START_NODE").await;
     second_node_is(cluster, "True").await;
@@ -190,7 +190,7 @@ async fn arrange(cluster: &Cluster) -> (Namespace<'_>, Traffic, Server) {
     shop.rolled_out("web").await;
 
     let host = pod.status.and_then(|status| status.host_ip).expect("a ready Pod has a node");
-    let outside = Server::start("outside", Protocol::Http1, format!("{host}:0").parse().unwrap()).await;
+    let outside = WorkloadServer::start("outside", WorkloadProtocol::Http1, format!("{host}:0").parse().unwrap()).await;
     let external = EXTERNAL
         .replace("$ADDRESS", &host)
         .replace("$PORT", &outside.address().port().to_string());
@@ -208,7 +208,7 @@ async fn arrange(cluster: &Cluster) -> (Namespace<'_>, Traffic, Server) {
 #[tokio::test]
 #[ignore = "needs a cluster with two nodes: make test-kubernetes CHECKS=nodes"]
 async fn node_drain_loses_no_call() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (shop, traffic, _outside) = Box::pin(arrange(&cluster)).await;
     let system = cluster.system();
 
@@ -228,7 +228,7 @@ async fn node_drain_loses_no_call() {
 #[tokio::test]
 #[ignore = "needs a cluster with two nodes: make test-kubernetes CHECKS=nodes"]
 async fn calls_recover_after_node_failure_and_after_its_return() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (shop, traffic, _outside) = Box::pin(arrange(&cluster)).await;
     let system = cluster.system();
     let backends = shop.rolled_out("web").await;

@@ -2,7 +2,7 @@
 //!
 //! The earlier release is imitated: it has today's programs, under the version `OLD` and in another registry. Its charts are those of
 //! `OLD_SOURCE`, or else today's. `deploy/kubernetes/check-upgrade.sh` tests the real programs of the last release, with Helm.
-use ursa_test_kit::cluster::{Command, setting};
+use ursa_test_kit::cluster::{TestCommand, setting};
 
 const PRELUDE: &str = r#"exec 2>&1; set -eo pipefail; cd "$WORK"; export URSACTL_CONFIG=$WORK/config.yaml
 east() { kubectl --context east -n ursa-system "$@"; }
@@ -46,8 +46,8 @@ for zone in east west; do kubectl --context $zone -n shop rollout status deploym
 
 const CALL: &str = "busybox timeout 30 wget -qO- http://orders.shop.svc.west.mesh.local";
 
-fn shell(script: &str) -> Command {
-    Command::new("bash -c").arg(format!("{PRELUDE}{script}"))
+fn shell(script: &str) -> TestCommand {
+    TestCommand::new("bash -c").arg(format!("{PRELUDE}{script}"))
 }
 
 /// Runs a script once, and asserts that it succeeds and prints each of the texts. `ursactl` has its own time limits.

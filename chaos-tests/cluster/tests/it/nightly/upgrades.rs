@@ -3,7 +3,7 @@ use http::Method;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Cluster, ZONE, condition, setting, wait_for_list};
+use ursa_test_kit::cluster::{KubeTestCluster, ZONE, condition, setting, wait_for_list};
 
 use crate::installation::{install_zone, zone_release};
 use crate::shop::{self, secure_mesh};
@@ -47,7 +47,7 @@ fn sidecar_image(pod: &Pod) -> &str {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn sidecar_upgrade_stops_on_broken_image_and_respects_disruption_budget() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let (mesh, global, release) = (
         secure_mesh(&cluster, "upgrade").await,
         cluster.global().await,

@@ -1,22 +1,22 @@
 //! The ordinary values of the charts reach each Pod and Service, and the API server accepts the result.
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::{Cluster, Command};
+use ursa_test_kit::cluster::{KubeTestCluster, TestCommand};
 
 use crate::installation::deploy;
 
 /// Returns `helm template` for the chart `zone` or `global`, with all its kinds of Pods.
-fn template(chart: &str, values: &Value) -> Command {
+fn template(chart: &str, values: &Value) -> TestCommand {
     let all_pods = match chart {
         "zone" => "controlPlane.zone=east,cni.enabled=true,crds.install=false".to_owned(),
         _ => format!("backup.schedule=@daily,backup.recipients={{age1{}}}", "q".repeat(58)),
     };
-    let helm = Command::new("helm template values -n default -f - --set").arg(all_pods);
+    let helm = TestCommand::new("helm template values -n default -f - --set").arg(all_pods);
     helm.arg(deploy(&format!("charts/ursa-{chart}"))).stdin(values.to_string())
 }
 
 /// Returns the chart's objects as the API server would store them.
 async fn objects(chart: &str, values: &Value) -> Vec<Value> {
-    let apply = Command::new("kubectl apply --dry-run=server -o json -f -").stdin(template(chart, values).run().await);
+    let apply = TestCommand::new("kubectl apply --dry-run=server -o json -f -").stdin(template(chart, values).run().await);
     let list: Value = serde_json::from_str(&apply.run().await).unwrap();
     list["items"].as_array().unwrap().clone()
 }
@@ -29,7 +29,7 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-platforms"]
 async fn top_level_values_apply_to_all_pods_except_agents() {
-    let _cluster = Cluster::shared().await;
+    let _cluster = KubeTestCluster::shared().await;
     let term = json!({"matchExpressions": [{"key": "pool", "operator": "Exists"}]});
     let values = json!({
         "commonLabels": {"owner": "platform"},
@@ -70,7 +70,7 @@ async fn top_level_values_apply_to_all_pods_except_agents() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-platforms"]
 async fn overlays_change_one_kind_of_pod_or_service() {
-    let _cluster = Cluster::shared().await;
+    let _cluster = KubeTestCluster::shared().await;
     let service = json!({"port": 443, "nodePort": 30003, "loadBalancerClass": "example.com/lb", "externalTrafficPolicy": "Local", "spec": {"sessionAffinity": "ClientIP"}});
     let containers = json!([{"name": "zone-ingress", "env": [{"name": "ADDED", "value": "1"}]}, {"name": "more", "image": "more"}]);
     let ingress = json!({"service": service, "nodeSelector": {"pool": "edge"}, "podTemplate": {"spec": {"containers": containers}}});

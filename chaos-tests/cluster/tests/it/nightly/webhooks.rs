@@ -4,7 +4,7 @@ use std::cell::Cell;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use serde_json::{Value, json};
-use ursa_test_kit::cluster::Cluster;
+use ursa_test_kit::cluster::KubeTestCluster;
 
 use crate::admission::dry_run_pod;
 use crate::installation::{install_zone, zone_release};
@@ -13,7 +13,7 @@ use crate::shop::has_sidecar;
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn upgrade_of_the_zone_refuses_no_pod() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let shop = cluster.mesh("rolling").await.namespace("rolling").await;
     let (release, is_done) = (zone_release(&cluster).await, Cell::new(false));
     let upgrades = async {
@@ -52,7 +52,7 @@ async fn upgrade_of_the_zone_refuses_no_pod() {
 #[tokio::test]
 #[ignore = "needs a cluster: make test-kubernetes"]
 async fn check_fails_while_the_api_server_cannot_call_the_webhooks() {
-    let cluster = Cluster::exclusive().await;
+    let cluster = KubeTestCluster::exclusive().await;
     let shop = cluster.mesh("closed").await.namespace("closed").await;
     let (system, global, release) = (cluster.system(), cluster.global().await, zone_release(&cluster).await);
     let lead_to = |port: Value| {

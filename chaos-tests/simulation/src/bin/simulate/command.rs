@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use ursa_simulation::children::Batch;
+use ursa_simulation::children::SeedBatch;
 use ursa_simulation::recorder::RunCounters;
-use ursa_simulation::run::{self, Options, Report};
+use ursa_simulation::run::{self, SimulationOptions, SimulationReport};
 
 /// The real store on simulated time, network and disks.
 #[derive(Debug, Parser)]
@@ -123,10 +123,10 @@ fn one(args: &One) -> bool {
         eprintln!("{reason}");
         return false;
     }
-    let options = Options {
+    let options = SimulationOptions {
         faults_for: Duration::from_secs(args.seconds),
         keep: args.lines.unwrap_or(usize::MAX),
-        ..Options::default()
+        ..SimulationOptions::default()
     };
     let report = run::seed(args.seed, options);
     if args.json {
@@ -145,10 +145,10 @@ fn one(args: &One) -> bool {
 }
 
 fn quiet(args: &Quiet) -> bool {
-    let options = Options {
+    let options = SimulationOptions {
         faults_for: Duration::from_secs(args.minutes.saturating_mul(60)),
         quiet: true,
-        ..Options::default()
+        ..SimulationOptions::default()
     };
     let report = run::seed(args.seed, options);
     print_verdict(&report);
@@ -175,17 +175,17 @@ fn seeds(args: &Seeds) -> bool {
 }
 
 /// Builds the batch that runs one simulation for each random seed in `seeds`, each in a child process of this program.
-fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: usize, defect: Option<String>) -> Option<Batch> {
+fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: usize, defect: Option<String>) -> Option<SeedBatch> {
     let processors = || std::thread::available_parallelism().ok().map(Into::into);
     let program = std::env::current_exe().inspect_err(|error| eprintln!("cannot tell where this program is: {error}"));
-    Some(Batch {
+    Some(SeedBatch {
         program: program.ok()?,
         seeds,
         jobs: jobs.or_else(processors).unwrap_or(1),
-        options: Options {
+        options: SimulationOptions {
             faults_for: Duration::from_secs(seconds),
             keep,
-            ..Options::default()
+            ..SimulationOptions::default()
         },
         defect,
     })
@@ -225,9 +225,9 @@ fn defects(args: &Defects) -> bool {
 /// Returns the lowest random seed whose simulation fails with the deliberate defect and passes without it. Also returns the first oracle
 /// that reported the failure. A seed whose run crashed or hung is returned only if no oracle caught the defect, because a crash says
 /// nothing about the store's behaviour.
-fn caught(batch: &Batch) -> Option<(u64, String)> {
+fn caught(batch: &SeedBatch) -> Option<(u64, String)> {
     let sound = |seed: u64| {
-        Batch {
+        SeedBatch {
             defect: None,
             ..batch.clone()
         }
@@ -303,7 +303,7 @@ struct Totals {
 }
 
 impl Totals {
-    fn take(&mut self, report: &Report) {
+    fn take(&mut self, report: &SimulationReport) {
         self.seeds += 1;
         self.events += report.events;
         self.simulated += report.time;
@@ -335,7 +335,7 @@ impl std::fmt::Display for Totals {
     }
 }
 
-fn print_verdict(report: &Report) {
+fn print_verdict(report: &SimulationReport) {
     for finding in &report.findings {
         println!("seed {}: {}: {}", report.seed, finding.oracle, finding.what);
     }
@@ -344,7 +344,7 @@ fn print_verdict(report: &Report) {
     }
 }
 
-fn print_failure(report: &Report, args: &Seeds) {
+fn print_failure(report: &SimulationReport, args: &Seeds) {
     println!("--- seed {} failed; the last of its trace:", report.seed);
     for line in &report.lines {
         println!("{line}");

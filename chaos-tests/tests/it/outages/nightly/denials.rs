@@ -3,17 +3,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use ursa_harness::clouds::proxies::resource;
-use ursa_test_kit::wait::Wait;
-use ursa_test_kit::workloads::{Call, Fault};
+use ursa_test_kit::wait::ConditionWaiter;
+use ursa_test_kit::workloads::{CallSpec, ServerFault};
 
 use super::expect;
-use crate::outages::mesh::Mesh;
+use crate::outages::mesh::OutageMesh;
 use crate::outages::notifications::add_chat;
 use crate::outages::verdicts::items;
 
 #[tokio::test]
 async fn mesh_denials_page_but_application_denials_do_not() {
-    let Some(mut mesh) = Mesh::start().await else { return };
+    let Some(mut mesh) = OutageMesh::start().await else { return };
     let chat = add_chat(&mut mesh, "20s").await;
     let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "store"}, "sectionName": "http"});
     for (kind, conf) in [
@@ -33,9 +33,9 @@ async fn mesh_denials_page_but_application_denials_do_not() {
     }
     mesh.add_service("store", 1).await;
     mesh.call(&["store"], 1, 20).await;
-    mesh.servers["store"][0][0].fail_below("/keys", Fault::Status(403));
-    let call = |path: &'static str| mesh.cells[0].callers[0].call_steadily(Call::default().path(path), Duration::from_millis(80));
-    let wait = |what| Wait::new(what).deadline(Duration::from_secs(90));
+    mesh.servers["store"][0][0].fail_below("/keys", ServerFault::Status(403));
+    let call = |path: &'static str| mesh.cells[0].callers[0].call_steadily(CallSpec::default().path(path), Duration::from_millis(80));
+    let wait = |what| ConditionWaiter::new(what).deadline(Duration::from_secs(90));
 
     let import = call("/keys/7");
     let is_noticed = |all: &Value| items(all, "alarms").iter().any(|one| one["what"] == "refused");

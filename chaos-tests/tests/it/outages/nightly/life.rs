@@ -5,13 +5,13 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use ursa_harness::{clouds::node_name, mesh::topology::port};
-use ursa_test_kit::wait::Wait;
-use ursa_test_kit::webhook::Webhook;
-use ursa_test_kit::workloads::{Fault, Server};
+use ursa_test_kit::wait::ConditionWaiter;
+use ursa_test_kit::webhook::FakeWebhook;
+use ursa_test_kit::workloads::{ServerFault, WorkloadServer};
 
 use super::{deploy, stop};
 use crate::outages::applications::error;
-use crate::outages::mesh::{COLUMNS, Cell, Mesh, instance};
+use crate::outages::mesh::{COLUMNS, OutageCase, OutageMesh, instance};
 use crate::outages::notifications::add_chat;
 use crate::outages::outside::add_open_service;
 use crate::outages::verdicts::{alarms, items, until_right};
@@ -20,7 +20,7 @@ use crate::outages::verdicts::{alarms, items, until_right};
 const SERVICES: [&str; 3] = ["orders", "cart", "shop"];
 
 /// Waits until the alarm of each service has this state. Fails if a message calls one resolved meanwhile.
-async fn expect_state(mesh: &Mesh, chat: &Webhook, services: &[&str], state: &str) {
+async fn expect_state(mesh: &OutageMesh, chat: &FakeWebhook, services: &[&str], state: &str) {
     let list = async || {
         assert_eq!(chat.texts_with("Resolved: Calls"), [""; 0]);
         mesh.global().get("/alarms").await.unwrap_or_default()
@@ -33,7 +33,7 @@ async fn expect_state(mesh: &Mesh, chat: &Webhook, services: &[&str], state: &st
     let what = format!("each alarm is {state}");
     // A zone before 0.6 keeps an alarm without calls for some minutes.
     let seconds = if std::env::var_os("OLDER_PROGRAMS").is_some() { 400 } else { 150 };
-    let wait = Wait::new(&what).deadline(Duration::from_secs(seconds));
+    let wait = ConditionWaiter::new(&what).deadline(Duration::from_secs(seconds));
     wait.for_state(list, |list| {
         items(list, "missing").is_empty() && services.iter().all(|service| has(list, *service))
     })
@@ -41,7 +41,7 @@ async fn expect_state(mesh: &Mesh, chat: &Webhook, services: &[&str], state: &st
 }
 
 /// Kills the callers' zone control plane, and starts it again. Without its history, it is like a new Pod.
-async fn restart_zone(mesh: &mut Mesh, keeps_history: bool) {
+async fn restart_zone(mesh: &mut OutageMesh, keeps_history: bool) {
     stop(mesh, "east", Signal::SIGKILL).await;
     if !keeps_history {
         std::fs::remove_dir_all(mesh.clouds.paths.data.join("east/local")).unwrap();
@@ -51,15 +51,15 @@ async fn restart_zone(mesh: &mut Mesh, keeps_history: bool) {
 
 #[tokio::test]
 async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
-    let Some(mut mesh) = Mesh::with_nodes(3).await else { return };
+    let Some(mut mesh) = OutageMesh::with_nodes(3).await else { return };
     let chat = add_chat(&mut mesh, "4s").await;
     add_open_service(&mut mesh, "shop").await;
-    mesh.cells.iter_mut().for_each(Cell::start);
+    mesh.cells.iter_mut().for_each(OutageCase::start);
     mesh.add_service("orders", 1).await;
     mesh.add_service("cart", 3).await;
     mesh.call(&["orders", "cart"], 1, 20).await;
 
-    mesh.servers["shop"][0][0].fail(Fault::Status(404));
+    mesh.servers["shop"][0][0].fail(ServerFault::Status(404));
     mesh.fail("cart", 1, error);
     deploy(&mut mesh, "orders", 0, |mesh| {
         mesh.servers["orders"][1]
@@ -85,10 +85,10 @@ async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
     let has_baseline = |one: &Value| one["service"]["name"] == "cart" && one["usualShare"].as_f64() < Some(0.05);
     assert!(kept.iter().any(has_baseline), "{kept:?}");
     mesh.fail("cart", 3, error);
-    let worse = Wait::new("the alarm is sent again").deadline(Duration::from_secs(120));
+    let worse = ConditionWaiter::new("the alarm is sent again").deadline(Duration::from_secs(120));
     worse.until(async || !chat.texts_with("Worse: Calls to cart").is_empty()).await;
 
-    futures::future::join_all(mesh.cells.iter_mut().map(Cell::stop)).await;
+    futures::future::join_all(mesh.cells.iter_mut().map(OutageCase::stop)).await;
     expect_state(&mesh, &chat, &SERVICES, "unknown").await;
     let (_, why) = mesh.clouds.ursactl(&["why", "http", "orders:80"]).await.unwrap();
     assert!(why.contains("no call since") && !why.contains("should work"), "{why}");
@@ -102,7 +102,7 @@ async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
             .await
             .is_ok_and(|status| status["leader"].is_u64() && status["leader"] != leader)
     };
-    Wait::new("another node leads").until(has_new_leader).await;
+    ConditionWaiter::new("another node leads").until(has_new_leader).await;
     mesh.clouds.start_node(leader).await.unwrap();
     expect_state(&mesh, &chat, &SERVICES, "unknown").await;
 
@@ -111,8 +111,8 @@ async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
     assert!(mesh.clouds.ursactl(&["alarms", "accept", "shop"]).await.unwrap().0);
     chat.wait_for("Accepted: Calls to shop").await;
     assert_eq!(chat.texts_with("Resolved: Calls"), [""; 0]);
-    mesh.servers.values().flatten().flatten().for_each(Server::recover);
-    mesh.cells.iter_mut().for_each(Cell::start);
+    mesh.servers.values().flatten().flatten().for_each(WorkloadServer::recover);
+    mesh.cells.iter_mut().for_each(OutageCase::start);
     for service in ["orders", "cart"] {
         chat.wait_for(&format!("Resolved: Calls to {service}")).await;
         assert!(mesh.cells_of(service).all(|cell| cell.outcomes().last().unwrap().is_ok()));
@@ -131,25 +131,27 @@ async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
 
 #[tokio::test]
 async fn alarm_lost_by_its_zone_stays_open_while_a_port_fails() {
-    let Some(mut mesh) = Mesh::with_older_zones().await else { return };
+    let Some(mut mesh) = OutageMesh::with_older_zones().await else {
+        return;
+    };
     let chat = add_chat(&mut mesh, "4s").await;
     mesh.add_service("orders", 1).await;
     mesh.call(&["orders"], 1, 20).await;
     mesh.fail("orders", 1, error);
     chat.wait_for("Critical: Calls to orders in west fail").await;
     let has_all = |all: &Vec<Value>| all.iter().any(|one| one["callerCount"] == COLUMNS.len());
-    Wait::new("each port has the alarm")
+    ConditionWaiter::new("each port has the alarm")
         .for_state(async || alarms(&mesh).await, has_all)
         .await;
 
     // The caller of the first port gives up, and the other ports are repaired.
     mesh.cells[0].stop().await;
-    mesh.servers["orders"][0].iter().skip(1).for_each(Server::recover);
+    mesh.servers["orders"][0].iter().skip(1).for_each(WorkloadServer::recover);
     expect_state(&mesh, &chat, &["orders"], "unknown").await;
     restart_zone(&mut mesh, false).await;
     let traffic = async || mesh.global().get("/traffic").await.unwrap();
     let has_many = |traffic: &Value| items(traffic, "edges").iter().any(|edge| edge["calls"].as_u64() > Some(50));
-    Wait::new("the zone has counted many good calls")
+    ConditionWaiter::new("the zone has counted many good calls")
         .deadline(Duration::from_secs(90))
         .for_state(traffic, has_many)
         .await;

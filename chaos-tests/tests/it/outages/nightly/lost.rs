@@ -2,17 +2,19 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use ursa_test_kit::wait::Wait;
-use ursa_test_kit::workloads::Call;
+use ursa_test_kit::wait::ConditionWaiter;
+use ursa_test_kit::workloads::CallSpec;
 
 use super::{expect, stop};
-use crate::outages::mesh::{Mesh, instance};
+use crate::outages::mesh::{OutageMesh, instance};
 use crate::outages::outside::add_open_service;
 use crate::outages::verdicts::items;
 
 #[tokio::test]
 async fn wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten() {
-    let Some(mut mesh) = Mesh::with_older_zones().await else { return };
+    let Some(mut mesh) = OutageMesh::with_older_zones().await else {
+        return;
+    };
     add_open_service(&mut mesh, "shop").await;
     mesh.add_service("pay", 1).await;
     mesh.add_service("cart", 1).await;
@@ -34,7 +36,7 @@ async fn wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten() {
     )
     .await;
     let running = async || mesh.global().get("/_in-effect").await.unwrap();
-    Wait::new("the zone has refused it")
+    ConditionWaiter::new("the zone has refused it")
         .for_state(running, |all| all["unreached"]["west"]["count"] == 1)
         .await;
 
@@ -44,13 +46,13 @@ async fn wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten() {
         expect(&mesh, close, false, &shop).await;
         mesh.global().get("/dataplanes/_lost").await.unwrap()["total"] == 1
     };
-    Wait::new("the proxy is lost")
+    ConditionWaiter::new("the proxy is lost")
         .deadline(Duration::from_secs(120))
         .until(is_lost)
         .await;
     expect(&mesh, close, false, "proxies --forget").await;
     assert!(
-        mesh.cells[0].callers[0].call(Call::default()).await.is_ok(),
+        mesh.cells[0].callers[0].call(CallSpec::default()).await.is_ok(),
         "it still lets plain text in"
     );
     let (_, check) = mesh.clouds.ursactl(&["check"]).await.unwrap();

@@ -31,14 +31,14 @@ pub fn mesh(mode: &str) -> Value {
     json!({"type": "Mesh", "name": "default", "mtls": {"enabledBackend": "ca", "backends": [backend]}})
 }
 
-pub struct Generator {
+pub struct RandomMeshGenerator {
     random: StdRng,
     zones: &'static [&'static str],
     /// Whether the proxies are Pods in two namespaces.
     pub is_cluster: bool,
 }
 
-impl Generator {
+impl RandomMeshGenerator {
     pub fn new(seed: u64, zones: &'static [&'static str]) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),

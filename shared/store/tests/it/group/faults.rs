@@ -10,13 +10,13 @@ use ursa_store::testing::{LinkCut, StoreProbe};
 use ursa_store::{Error, RaftTimings};
 use ursa_test_kit::{patience, wait};
 
-use crate::support::hooked::{Doing, Hooked};
-use crate::support::nodes::{Group, lose, patient, timings};
+use crate::support::hooked::{DiskOperation, HookedDisk};
+use crate::support::nodes::{RaftTestGroup, lose, patient, timings};
 use crate::support::{value, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_right_after_leader_failure_succeeds() {
-    let mut group = Group::of_three_with(timings()).await;
+    let mut group = RaftTestGroup::of_three_with(timings()).await;
     for round in 0..3 {
         let leader = group.leader().await;
         write(group.store(leader), "a", round).await.unwrap();
@@ -34,7 +34,7 @@ async fn write_right_after_leader_failure_succeeds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_follower_returns_without_deposing_the_leader() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let follower = leader % 3 + 1;
     write(group.store(leader), "a", 1).await.unwrap();
@@ -58,7 +58,7 @@ async fn isolated_follower_returns_without_deposing_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_cut_off_from_the_leader_relays_through_a_third() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let (half, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     group.cut(half, leader, Some(LinkCut::Requests));
@@ -69,7 +69,7 @@ async fn node_cut_off_from_the_leader_relays_through_a_third() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_leader_is_replaced_and_commits_nothing() {
-    let mut group = Group::of_three_with(timings()).await;
+    let mut group = RaftTestGroup::of_three_with(timings()).await;
     let old = group.leader().await;
     group.node(old).config.propose_timeout = Duration::from_secs(1);
     write(group.store(old), "a", 1).await.unwrap();
@@ -96,7 +96,7 @@ async fn isolated_leader_is_replaced_and_commits_nothing() {
 
 /// Applies the fault `cut` to the links from the leader to both followers. Waits until another node is the leader and accepts a write, and
 /// returns how long that took.
-async fn replace_the_leader(group: &Group, cut: LinkCut, n: u64) -> Duration {
+async fn replace_the_leader(group: &RaftTestGroup, cut: LinkCut, n: u64) -> Duration {
     let old = group.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
     write(group.store(old), "a", n).await.unwrap();
@@ -121,7 +121,7 @@ async fn replace_the_leader(group: &Group, cut: LinkCut, n: u64) -> Duration {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_hears_nothing_is_muted_and_replaced() {
-    let group = Group::of_three_with(timings()).await;
+    let group = RaftTestGroup::of_three_with(timings()).await;
     for n in 1..=5 {
         let took = replace_the_leader(&group, LinkCut::Answers, n).await;
         eprintln!("a deaf leader: the next write after {took:?}");
@@ -132,7 +132,7 @@ async fn leader_that_hears_nothing_is_muted_and_replaced() {
 /// must stop sending Raft messages for long enough that the other nodes elect a new leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_gets_only_hello_responses_is_replaced() {
-    let group = Group::of_three_with(timings()).await;
+    let group = RaftTestGroup::of_three_with(timings()).await;
     for n in 1..=3 {
         let took = replace_the_leader(&group, LinkCut::Appends, n).await;
         eprintln!("a leader that hears only hellos: the next write after {took:?}");
@@ -143,7 +143,7 @@ async fn leader_that_gets_only_hello_responses_is_replaced() {
 /// only the old leader can be elected. The old leader must lead again, even though the responses to its requests arrive late.
 #[tokio::test(flavor = "multi_thread")]
 async fn muted_leader_with_the_longest_log_leads_again() {
-    let mut group = Group::new(3, timings());
+    let mut group = RaftTestGroup::new(3, timings());
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_secs(30);
     }
@@ -171,7 +171,7 @@ async fn muted_leader_with_the_longest_log_leads_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_was_alone_for_long_leads_again() {
-    let mut group = Group::of_three_with(timings()).await;
+    let mut group = RaftTestGroup::of_three_with(timings()).await;
     let leader = group.leader().await;
     // Write first, so that all of the leader's entries are committed before it is isolated.
     write(group.store(leader), "before", 1).await.unwrap();
@@ -195,7 +195,7 @@ async fn leader_that_was_alone_for_long_leads_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_leadership_transfer_is_an_error_and_the_group_continues() {
-    let group = Group::of_three_with(timings()).await;
+    let group = RaftTestGroup::of_three_with(timings()).await;
     let leader = group.leader().await;
     group.isolate(leader, Some(LinkCut::Requests));
     let error = group.store(leader).hand_over(Deadline::after(Duration::from_millis(700))).await;
@@ -209,7 +209,7 @@ async fn failed_leadership_transfer_is_an_error_and_the_group_continues() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_running_node_fails_its_handover_at_once() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     for id in (1..=3).filter(|id| *id != leader) {
         group.node(id).kill().await;
@@ -229,7 +229,7 @@ async fn node_behind_the_purged_log_gets_a_snapshot() {
         snapshot_every: 20,
         ..patient()
     };
-    let mut group = Group::new(3, few);
+    let mut group = RaftTestGroup::new(3, few);
     group.start_all().await;
     let leader = group.leader().await;
     let away = leader % 3 + 1;
@@ -266,7 +266,7 @@ async fn node_behind_the_purged_log_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_local_database_is_recreated() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(2).kill().await;
     lose(&group.folder(2).join("local"));
@@ -276,15 +276,15 @@ async fn missing_local_database_is_recreated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_sync_causes_no_election() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     // To block a node's next disk sync, the test puts a channel receiver into the node's slot. The sync waits until the test drops the
     // sender.
     let mut slots = BTreeMap::new();
     for (id, node) in &mut group.nodes {
         let slot = Arc::new(Mutex::new(None::<mpsc::Receiver<()>>));
         slots.insert(*id, slot.clone());
-        node.disk = Arc::new(Hooked::new(move |doing, _| {
-            let gate = if doing == Doing::Sync { slot.lock().take() } else { None };
+        node.disk = Arc::new(HookedDisk::new(move |doing, _| {
+            let gate = if doing == DiskOperation::Sync { slot.lock().take() } else { None };
             if let Some(gate) = gate {
                 let _released = gate.recv();
             }

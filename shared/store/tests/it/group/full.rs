@@ -11,8 +11,8 @@ use ursa_store::Error;
 use ursa_store::testing::{LinkCut, changeset};
 use ursa_test_kit::{patience, wait};
 
-use crate::support::hooked::{Doing, Hooked};
-use crate::support::nodes::{Group, patient};
+use crate::support::hooked::{DiskOperation, HookedDisk};
+use crate::support::nodes::{RaftTestGroup, patient};
 use crate::support::{put, set, value};
 
 /// The simulated disk accepts all writes.
@@ -22,28 +22,28 @@ const FULL: u8 = 1;
 const READ_ONLY: u8 = 2;
 
 struct Disks {
-    group: Group,
+    group: RaftTestGroup,
     now: BTreeMap<u64, Arc<AtomicU8>>,
 }
 
-fn answer(now: u8, doing: Doing, path: &Path) -> io::Result<()> {
+fn answer(now: u8, doing: DiskOperation, path: &Path) -> io::Result<()> {
     let is_log = path.extension().is_some_and(|extension| extension == "log");
     match (now, doing) {
-        (READ_ONLY, Doing::Create | Doing::Write | Doing::Reserve) => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
-        (FULL, Doing::Write) if is_log => Ok(()),
-        (FULL, Doing::Create | Doing::Write | Doing::Reserve) => Err(io::ErrorKind::StorageFull.into()),
+        (READ_ONLY, DiskOperation::Create | DiskOperation::Write | DiskOperation::Reserve) => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
+        (FULL, DiskOperation::Write) if is_log => Ok(()),
+        (FULL, DiskOperation::Create | DiskOperation::Write | DiskOperation::Reserve) => Err(io::ErrorKind::StorageFull.into()),
         _ => Ok(()),
     }
 }
 
 impl Disks {
     async fn new() -> Self {
-        let mut group = Group::new(3, patient());
+        let mut group = RaftTestGroup::new(3, patient());
         let mut now = BTreeMap::new();
         for (id, node) in &mut group.nodes {
             let its = Arc::new(AtomicU8::new(WELL));
             now.insert(*id, its.clone());
-            node.disk = Arc::new(Hooked::new(move |doing, path| answer(its.load(Ordering::SeqCst), doing, path)));
+            node.disk = Arc::new(HookedDisk::new(move |doing, path| answer(its.load(Ordering::SeqCst), doing, path)));
             (node.config.log.segment_bytes, node.config.log.room_bytes) = (32 << 10, 4 << 10);
             // Use a very long timeout, so that no write in this test fails by timing out.
             node.config.propose_timeout = Duration::from_secs(600);

@@ -10,14 +10,14 @@ use ursa_store::{FeatureLevelRange, MemberChange, MemberChangeOutcome, OpenError
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
-use crate::support::nodes::{Group, patient};
+use crate::support::nodes::{RaftTestGroup, patient};
 use crate::support::write;
 
 const OLD: FeatureLevelRange = FeatureLevelRange { min: 1, max: 1 };
 const NEW: FeatureLevelRange = FeatureLevelRange { min: 1, max: EXAMPLE };
 
-async fn of(levels: [FeatureLevelRange; 3]) -> Group {
-    let mut group = Group::new(3, patient());
+async fn of(levels: [FeatureLevelRange; 3]) -> RaftTestGroup {
+    let mut group = RaftTestGroup::new(3, patient());
     for (id, levels) in (1..).zip(levels) {
         group.node(id).config.levels = levels;
         group.node(id).config.needed_level = |_| EXAMPLE;
@@ -165,7 +165,7 @@ async fn version_that_does_not_know_the_level_is_refused_by_its_folder_and_by_th
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_below_the_groups_feature_level_cannot_join() {
-    let mut group = Group::new(4, patient());
+    let mut group = RaftTestGroup::new(4, patient());
     for id in 1..=4 {
         group.node(id).config.levels = NEW;
         group.node(id).config.needed_level = |_| EXAMPLE;
@@ -239,11 +239,11 @@ async fn rolling_restart_refuses_no_write() {
         let writers: Vec<_> = others
             .map(|id| writer(group.store(id).clone(), stop.clone(), written.clone()))
             .collect();
-        let some = |group: &Group| {
+        let some = |group: &RaftTestGroup| {
             let (from, written) = (written.load(Ordering::Acquire), written.clone());
             let report = group.report();
             async move {
-                let wait = wait::Wait::new("writes go on").context(|| report.clone());
+                let wait = wait::ConditionWaiter::new("writes go on").context(|| report.clone());
                 wait.until(async || written.load(Ordering::Acquire) > from + 10).await;
             }
         };
@@ -283,7 +283,7 @@ async fn rolling_restart_refuses_no_write() {
 /// already open.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_uses_unary_appends_for_older_nodes() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     let older = |store: &Store| StoreProbe(store).faults().knows_no_append_streams.store(true, Ordering::Release);
     for id in [1, 2] {
         group.node(id).start_after(older).await.unwrap();

@@ -8,12 +8,12 @@ use ursa_store::{FirstStart, MemberChange, MemberChangeOutcome, MemberChangeRefu
 use ursa_test_kit::{network, patience, wait};
 
 use super::misuse::{problem, stopped};
-use crate::support::nodes::{Group, lose, patient};
+use crate::support::nodes::{RaftTestGroup, lose, patient};
 use crate::support::{value, write};
 
 const HOUR_MS: u64 = 3_600_000;
 
-impl Group {
+impl RaftTestGroup {
     /// Starts nodes 1 to `size`, and prepares one more node that the members do not know yet. The extra node has a certificate, and its
     /// configuration lists all nodes.
     async fn with_newcomer(size: u64) -> (Self, u64) {
@@ -90,7 +90,7 @@ impl Group {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_joins_catches_up_votes_and_another_leaves() {
-    let (mut group, new) = Group::with_newcomer(3).await;
+    let (mut group, new) = RaftTestGroup::with_newcomer(3).await;
     for n in 0..50 {
         write(group.store(1 + n % 3), "a", n).await.unwrap();
     }
@@ -142,9 +142,9 @@ async fn node_joins_catches_up_votes_and_another_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_token_admits_one_node_once_and_rejections_are_explained() {
-    let (mut group, new) = Group::with_newcomer(3).await;
+    let (mut group, new) = RaftTestGroup::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
-    let refused = async |group: &mut Group, token: &str, words: &str| {
+    let refused = async |group: &mut RaftTestGroup, token: &str, words: &str| {
         group.give_token(new, token);
         group.node(new).start().await.unwrap();
         let text = stopped(&group.nodes[&new]).await;
@@ -221,7 +221,7 @@ async fn join_token_admits_one_node_once_and_rejections_are_explained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_change_that_loses_quorum_is_rejected() {
-    let (mut group, new) = Group::with_newcomer(3).await;
+    let (mut group, new) = RaftTestGroup::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     // The new node joins and is then killed. It must not be promoted to voter while it is down.
     group.join(1, new).await;
@@ -272,7 +272,7 @@ async fn membership_change_that_loses_quorum_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_node_is_replaced_in_one_step_and_learns_of_it() {
-    let (mut group, new) = Group::with_newcomer(3).await;
+    let (mut group, new) = RaftTestGroup::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     let leader = group.leader().await;
     let (dead, alive) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -295,7 +295,7 @@ async fn dead_node_is_replaced_in_one_step_and_learns_of_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_moves_to_another_address() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;
     let (there, taken) = (network::next_address(), group.nodes[&2].address.to_string());
@@ -341,7 +341,7 @@ async fn member_moves_to_another_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_can_be_transferred_and_the_leader_removed() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     for to in [2, 3, 1, 3] {
         let done = group.change(1, MemberChange::Transfer { to: Some(to) }).await;
         assert_eq!(done, Ok(MemberChangeOutcome::Leads { node: to }));
@@ -365,7 +365,7 @@ async fn leadership_can_be_transferred_and_the_leader_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_offline_during_membership_changes_rejoins() {
-    let (mut group, new) = Group::with_newcomer(3).await;
+    let (mut group, new) = RaftTestGroup::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
     group.level().await;
     group.node(3).kill().await;
@@ -389,7 +389,7 @@ async fn node_offline_during_membership_changes_rejoins() {
     cluster.members.insert(9, address.to_string());
     cluster.join = None;
     cluster.tls = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(9))).1;
-    let mut stranger = crate::support::nodes::Node {
+    let mut stranger = crate::support::nodes::RaftTestNode {
         config,
         disk: group.nodes[&1].disk.clone(),
         address,
@@ -408,7 +408,7 @@ async fn streams_to_a_node_that_leaves_are_cut() {
     use http_body_util::BodyExt;
     use tower::Service;
 
-    let mut group = Group::new(4, patient());
+    let mut group = RaftTestGroup::new(4, patient());
     for id in 1..=4 {
         let endless = || async {
             let first = futures::stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"first"))]);
@@ -442,7 +442,7 @@ async fn streams_to_a_node_that_leaves_are_cut() {
 /// report that another node does not respond.
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_change_fails_with_a_store_error_at_shutdown() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let dead = leader % 3 + 1;
     group.node(dead).kill().await;
@@ -458,7 +458,7 @@ async fn membership_change_fails_with_a_store_error_at_shutdown() {
 /// id. The node must ignore that redirect, or it would call itself and wrongly report that a second process uses its id.
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_leader_rejoining_with_its_old_token_gets_a_clear_error() {
-    let (mut group, new) = Group::with_newcomer(3).await;
+    let (mut group, new) = RaftTestGroup::with_newcomer(3).await;
     group.join(1, new).await;
     group.promote(1, new, None).await.unwrap();
     let done = group.change(1, MemberChange::Transfer { to: Some(new) }).await;

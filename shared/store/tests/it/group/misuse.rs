@@ -7,7 +7,7 @@ use ursa_store::testing::StoreProbe;
 use ursa_store::{Error, OpenError, PeerRefusal, Store, folder};
 use ursa_test_kit::{network, wait};
 
-use crate::support::nodes::{Ca, Group, Node, lose, patient};
+use crate::support::nodes::{RaftTestGroup, RaftTestNode, TestNodeCa, lose, patient};
 use crate::support::{value, write};
 
 /// Waits until `store` reports this kind of problem with `node`.
@@ -21,7 +21,7 @@ pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&PeerRefusa
 }
 
 /// Waits until the node has been ordered to shut down, and returns the reason.
-pub(super) async fn stopped(node: &Node) -> String {
+pub(super) async fn stopped(node: &RaftTestNode) -> String {
     wait::until("the node stops", async || match node.tasks().stop_reason() {
         Some(StopReason::Failed { error, .. }) => Some(error),
         _ => None,
@@ -52,8 +52,8 @@ pub fn copy(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_of_another_cluster_is_rejected() {
-    for ca in [Ca::new("test"), Ca::new("other")] {
-        let mut group = Group::new(3, patient());
+    for ca in [TestNodeCa::new("test"), TestNodeCa::new("other")] {
+        let mut group = RaftTestGroup::new(3, patient());
         group.node(3).config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(ca.tls(3))).1;
         group.start_all().await;
         write(group.store(1), "a", 1).await.unwrap();
@@ -67,7 +67,7 @@ async fn certificate_of_another_cluster_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_or_missing_node_certificate_fails_startup() {
-    let group = Group::new(3, patient());
+    let group = RaftTestGroup::new(3, patient());
     let mut config = group.nodes[&3].config.clone();
     let open = |config| Store::open(config, std::sync::Arc::new(ursa_store::disk::RealDisk), Box::leak(Box::default()));
     config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(2))).1;
@@ -86,7 +86,7 @@ async fn wrong_or_missing_node_certificate_fails_startup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_address_that_reaches_another_node_is_reported() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     let address = group.nodes[&2].address.to_string();
     group.node(1).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, address)]);
     group.start_all().await;
@@ -99,13 +99,13 @@ async fn member_address_that_reaches_another_node_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_another_history_id_is_rejected() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.level().await;
-    let histories = |group: &Group| group.store(1).status().history;
+    let histories = |group: &RaftTestGroup| group.store(1).status().history;
     let ours = histories(&group);
     // A second group with the same cluster certificates. One of its nodes is then moved into the first.
-    let mut second = Group::new(3, patient());
+    let mut second = RaftTestGroup::new(3, patient());
     for node in second.nodes.values_mut() {
         let tls = group.ca.tls(node.config.node_id);
         node.config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(tls)).1;
@@ -139,7 +139,7 @@ async fn node_with_another_history_id_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_cannot_rejoin_or_vote() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let (wiped, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     // This write is acknowledged only by the leader and by the node that then loses its folder.
@@ -174,7 +174,7 @@ async fn wiped_node_cannot_rejoin_or_vote() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_node_with_the_same_id_is_rejected() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     // Start a second process with the id of node 3, but with its own data folder.
     let mut config = group.nodes[&3].config.clone();
@@ -182,7 +182,7 @@ async fn second_node_with_the_same_id_is_rejected() {
     config.data_dir = dir.path().join("fresh");
     let address = network::next_address();
     let disk = group.nodes[&3].disk.clone();
-    let mut twin = Node {
+    let mut twin = RaftTestNode {
         config,
         disk,
         address,
@@ -213,7 +213,7 @@ async fn second_node_with_the_same_id_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn newer_data_folder_or_missing_log_fails_startup() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     group.node(3).kill().await;
     let version = group.folder(3).join("VERSION");
     std::fs::write(&version, "9\n").unwrap();
@@ -235,7 +235,7 @@ async fn newer_data_folder_or_missing_log_fails_startup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_folder_copy_is_rejected_however_often_it_starts() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.level().await;
     group.node(3).kill().await;
@@ -272,7 +272,7 @@ async fn non_member_with_a_cluster_certificate_is_rejected() {
     use axum::routing::post;
     use tower::Service;
 
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     let stranger = network::next_address();
     // Configure a fourth node that knows all members, but that no member knows.
     let mut config = group.nodes[&3].config.clone();
@@ -287,7 +287,7 @@ async fn non_member_with_a_cluster_certificate_is_rejected() {
     group.start_all().await;
     write(group.store(1), "a", 1).await.unwrap();
     let disk = group.nodes[&3].disk.clone();
-    let mut node = Node {
+    let mut node = RaftTestNode {
         config,
         disk,
         address: stranger,
@@ -322,7 +322,7 @@ async fn non_member_with_a_cluster_certificate_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_with_different_member_lists_do_not_bootstrap() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     let right = group.nodes[&2].config.cluster.as_ref().unwrap().members.clone();
     let mut wrong = right.clone();
     wrong.insert(3, "127.0.0.1:1".to_owned());
@@ -350,7 +350,7 @@ async fn founders_with_different_member_lists_do_not_bootstrap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_peers_file_fails_startup() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;
     let (peers, aside) = (group.folder(3).join("peers.json"), group.folder(3).join("aside"));

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use ursa_store::testing::LinkCut;
 use ursa_store::{RaftTimings, Store};
 
-use crate::support::nodes::Group;
+use crate::support::nodes::RaftTestGroup;
 use crate::support::{set, value};
 
 const ROUNDS: u64 = 12;
@@ -61,7 +61,7 @@ async fn acknowledged_writes_survive_repeated_node_kills() {
         adaptive: true,
         snapshot_every: 300,
     };
-    let mut group = Group::new(3, timings);
+    let mut group = RaftTestGroup::new(3, timings);
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_millis(800);
     }

@@ -8,7 +8,7 @@ use ursa_store::{OpenError, PeerRefusal};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
-use crate::support::nodes::{Group, patient};
+use crate::support::nodes::{RaftTestGroup, patient};
 use crate::support::{value, write};
 
 const CUT: fn(&PeerRefusal) -> bool = |refusal| matches!(refusal, PeerRefusal::Shortened { .. });
@@ -47,8 +47,8 @@ fn cut_file(folder: &Path) {
 }
 
 /// Starts three nodes with small log files. Returns the group, and the ids of the leader and of the two followers.
-async fn with_follower() -> (Group, u64, u64, u64) {
-    let mut group = Group::new(3, patient());
+async fn with_follower() -> (RaftTestGroup, u64, u64, u64) {
+    let mut group = RaftTestGroup::new(3, patient());
     for node in group.nodes.values_mut() {
         (node.config.log.segment_bytes, node.config.log.room_bytes) = (4096, 512);
     }
@@ -57,7 +57,7 @@ async fn with_follower() -> (Group, u64, u64, u64) {
     (group, leader, leader % 3 + 1, (leader + 1) % 3 + 1)
 }
 
-async fn fill(group: &Group, leader: u64) {
+async fn fill(group: &RaftTestGroup, leader: u64) {
     for n in 0..40 {
         write(group.store(leader), "a", n).await.unwrap();
     }

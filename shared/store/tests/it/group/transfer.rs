@@ -3,13 +3,13 @@
 use ursa_store::testing::{SnapshotFault, StoreProbe, changeset};
 use ursa_test_kit::wait;
 
-use crate::support::nodes::Group;
+use crate::support::nodes::RaftTestGroup;
 use crate::support::{key, value, write};
 
 /// Size in bytes of a large test resource. It spans several chunks of a snapshot transfer.
 const LARGE: usize = 400 << 10;
 
-async fn write_large(group: &Group, leader: u64, name: &str, seed: u64) {
+async fn write_large(group: &RaftTestGroup, leader: u64, name: &str, seed: u64) {
     // Data that does not compress.
     let text: String = (0..LARGE as u64 / 16)
         .map(|n| {
@@ -34,7 +34,7 @@ async fn write_large(group: &Group, leader: u64, name: &str, seed: u64) {
 }
 
 /// Makes a snapshot of the current state on these nodes.
-async fn snapshot(group: &Group, at: &[u64]) {
+async fn snapshot(group: &RaftTestGroup, at: &[u64]) {
     for id in at {
         let store = group.store(*id);
         let now = store.status().applied.unwrap();
@@ -47,8 +47,8 @@ async fn snapshot(group: &Group, at: &[u64]) {
 
 /// Starts three nodes, kills one follower, and writes so much that this follower needs a snapshot of about 2 MiB to catch up. Returns the
 /// group, and the ids of the leader, the killed follower and the other follower.
-async fn with_one_far_behind() -> (Group, u64, u64, u64) {
-    let mut group = Group::of_three().await;
+async fn with_one_far_behind() -> (RaftTestGroup, u64, u64, u64) {
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "before", 1).await.unwrap();
     group.level().await;
     let leader = group.leader().await;
@@ -70,16 +70,16 @@ async fn with_one_far_behind() -> (Group, u64, u64, u64) {
     (group, leader, away, other)
 }
 
-fn sent(group: &Group, id: u64) -> u64 {
+fn sent(group: &RaftTestGroup, id: u64) -> u64 {
     StoreProbe(group.store(id)).snapshot_bytes()
 }
 
-fn stop(group: &Group, id: u64, stop: Option<SnapshotFault>) {
+fn stop(group: &RaftTestGroup, id: u64, stop: Option<SnapshotFault>) {
     StoreProbe(group.store(id)).faults().stop_snapshots(stop);
 }
 
 /// Size of a node's newest snapshot. With encryption it is slightly more than what is sent.
-fn size(group: &Group, id: u64) -> u64 {
+fn size(group: &RaftTestGroup, id: u64) -> u64 {
     let files = std::fs::read_dir(group.folder(id).join("snapshots")).unwrap();
     let newest = files.map(|entry| entry.unwrap().path()).max().unwrap();
     std::fs::metadata(newest).unwrap().len()

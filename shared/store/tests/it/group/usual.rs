@@ -8,12 +8,12 @@ use ursa_store::testing::{StoreProbe, changeset};
 use ursa_store::{Error, FirstStart, PeerRefusal, RaftRole};
 use ursa_test_kit::{patience, wait};
 
-use crate::support::nodes::{Group, patient, timings};
+use crate::support::nodes::{RaftTestGroup, patient, timings};
 use crate::support::{key, put_expecting, set, value, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_writes_and_reads() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     for id in 1..=3 {
         let revision = write(group.store(id), "a", id).await.unwrap();
         let here = group.store(id).view();
@@ -46,7 +46,7 @@ async fn every_node_writes_and_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_writes_keep_their_typed_results() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let follower = leader % 3 + 1;
     let store = group.store(follower);
@@ -81,7 +81,7 @@ async fn forwarded_writes_keep_their_typed_results() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn majority_can_bootstrap_and_the_third_node_joins_later() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     for id in [1, 2] {
         group.node(id).start().await.unwrap();
     }
@@ -94,7 +94,7 @@ async fn majority_can_bootstrap_and_the_third_node_joins_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn group_of_one_grows_into_three_and_keeps_what_it_has() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     let cluster = group.node(1).config.cluster.take();
     group.node(1).start().await.unwrap();
     write(group.store(1), "a", 1).await.unwrap();
@@ -126,7 +126,7 @@ async fn group_of_one_grows_into_three_and_keeps_what_it_has() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lone_node_of_three_reports_no_leader() {
-    let mut group = Group::new(3, timings());
+    let mut group = RaftTestGroup::new(3, timings());
     group.node(1).config.propose_timeout = Duration::from_millis(300);
     group.node(1).config.read_timeout = Duration::from_millis(300);
     group.node(1).start().await.unwrap();
@@ -143,7 +143,7 @@ async fn lone_node_of_three_reports_no_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_hands_over_without_a_gap() {
-    let group = Group::of_three().await;
+    let group = RaftTestGroup::of_three().await;
     for round in 0..5 {
         let before = group.leader().await;
         write(group.store(before), "a", round).await.unwrap();
@@ -166,7 +166,7 @@ async fn leader_hands_over_without_a_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn group_of_five_survives_the_loss_of_two() {
-    let mut group = Group::new(5, patient());
+    let mut group = RaftTestGroup::new(5, patient());
     group.start_all().await;
     let first = group.leader().await;
     write(group.store(first), "a", 1).await.unwrap();
@@ -183,7 +183,7 @@ async fn group_of_five_survives_the_loss_of_two() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_in_place() {
-    let mut group = Group::new(3, patient());
+    let mut group = RaftTestGroup::new(3, patient());
     let (sender, receiver) = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(1)));
     group.node(1).config.cluster.as_mut().unwrap().tls = receiver;
     group.start_all().await;
@@ -210,7 +210,7 @@ async fn certificates_are_renewed_in_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_an_expired_certificate_rejoins_with_a_new_one() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;
     let (sender, receiver) = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.expired(3)));
@@ -220,7 +220,7 @@ async fn node_with_an_expired_certificate_rejoins_with_a_new_one() {
     let expired = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::Expired { .. });
     let told = super::misuse::problem(group.store(group.leader().await), 3, expired).await;
     assert!(told.contains("global-cp pki node"), "{told}");
-    let ends = |group: &Group| group.store(3).peers().unwrap().certificate_ends();
+    let ends = |group: &RaftTestGroup| group.store(3).peers().unwrap().certificate_ends();
     let before = ends(&group);
     sender.send_replace(std::sync::Arc::new(group.ca.tls(3)));
     group.level().await;
@@ -231,7 +231,7 @@ async fn node_with_an_expired_certificate_rejoins_with_a_new_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn history_init_is_the_first_committed_command() {
     for _ in 0..3 {
-        let mut group = Group::new(3, patient());
+        let mut group = RaftTestGroup::new(3, patient());
         group.start_all().await;
         // These writes start at once, before there is a leader.
         let writes = (1..=3).map(|id| {

@@ -3,12 +3,12 @@ use std::sync::Arc;
 
 use ursa_model::Kind;
 
-use crate::support::nodes::Group;
+use crate::support::nodes::RaftTestGroup;
 use crate::support::{value, write};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     let id = group.leader().await % 3 + 1;
     let store = group.store(id).clone();
     write(&store, "n", 1).await.unwrap();
@@ -25,7 +25,7 @@ async fn watch_wakes_only_for_its_kinds_and_always_has_the_newest_view() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_frees_compacted_history() {
-    let mut group = Group::of_three().await;
+    let mut group = RaftTestGroup::of_three().await;
     let first = group.leader().await;
     write(group.store(first), "n", 1).await.unwrap();
     group.level().await;

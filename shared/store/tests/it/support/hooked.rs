@@ -7,7 +7,7 @@ use ursa_store::disk::{DiskFile, FileSystem, RealDisk};
 
 /// The operation that is about to happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
+pub enum DiskOperation {
     Create,
     Open,
     Write,
@@ -16,13 +16,13 @@ pub enum Doing {
     Sync,
 }
 
-type Hook = Arc<dyn Fn(Doing, &Path) -> io::Result<()> + Send + Sync>;
+type Hook = Arc<dyn Fn(DiskOperation, &Path) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
-pub struct Hooked(Hook);
+pub struct HookedDisk(Hook);
 
-impl Hooked {
-    pub fn new(hook: impl Fn(Doing, &Path) -> io::Result<()> + Send + Sync + 'static) -> Self {
+impl HookedDisk {
+    pub fn new(hook: impl Fn(DiskOperation, &Path) -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self(Arc::new(hook))
     }
 
@@ -35,13 +35,13 @@ impl Hooked {
     }
 }
 
-impl std::fmt::Debug for Hooked {
+impl std::fmt::Debug for HookedDisk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Hooked")
     }
 }
 
-impl FileSystem for Hooked {
+impl FileSystem for HookedDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         RealDisk.create_dir(dir)
     }
@@ -49,11 +49,11 @@ impl FileSystem for Hooked {
         RealDisk.list(dir)
     }
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        (self.0)(Doing::Create, path)?;
+        (self.0)(DiskOperation::Create, path)?;
         Ok(self.file(path, RealDisk.create(path)?))
     }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        (self.0)(Doing::Open, path)?;
+        (self.0)(DiskOperation::Open, path)?;
         Ok(self.file(path, RealDisk.open(path)?))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -90,18 +90,18 @@ impl DiskFile for File {
         self.file.read_at(offset, buf)
     }
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        (self.hook)(Doing::Write, &self.path)?;
+        (self.hook)(DiskOperation::Write, &self.path)?;
         self.file.write_at(offset, data)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }
     fn reserve(&self, from: u64, len: u64) -> io::Result<()> {
-        (self.hook)(Doing::Reserve, &self.path)?;
+        (self.hook)(DiskOperation::Reserve, &self.path)?;
         self.file.reserve(from, len)
     }
     fn sync_data(&self) -> io::Result<()> {
-        (self.hook)(Doing::Sync, &self.path)?;
+        (self.hook)(DiskOperation::Sync, &self.path)?;
         self.file.sync_data()
     }
 }

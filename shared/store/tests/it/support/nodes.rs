@@ -22,9 +22,9 @@ use super::picture;
 use super::process_disk::ProcessDisk;
 
 /// A CA that issues node certificates.
-pub struct Ca(pub CaMaterial);
+pub struct TestNodeCa(pub CaMaterial);
 
-impl Ca {
+impl TestNodeCa {
     pub fn new(cluster: &str) -> Self {
         let name: ClusterName = cluster.parse().unwrap();
         Self(ClusterCa::generate(&name, OffsetDateTime::now_utc() - NODE_LIFE).unwrap())
@@ -52,7 +52,7 @@ impl Ca {
 }
 
 /// A node, running or not.
-pub struct Node {
+pub struct RaftTestNode {
     pub config: StoreConfig,
     pub disk: Arc<dyn FileSystem>,
     pub address: SocketAddr,
@@ -61,13 +61,13 @@ pub struct Node {
     pub running: Option<(Store, TaskGroup, Arc<ProcessDisk>)>,
 }
 
-impl Node {
+impl RaftTestNode {
     /// Opens the store and serves the other nodes. Waits if the folder is still being released.
     pub async fn start(&mut self) -> Result<(), OpenError> {
         self.start_after(|_| ()).await
     }
 
-    /// Like [`Node::start`], but calls `first` before the node begins to serve its peers.
+    /// Like [`RaftTestNode::start`], but calls `first` before the node begins to serve its peers.
     pub async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
         let (tasks, disk) = (TaskGroup::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
         let deadline = Deadline::after(patience::deadline());
@@ -104,9 +104,9 @@ impl Node {
 }
 
 /// A Raft group for tests, with the node ids 1 to n.
-pub struct Group {
-    pub nodes: BTreeMap<u64, Node>,
-    pub ca: Ca,
+pub struct RaftTestGroup {
+    pub nodes: BTreeMap<u64, RaftTestNode>,
+    pub ca: TestNodeCa,
     pub _dir: TempDir,
 }
 
@@ -128,11 +128,11 @@ pub fn patient() -> RaftTimings {
     }
 }
 
-impl Group {
+impl RaftTestGroup {
     /// Creates the data folders and certificates for `size` nodes. No node runs yet.
     pub fn new(size: u64, timings: RaftTimings) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ca = Ca::new("test");
+        let ca = TestNodeCa::new("test");
         let addresses: BTreeMap<u64, SocketAddr> = (1..=size).map(|id| (id, network::next_address())).collect();
         let members: BTreeMap<u64, String> = addresses.iter().map(|(id, address)| (*id, address.to_string())).collect();
         let nodes = addresses.into_iter().map(|(id, address)| {
@@ -142,7 +142,7 @@ impl Group {
             // Use long timeouts by default. A test that expects a timeout sets a shorter one itself.
             config.propose_timeout = patience::deadline();
             config.read_timeout = patience::deadline();
-            let node = Node {
+            let node = RaftTestNode {
                 config,
                 disk: Arc::new(RealDisk),
                 address,
@@ -176,7 +176,7 @@ impl Group {
         }
     }
 
-    pub fn node(&mut self, id: u64) -> &mut Node {
+    pub fn node(&mut self, id: u64) -> &mut RaftTestNode {
         self.nodes.get_mut(&id).unwrap()
     }
 
@@ -254,7 +254,10 @@ impl Group {
 
     /// Waits until `ask` returns a value. A timeout reports the state of every node.
     pub async fn wait<T>(&self, what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-        wait::Wait::new(what).context(|| self.report()).until(async || ask()).await
+        wait::ConditionWaiter::new(what)
+            .context(|| self.report())
+            .until(async || ask())
+            .await
     }
 
     /// The state of every running node, one per line.

@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     for i in 0..10 {
         memory.put_with(
@@ -64,7 +64,7 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
 
 #[test]
 fn pending_deletion_ends_on_return_or_explicit_removal() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     for name in ["a", "b"] {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", name),
@@ -92,14 +92,14 @@ fn all_held(receiver: &KdsReceiver) -> std::collections::BTreeSet<ResourceKey> {
 }
 
 /// Ends the grace period of all pending deletions.
-fn grace_over(receiver: &mut KdsReceiver, memory: &Memory) -> Vec<ReceiverAction> {
+fn grace_over(receiver: &mut KdsReceiver, memory: &MemoryTiers) -> Vec<ReceiverAction> {
     let keys = all_held(receiver);
     receiver.handle(ReceiverEvent::GraceOver(keys), &memory.catalog())
 }
 
 #[test]
 fn only_expired_or_confirmed_pending_deletions_are_applied() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10)), ("Mesh", vec![])]);
@@ -115,7 +115,7 @@ fn only_expired_or_confirmed_pending_deletions_are_applied() {
     assert_eq!(all_held(&receiver).len(), 1, "a0 waits on");
 }
 
-fn stored_addresses(memory: &Memory, names: std::ops::Range<usize>) {
+fn stored_addresses(memory: &MemoryTiers, names: std::ops::Range<usize>) {
     for i in names {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", &format!("a{i}")),
@@ -134,7 +134,7 @@ fn cluster_id(id: &str) -> Resource {
 }
 
 /// Returns a receiver that has received `sets` as the initial sync from a Kuma peer.
-fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> KdsReceiver {
+fn after_first_sets(memory: &MemoryTiers, sets: Vec<(&str, Vec<Resource>)>) -> KdsReceiver {
     let mut receiver = receiver(ReceiverRole::Zone, false, None);
     receiver.handle(ReceiverEvent::Start, &memory.catalog());
     for (n, (kind, set)) in sets.into_iter().enumerate() {
@@ -150,7 +150,7 @@ fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> KdsRec
 
 #[test]
 fn few_missing_resources_are_deleted_after_the_grace_period() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10))]);
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, DeletionHoldReason::Grace);
@@ -167,7 +167,7 @@ fn few_missing_resources_are_deleted_after_the_grace_period() {
 
 #[test]
 fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(3..10)), ("Mesh", vec![])]);
@@ -189,7 +189,7 @@ fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
 #[test]
 fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
     for (before, now, removes) in [(Some("one"), "one", true), (Some("one"), "two", false), (None, "one", false)] {
-        let memory = Memory::new(ControlPlaneRole::Zone, 1);
+        let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
         memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
         if let Some(id) = before {
             let key = key(Kind::Config, "", "kuma-cluster-id");
@@ -207,7 +207,7 @@ fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
 
 #[test]
 fn pending_deletion_waits_while_the_resource_is_being_resent() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let other = GlobalRevision {
         history: HistoryId(1),
@@ -236,7 +236,12 @@ fn pending_deletion_waits_while_the_resource_is_being_resent() {
 
 /// Opens a stream from a peer that reports progress. The peer sends the MeshZoneAddresses `names`, and then a marker for `revision`.
 /// Returns the receiver and the stored batch.
-fn stream(memory: &Memory, known: Option<GlobalRevision>, names: std::ops::Range<usize>, revision: u64) -> (KdsReceiver, ReceivedBatch) {
+fn stream(
+    memory: &MemoryTiers,
+    known: Option<GlobalRevision>,
+    names: std::ops::Range<usize>,
+    revision: u64,
+) -> (KdsReceiver, ReceivedBatch) {
     let mut receiver = receiver(ReceiverRole::Zone, true, known);
     receiver.handle(ReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", addresses(names), &[]), &memory.catalog());
@@ -247,7 +252,7 @@ fn stream(memory: &Memory, known: Option<GlobalRevision>, names: std::ops::Range
     (receiver, batch)
 }
 
-fn next_marker(receiver: &mut KdsReceiver, memory: &Memory, revision: u64) -> ReceivedBatch {
+fn next_marker(receiver: &mut KdsReceiver, memory: &MemoryTiers, revision: u64) -> ReceivedBatch {
     let batch = batch(&receiver.handle(marker(revision, "9"), &memory.catalog())).unwrap_or_default();
     store(memory, &batch);
     receiver.handle(stored(), &memory.catalog());
@@ -257,7 +262,7 @@ fn next_marker(receiver: &mut KdsReceiver, memory: &Memory, revision: u64) -> Re
 #[test]
 fn pending_deletions_survive_reconnects() {
     let before = |history, revision| {
-        let memory = Memory::new(ControlPlaneRole::Zone, 1);
+        let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
         stored_addresses(&memory, 0..10);
         let history = HistoryId(history);
         memory.change(each(vec![], Some(GlobalRevision { history, revision })));
@@ -315,7 +320,7 @@ fn pending_deletions_survive_reconnects() {
 
 #[test]
 fn few_pending_deletions_expire_across_reconnects() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     for revision in [5, 6] {
         let (_, batch) = stream(&memory, memory.view().global(), 1..10, revision);
@@ -333,7 +338,7 @@ fn few_pending_deletions_expire_across_reconnects() {
 
 #[test]
 fn global_records_a_zones_history_only_without_pending_deletions() {
-    let memory = Memory::new(ControlPlaneRole::Global, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
     for name in ["a", "b"] {
         let labels = labels_of(&[(ORIGIN, "zone"), (ZONE, "east")]);
         memory.put_with(
@@ -388,7 +393,7 @@ mod properties {
             1 => Just(Step::Confirm),
             3 => Just(Step::Stored),
         ], 0..30)) {
-            let memory = Memory::new(ControlPlaneRole::Zone, 1);
+            let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
             stored_addresses(&memory, 0..10);
             let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(lacking..10))]);
             let (mut nonce, mut storing) = (1, None::<ReceivedBatch>);
@@ -433,7 +438,7 @@ mod properties {
 /// grace period must not delete these resources in the zone.
 #[test]
 fn grace_period_deletes_nothing_if_the_global_has_another_history() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let id = key(Kind::Config, "", "kuma-cluster-id");
     memory.put_with(id, labels_of(&[(ORIGIN, "global")]), json!({ "config": "one" }));

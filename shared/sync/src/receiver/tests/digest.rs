@@ -49,7 +49,7 @@ fn asks_again(actions: &[ReceiverAction]) -> Vec<&str> {
 }
 
 /// Handles an event, and stores the resulting batches.
-fn step(receiver: &mut KdsReceiver, memory: &Memory, event: ReceiverEvent) -> Vec<ReceiverAction> {
+fn step(receiver: &mut KdsReceiver, memory: &MemoryTiers, event: ReceiverEvent) -> Vec<ReceiverAction> {
     let mut actions = receiver.handle(event, &memory.catalog());
     if let Some(batch) = batch(&actions) {
         store(memory, &batch);
@@ -58,7 +58,7 @@ fn step(receiver: &mut KdsReceiver, memory: &Memory, event: ReceiverEvent) -> Ve
     actions
 }
 
-fn synced(memory: &Memory) -> KdsReceiver {
+fn synced(memory: &MemoryTiers) -> KdsReceiver {
     let mut receiver = receiver(ReceiverRole::Zone, true, None);
     step(&mut receiver, memory, ReceiverEvent::Start);
     let set = vec![address("a", "global"), address("b", "global")];
@@ -70,7 +70,7 @@ fn synced(memory: &Memory) -> KdsReceiver {
 
 #[test]
 fn digest_mismatch_triggers_one_resync() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = synced(&memory);
     memory.delete(Kind::MeshZoneAddress, "default", "a");
     let actions = step(&mut receiver, &memory, marker_with(5, "3", &["a", "b"]));
@@ -121,7 +121,7 @@ fn digest_mismatch_triggers_one_resync() {
 
 #[test]
 fn digests_are_ignored_for_kinds_with_rejections_or_pending_deletions() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut refusing = synced(&memory);
     let bad = resource(
         Kind::MeshZoneAddress,
@@ -155,7 +155,7 @@ fn digests_are_ignored_for_kinds_with_rejections_or_pending_deletions() {
 
 #[test]
 fn resumed_stream_treats_responses_as_deltas() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     synced(&memory);
     let resumed = crate::revision::format(at(5));
     let mut receiver = receiver(ReceiverRole::Zone, true, Some(at(5)));
@@ -175,7 +175,7 @@ fn resumed_stream_treats_responses_as_deltas() {
 
 #[test]
 fn unexpected_control_messages_close_the_stream() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let resumed = crate::revision::format(at(5));
     let cases = [
         (true, Some(at(4)), vec![control(RESUMED_TYPE_URL, &resumed)]),

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn garbage_ends_the_stream_and_keeps_nothing() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let any = |type_url: &str, value: &[u8]| Resource {
         name: "x.default".into(),
         resource: Some(ursa_proto::Any {
@@ -68,7 +68,7 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
 
 #[test]
 fn name_that_cannot_be_stored_is_refused_alone() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, false, None);
     let big = "x".repeat(70_000);
     let resources = vec![
@@ -90,7 +90,7 @@ fn name_that_cannot_be_stored_is_refused_alone() {
 
 #[test]
 fn peer_that_never_sends_a_marker_is_disconnected() {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let mut receiver = receiver(ReceiverRole::Zone, true, None);
     let size = |receiver: &KdsReceiver| receiver.open.bytes;
     receiver.handle(response("Mesh", "1", vec![], &[]), &memory.catalog());

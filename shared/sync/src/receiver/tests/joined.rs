@@ -8,15 +8,15 @@ fn secret(name: &str, data: &str) -> Resource {
     resource(Kind::Secret, name, &[(ORIGIN, "global")], json!({ "data": data }))
 }
 
-fn data(memory: &Memory, name: &str) -> Option<String> {
+fn data(memory: &MemoryTiers, name: &str) -> Option<String> {
     let secret = memory.get(Kind::Secret, "default", name)?;
     Some(secret.spec["data"].as_str()?.to_owned())
 }
 
 /// Creates the store of a standalone zone. It has the resources that every control plane creates at its first start, and Secrets that a
 /// user created.
-fn alone() -> Memory {
-    let memory = Memory::new(ControlPlaneRole::Zone, 1);
+fn alone() -> MemoryTiers {
+    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
     let site = WritingControlPlane::Zone("east");
     memory.put(site, Kind::Mesh, "", "default", json!({}));
     memory.put(site, Kind::Config, "", CLUSTER_ID, json!({"config": "of-east"}));

@@ -5,22 +5,22 @@ use super::*;
 /// The expected content of the receiver. `good` has the labels and spec of each resource that it must store. `bad` has the keys of the
 /// resources that it must reject.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Content {
+pub struct ExpectedContent {
     pub good: BTreeMap<ResourceKey, (Labels, Value)>,
     pub bad: BTreeSet<ResourceKey>,
 }
 
-pub struct Link {
-    pub way: Way,
+pub struct SyncLink {
+    pub way: SyncDirection,
     pub progress: bool,
-    pub source: Memory,
-    pub target: Memory,
+    pub source: MemoryTiers,
+    pub target: MemoryTiers,
     pub distributor: KdsSnapshotBuilder,
     pub sender: KdsSender,
     pub receiver: KdsReceiver,
     pub fed: Option<KdsSnapshot>,
     /// Content of each revision that was given to the sender.
-    pub told: BTreeMap<u64, Content>,
+    pub told: BTreeMap<u64, ExpectedContent>,
     pub to_receiver: VecDeque<DeltaDiscoveryResponse>,
     pub to_sender: VecDeque<DeltaDiscoveryRequest>,
     pub storing: Option<ReceivedBatch>,
@@ -32,40 +32,40 @@ pub struct Link {
     pub corrupted: bool,
     /// Whether the stream has resumed, so that its first responses are changes instead of complete sets.
     pub resumed: bool,
-    pub rollouts: rollout::Rollouts,
+    pub rollouts: rollout::ScriptedRollouts,
 }
 
-pub fn class(way: Way) -> PeerClass {
+pub fn class(way: SyncDirection) -> PeerClass {
     match way {
-        Way::Down => PeerClass::ToZones {
+        SyncDirection::Down => PeerClass::ToZones {
             hash_suffix: true,
             line: ReleaseLine::OURS,
         },
-        Way::Up => PeerClass::ToGlobal {
+        SyncDirection::Up => PeerClass::ToGlobal {
             zone: "east".parse().unwrap(),
         },
     }
 }
 
 /// Describes the receiving peer for a direction of sync. If `progress` is false, the peer has the features of stock Kuma.
-pub fn recipient(way: Way, progress: bool) -> SyncRecipient {
+pub fn recipient(way: SyncDirection, progress: bool) -> SyncRecipient {
     let stock = PeerFeatures::HASH_SUFFIX
         .with(PeerFeatures::HG_MZ_SELECTOR)
         .with(PeerFeatures::PRODUCER_POLICY_FLOW);
     match way {
-        Way::Down => SyncRecipient {
+        SyncDirection::Down => SyncRecipient {
             zone: Some("east".into()),
             features: if progress { PeerFeatures::OURS_IN_NODE } else { stock },
         },
-        Way::Up => SyncRecipient::default(),
+        SyncDirection::Up => SyncRecipient::default(),
     }
 }
 
-pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (KdsSender, KdsReceiver) {
+pub fn machines(way: SyncDirection, progress: bool, known: Option<GlobalRevision>) -> (KdsSender, KdsReceiver) {
     let kinds: Vec<Kind> = class(way).kinds().collect();
     let site = match way {
-        Way::Down => ReceiverRole::Zone,
-        Way::Up => ReceiverRole::Global {
+        SyncDirection::Down => ReceiverRole::Zone,
+        SyncDirection::Up => ReceiverRole::Global {
             zone: "east".parse().unwrap(),
             prefix_names: false,
         },
@@ -74,7 +74,7 @@ pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (Kds
         identifier: "x".into(),
         recipient: recipient(way, progress),
         kinds: kinds.iter().copied().collect(),
-        announce_idle: way == Way::Down,
+        announce_idle: way == SyncDirection::Down,
         // This size is small enough that a set of a few resources is split.
         chunk_bytes: 700,
         stock_bytes: STOCK_BYTES,
@@ -94,14 +94,14 @@ pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (Kds
     (sender, KdsReceiver::new(receiver))
 }
 
-impl Link {
-    pub fn new(way: Way, progress: bool) -> Self {
+impl SyncLink {
+    pub fn new(way: SyncDirection, progress: bool) -> Self {
         let (source_role, target_role) = match way {
-            Way::Down => (ControlPlaneRole::Global, ControlPlaneRole::Zone),
-            Way::Up => (ControlPlaneRole::Zone, ControlPlaneRole::Global),
+            SyncDirection::Down => (ControlPlaneRole::Global, ControlPlaneRole::Zone),
+            SyncDirection::Up => (ControlPlaneRole::Zone, ControlPlaneRole::Global),
         };
-        let source = Memory::new(source_role, SOURCE_HISTORY);
-        let target = Memory::new(target_role, 0xb);
+        let source = MemoryTiers::new(source_role, SOURCE_HISTORY);
+        let target = MemoryTiers::new(target_role, 0xb);
         for zone in ["east", "west", "north"] {
             for memory in [&source, &target] {
                 memory.put(WritingControlPlane::Global, Kind::Zone, "", zone, json!({"enabled": true}));
@@ -127,15 +127,15 @@ impl Link {
             refusals: 0,
             corrupted: false,
             resumed: false,
-            rollouts: rollout::Rollouts::default(),
+            rollouts: rollout::ScriptedRollouts::default(),
         };
         link.receive(receiver::ReceiverEvent::Start);
         link
     }
 
-    pub fn step(&mut self, step: &Step) {
+    pub fn step(&mut self, step: &ScriptStep) {
         match *step {
-            Step::Put(n, variant) => {
+            ScriptStep::Put(n, variant) => {
                 let (key, labels, spec) = slot(self.way, n, variant);
                 if key.kind() == Kind::DataplaneInsight {
                     self.source.observed.apply(
@@ -152,19 +152,19 @@ impl Link {
                     self.source.put_with(key, labels, spec);
                 }
             }
-            Step::Delete(n) => {
+            ScriptStep::Delete(n) => {
                 let (key, ..) = slot(self.way, n, 0);
                 self.source.observed.apply(Timestamp(1), [ObservedChange::Delete(key.clone())]);
                 self.source.ops(vec![ursa_state::WriteOp::delete(key)]);
             }
-            Step::Advance | Step::Abort if self.way == Way::Up => {}
-            Step::Advance => self.rollouts.advance(&self.source),
-            Step::Abort => self.rollouts.abort(&self.source),
-            Step::Switch(on) => self
+            ScriptStep::Advance | ScriptStep::Abort if self.way == SyncDirection::Up => {}
+            ScriptStep::Advance => self.rollouts.advance(&self.source),
+            ScriptStep::Abort => self.rollouts.abort(&self.source),
+            ScriptStep::Switch(on) => self
                 .source
                 .put(WritingControlPlane::Global, Kind::Zone, "", "west", json!({"enabled": on})),
-            Step::Local(n) => {
-                let origin = if self.way == Way::Down { "zone" } else { "global" };
+            ScriptStep::Local(n) => {
+                let origin = if self.way == SyncDirection::Down { "zone" } else { "global" };
                 let labels = labels_of(&[(ORIGIN, origin)]);
                 self.target.put_with(
                     key(Kind::MeshTrafficPermission, "default", &format!("local-{n}")),
@@ -172,17 +172,17 @@ impl Link {
                     json!({"rules": []}),
                 );
             }
-            Step::Feed => self.feed(),
-            Step::Down(n) => (0..n).for_each(|_| self.deliver_down()),
-            Step::Up(n) => (0..n).for_each(|_| self.deliver_up()),
-            Step::Stored => self.stored(),
-            Step::Failed => {
+            ScriptStep::Feed => self.feed(),
+            ScriptStep::Down(n) => (0..n).for_each(|_| self.deliver_down()),
+            ScriptStep::Up(n) => (0..n).for_each(|_| self.deliver_up()),
+            ScriptStep::Stored => self.stored(),
+            ScriptStep::Failed => {
                 if self.storing.take().is_some() {
                     self.receive(receiver::ReceiverEvent::Failed("as the script says".into()));
                 }
             }
-            Step::Retry => self.send(sender::SenderEvent::Retry),
-            Step::Grace => {
+            ScriptStep::Retry => self.send(sender::SenderEvent::Retry),
+            ScriptStep::Grace => {
                 let deletions = self
                     .receiver
                     .deletions()
@@ -191,9 +191,9 @@ impl Link {
                     .collect();
                 self.receive(receiver::ReceiverEvent::GraceOver(deletions));
             }
-            Step::Heartbeat => self.send(sender::SenderEvent::Heartbeat),
-            Step::Corrupt(n, gone) => self.corrupt(n, gone),
-            Step::Break { stored } => self.reconnect(stored),
+            ScriptStep::Heartbeat => self.send(sender::SenderEvent::Heartbeat),
+            ScriptStep::Corrupt(n, gone) => self.corrupt(n, gone),
+            ScriptStep::Break { stored } => self.reconnect(stored),
         }
         if self.closed {
             self.reconnect(true);
@@ -237,7 +237,7 @@ impl Link {
 
     /// Does what the global does with the resume header of a zone.
     pub fn try_to_resume(&mut self) {
-        let (Way::Down, true, Some(at)) = (self.way, self.progress, self.target.view().global()) else {
+        let (SyncDirection::Down, true, Some(at)) = (self.way, self.progress, self.target.view().global()) else {
             return;
         };
         let mut tally = StoredDigests::new(ReceiverRole::Zone);
@@ -381,7 +381,7 @@ impl Link {
         );
         if let Some(at) = batch.peer {
             self.check_claim(at, &refused);
-            self.known = Some(if self.way == Way::Down {
+            self.known = Some(if self.way == SyncDirection::Down {
                 at
             } else {
                 GlobalRevision {
@@ -389,7 +389,7 @@ impl Link {
                     revision: 0,
                 }
             });
-            if self.way == Way::Down {
+            if self.way == SyncDirection::Down {
                 assert_eq!(self.target.view().global(), Some(at));
             }
         }
@@ -419,8 +419,8 @@ impl Link {
     }
 
     /// The content that the receiver should have after it has processed this distribution.
-    pub fn expected(&self, content: &KdsSnapshot) -> Content {
-        let mut out = Content::default();
+    pub fn expected(&self, content: &KdsSnapshot) -> ExpectedContent {
+        let mut out = ExpectedContent::default();
         let recipient = recipient(self.way, self.progress);
         let content = content.seen_by(&recipient);
         for kind in class(self.way).kinds() {
@@ -446,8 +446,8 @@ impl Link {
         for kind in class(self.way).kinds() {
             for resource in catalog.list(kind) {
                 let theirs = match self.way {
-                    Way::Down => !kind.descriptor().flags.provided_by_zone() || resource.label(ORIGIN) != Some("zone"),
-                    Way::Up => resource.label(ORIGIN) == Some("zone"),
+                    SyncDirection::Down => !kind.descriptor().flags.provided_by_zone() || resource.label(ORIGIN) != Some("zone"),
+                    SyncDirection::Up => resource.label(ORIGIN) == Some("zone"),
                 };
                 if theirs {
                     out.insert(resource.key.clone(), (resource.labels.clone(), resource.spec.to_value()));

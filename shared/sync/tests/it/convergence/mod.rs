@@ -10,7 +10,7 @@ mod script;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::testing::{Memory, each, key, labels_of};
+use crate::testing::{MemoryTiers, each, key, labels_of};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use ursa_model::{
@@ -34,30 +34,30 @@ use ursa_sync::{
 use link::*;
 use script::*;
 
-fn play(way: Way, progress: bool, script: &[Step]) {
-    let mut link = Link::new(way, progress);
+fn play(way: SyncDirection, progress: bool, script: &[ScriptStep]) {
+    let mut link = SyncLink::new(way, progress);
     let mut locals = BTreeSet::new();
     for step in script {
-        if let Step::Local(n) = step {
+        if let ScriptStep::Local(n) = step {
             locals.insert(format!("local-{n}"));
         }
         link.step(step);
     }
     link.settle();
     // A refused resource is sent again, and refused again, without affecting the others.
-    link.step(&Step::Retry);
+    link.step(&ScriptStep::Retry);
     link.settle();
-    link.step(&Step::Grace);
+    link.step(&ScriptStep::Grace);
     link.settle();
     if progress {
         // The test has corrupted resources in the receiver's store. The next heartbeat finds and repairs each of them, and so does a new
         // stream.
-        link.step(&Step::Heartbeat);
+        link.step(&ScriptStep::Heartbeat);
         link.settle();
         if link.corrupted {
             // Reconnect to force a repair. A stream repairs each kind only once, and never while the receiver rejects a resource of that
             // kind.
-            link.step(&Step::Break { stored: true });
+            link.step(&ScriptStep::Break { stored: true });
             link.settle();
         }
     }
@@ -75,7 +75,7 @@ fn play(way: Way, progress: bool, script: &[Step]) {
     assert!(!progress || deletions.is_empty(), "a peer that is known is believed: {deletions:?}");
     have.retain(|key, _| want.good.contains_key(key) || !(want.bad.contains(key) || deletions.contains(key)));
     assert_eq!(have, want.good, "both ends agree");
-    if way == Way::Down && deletions.is_empty() {
+    if way == SyncDirection::Down && deletions.is_empty() {
         link.rollouts.check_end(&link.target, progress);
     }
     assert_eq!(
@@ -89,7 +89,7 @@ fn play(way: Way, progress: bool, script: &[Step]) {
             "{local} is the receiver's own"
         );
     }
-    if progress && way == Way::Down {
+    if progress && way == SyncDirection::Down {
         assert_eq!(
             link.target.view().global(),
             Some(link.source.view().at_global()),
@@ -100,16 +100,16 @@ fn play(way: Way, progress: bool, script: &[Step]) {
 
 #[test]
 fn reconnected_stream_resumes_from_the_last_revision() {
-    let mut link = Link::new(Way::Down, true);
+    let mut link = SyncLink::new(SyncDirection::Down, true);
     for n in [0, 1, 5, 7, 8] {
-        link.step(&Step::Put(n, 0));
+        link.step(&ScriptStep::Put(n, 0));
     }
     link.settle();
     // While disconnected, one resource changes, one is deleted, and one becomes hidden.
-    link.step(&Step::Put(5, 1));
-    link.step(&Step::Delete(1));
-    link.step(&Step::Switch(false));
-    link.step(&Step::Break { stored: true });
+    link.step(&ScriptStep::Put(5, 1));
+    link.step(&ScriptStep::Delete(1));
+    link.step(&ScriptStep::Switch(false));
+    link.step(&ScriptStep::Break { stored: true });
     assert!(link.resumed);
     link.feed();
     while !link.to_sender.is_empty() {
@@ -131,8 +131,8 @@ fn reconnected_stream_resumes_from_the_last_revision() {
     let want = link.expected(link.fed.as_ref().unwrap());
     assert_eq!(link.held_by_target(), want.good);
     // A zone whose content differs from what it was sent cannot resume, and gets complete sets.
-    link.step(&Step::Corrupt(0, true));
-    link.step(&Step::Break { stored: true });
+    link.step(&ScriptStep::Corrupt(0, true));
+    link.step(&ScriptStep::Break { stored: true });
     assert!(!link.resumed);
     link.settle();
     assert_eq!(link.held_by_target(), want.good);
@@ -140,26 +140,26 @@ fn reconnected_stream_resumes_from_the_last_revision() {
 
 #[test]
 fn heartbeat_finds_and_repairs_what_differs() {
-    for way in [Way::Down, Way::Up] {
+    for way in [SyncDirection::Down, SyncDirection::Up] {
         for gone in [true, false] {
-            let mut link = Link::new(way, true);
+            let mut link = SyncLink::new(way, true);
             for n in [5, 7, 8] {
-                link.step(&Step::Put(n, 0));
+                link.step(&ScriptStep::Put(n, 0));
             }
             link.settle();
             let want = link.held_by_target();
-            link.step(&Step::Corrupt(0, gone));
+            link.step(&ScriptStep::Corrupt(0, gone));
             assert_ne!(link.held_by_target(), want);
             link.settle();
             assert_ne!(link.held_by_target(), want, "nobody has looked yet");
-            link.step(&Step::Heartbeat);
+            link.step(&ScriptStep::Heartbeat);
             link.settle();
             assert_eq!(link.held_by_target(), want, "{way:?} {gone}");
         }
     }
 }
 
-fn script() -> impl Strategy<Value = Vec<Step>> {
+fn script() -> impl Strategy<Value = Vec<ScriptStep>> {
     proptest::collection::vec(step(), 1..60)
 }
 
@@ -168,21 +168,21 @@ proptest! {
 
     #[test]
     fn ursa_zone_converges(script in script()) {
-        play(Way::Down, true, &script);
+        play(SyncDirection::Down, true, &script);
     }
 
     #[test]
     fn kuma_zone_converges(script in script()) {
-        play(Way::Down, false, &script);
+        play(SyncDirection::Down, false, &script);
     }
 
     #[test]
     fn ursa_global_converges(script in script()) {
-        play(Way::Up, true, &script);
+        play(SyncDirection::Up, true, &script);
     }
 
     #[test]
     fn kuma_global_converges(script in script()) {
-        play(Way::Up, false, &script);
+        play(SyncDirection::Up, false, &script);
     }
 }

@@ -25,7 +25,7 @@ fn spec(kind: Kind) -> Value {
 
 /// The rollouts of a global control plane.
 #[derive(Default)]
-pub struct Rollouts {
+pub struct ScriptedRollouts {
     number: u32,
     /// The current wave of the rollout. Wave 1 covers zone west, wave 2 adds 10% of the proxies in zone east, and wave 3 covers all
     /// proxies. 0 means that no rollout is running.
@@ -34,9 +34,9 @@ pub struct Rollouts {
     stored: Option<u32>,
 }
 
-impl Rollouts {
+impl ScriptedRollouts {
     /// Starts a rollout, begins its next wave, or commits it.
-    pub fn advance(&mut self, global: &Memory) {
+    pub fn advance(&mut self, global: &MemoryTiers) {
         self.number += u32::from(self.wave == 0);
         if self.wave < 3 {
             self.wave += 1;
@@ -48,7 +48,7 @@ impl Rollouts {
         (self.stored, self.wave) = (Some(self.number), 0);
     }
 
-    pub fn abort(&mut self, global: &Memory) {
+    pub fn abort(&mut self, global: &MemoryTiers) {
         if self.wave > 0 {
             global.ops(vec![self.resource("Aborted")]);
             self.wave = 0;
@@ -74,7 +74,7 @@ impl Rollouts {
 
     /// Checks that zone east has the policies of the current wave. If east is a stock Kuma zone (`is_ours` is false), it keeps the old
     /// policies during a wave that covers only a percentage of the proxies.
-    pub fn check_end(&self, east: &Memory, is_ours: bool) {
+    pub fn check_end(&self, east: &MemoryTiers, is_ours: bool) {
         let form = |number: u32, share: Option<&str>| (number.to_string(), share.map(str::to_owned));
         let stored = |share| self.stored.map(|number| form(number, share));
         let wanted: Forms = match self.wave {
@@ -90,12 +90,12 @@ impl Rollouts {
 }
 
 /// Checks that the zone has either all changes of a rollout, or none.
-pub fn check_whole(zone: &Memory) {
+pub fn check_whole(zone: &MemoryTiers) {
     let [one, other] = forms(zone);
     assert_eq!(one, other, "the zone has half of a rollout");
 }
 
-fn forms(zone: &Memory) -> [Forms; 2] {
+fn forms(zone: &MemoryTiers) -> [Forms; 2] {
     let catalog = zone.catalog();
     KINDS.map(|kind| {
         let mut forms = Forms::new();

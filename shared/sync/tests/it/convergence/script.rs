@@ -5,14 +5,14 @@ use super::*;
 pub const SOURCE_HISTORY: u128 = 0xa;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum SyncDirection {
     Down,
     Up,
 }
 
 /// One step of a script.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum ScriptStep {
     /// Writes a resource in the sender's store. The values are the index of the resource and the variant of its content. The receiver must
     /// reject variant 3.
     Put(usize, u8),
@@ -46,24 +46,24 @@ pub enum Step {
     },
 }
 
-pub fn step() -> impl Strategy<Value = Step> {
+pub fn step() -> impl Strategy<Value = ScriptStep> {
     prop_oneof![
-        6 => (0..SLOTS, 0..4_u8).prop_map(|(slot, variant)| Step::Put(slot, variant)),
-        3 => (0..SLOTS).prop_map(Step::Delete),
-        5 => Just(Step::Advance),
-        1 => Just(Step::Abort),
-        1 => any::<bool>().prop_map(Step::Switch),
-        1 => (0..3_u8).prop_map(Step::Local),
-        5 => Just(Step::Feed),
-        5 => (1..12_usize).prop_map(Step::Down),
-        5 => (1..12_usize).prop_map(Step::Up),
-        4 => Just(Step::Stored),
-        1 => Just(Step::Failed),
-        1 => Just(Step::Retry),
-        1 => Just(Step::Grace),
-        1 => Just(Step::Heartbeat),
-        1 => (0..SLOTS, any::<bool>()).prop_map(|(n, gone)| Step::Corrupt(n, gone)),
-        1 => any::<bool>().prop_map(|stored| Step::Break { stored }),
+        6 => (0..SLOTS, 0..4_u8).prop_map(|(slot, variant)| ScriptStep::Put(slot, variant)),
+        3 => (0..SLOTS).prop_map(ScriptStep::Delete),
+        5 => Just(ScriptStep::Advance),
+        1 => Just(ScriptStep::Abort),
+        1 => any::<bool>().prop_map(ScriptStep::Switch),
+        1 => (0..3_u8).prop_map(ScriptStep::Local),
+        5 => Just(ScriptStep::Feed),
+        5 => (1..12_usize).prop_map(ScriptStep::Down),
+        5 => (1..12_usize).prop_map(ScriptStep::Up),
+        4 => Just(ScriptStep::Stored),
+        1 => Just(ScriptStep::Failed),
+        1 => Just(ScriptStep::Retry),
+        1 => Just(ScriptStep::Grace),
+        1 => Just(ScriptStep::Heartbeat),
+        1 => (0..SLOTS, any::<bool>()).prop_map(|(n, gone)| ScriptStep::Corrupt(n, gone)),
+        1 => any::<bool>().prop_map(|stored| ScriptStep::Break { stored }),
     ]
 }
 
@@ -71,7 +71,7 @@ pub const SLOTS: usize = 14;
 
 /// Returns the key, labels and spec of the test resource with the index `slot`. The receiver rejects variant 3, if the kind has an invalid
 /// form.
-pub fn slot(way: Way, slot: usize, variant: u8) -> (ResourceKey, Labels, Value) {
+pub fn slot(way: SyncDirection, slot: usize, variant: u8) -> (ResourceKey, Labels, Value) {
     let global = |kind, mesh, name: &str, spec| (key(kind, mesh, name), labels_of(&[(ORIGIN, "global"), (DISPLAY_NAME, name)]), spec);
     let of_zone = |zone: &str, kind, name: &str, spec| {
         let labels = labels_of(&[(ORIGIN, "zone"), (ZONE, zone), (DISPLAY_NAME, name)]);
@@ -90,31 +90,31 @@ pub fn slot(way: Way, slot: usize, variant: u8) -> (ResourceKey, Labels, Value) 
     let trust = json!({"trustDomain": "west.local", "caBundles": [{"type": "Pem", "pem": {"value": pem}}]});
     let dataplane = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 80 + u32::from(variant)}]}});
     match (way, slot) {
-        (Way::Down, 0) => global(Kind::Mesh, "", "m0", mesh),
-        (Way::Down, 1) => global(Kind::Mesh, "", "m1", mesh),
-        (Way::Down, 2) => global(Kind::Secret, "default", "s0", secret),
-        (Way::Down, 3) => global(Kind::Config, "", "kuma-cluster-id", json!({"config": format!("v{variant}")})),
-        (Way::Down, 4) => global(Kind::GlobalSecret, "", "g0", secret),
-        (Way::Down, 5) => global(Kind::MeshTrafficPermission, "default", "p0", rule),
-        (Way::Down, 6) => global(Kind::MeshTrafficPermission, "default", "p1", rule),
-        (Way::Down, 7) => of_zone("west", Kind::MeshZoneAddress, "a0", address),
-        (Way::Down, 8) => of_zone("west", Kind::MeshZoneAddress, "a1", address),
-        (Way::Down, 9) => of_zone("west", Kind::MeshTrust, "t0", trust),
-        (Way::Down, 10) => of_zone("north", Kind::MeshTrust, "t1", trust),
-        (Way::Down, 11) => of_zone("east", Kind::MeshZoneAddress, "own", address),
-        (Way::Down, 12) => global(Kind::Config, "", "not-for-zones", json!({"config": format!("v{variant}")})),
-        (Way::Down, _) => of_zone("north", Kind::MeshZoneAddress, "a2", address),
-        (Way::Up, 0 | 1) => of_zone("east", Kind::Dataplane, ["d0", "d1"][slot], dataplane),
-        (Way::Up, 2..=5) => of_zone("east", Kind::MeshZoneAddress, ["a0", "a1", "a2", "a3"][slot - 2], address),
-        (Way::Up, 6) => of_zone("east", Kind::MeshTrust, "t0", trust),
-        (Way::Up, 7 | 8) => of_zone("east", Kind::MeshTrafficPermission, ["p0", "p1"][slot - 7], rule),
-        (Way::Up, 9) => global(Kind::MeshTrafficPermission, "default", "from-global", rule),
-        (Way::Up, 10 | 11) => (
+        (SyncDirection::Down, 0) => global(Kind::Mesh, "", "m0", mesh),
+        (SyncDirection::Down, 1) => global(Kind::Mesh, "", "m1", mesh),
+        (SyncDirection::Down, 2) => global(Kind::Secret, "default", "s0", secret),
+        (SyncDirection::Down, 3) => global(Kind::Config, "", "kuma-cluster-id", json!({"config": format!("v{variant}")})),
+        (SyncDirection::Down, 4) => global(Kind::GlobalSecret, "", "g0", secret),
+        (SyncDirection::Down, 5) => global(Kind::MeshTrafficPermission, "default", "p0", rule),
+        (SyncDirection::Down, 6) => global(Kind::MeshTrafficPermission, "default", "p1", rule),
+        (SyncDirection::Down, 7) => of_zone("west", Kind::MeshZoneAddress, "a0", address),
+        (SyncDirection::Down, 8) => of_zone("west", Kind::MeshZoneAddress, "a1", address),
+        (SyncDirection::Down, 9) => of_zone("west", Kind::MeshTrust, "t0", trust),
+        (SyncDirection::Down, 10) => of_zone("north", Kind::MeshTrust, "t1", trust),
+        (SyncDirection::Down, 11) => of_zone("east", Kind::MeshZoneAddress, "own", address),
+        (SyncDirection::Down, 12) => global(Kind::Config, "", "not-for-zones", json!({"config": format!("v{variant}")})),
+        (SyncDirection::Down, _) => of_zone("north", Kind::MeshZoneAddress, "a2", address),
+        (SyncDirection::Up, 0 | 1) => of_zone("east", Kind::Dataplane, ["d0", "d1"][slot], dataplane),
+        (SyncDirection::Up, 2..=5) => of_zone("east", Kind::MeshZoneAddress, ["a0", "a1", "a2", "a3"][slot - 2], address),
+        (SyncDirection::Up, 6) => of_zone("east", Kind::MeshTrust, "t0", trust),
+        (SyncDirection::Up, 7 | 8) => of_zone("east", Kind::MeshTrafficPermission, ["p0", "p1"][slot - 7], rule),
+        (SyncDirection::Up, 9) => global(Kind::MeshTrafficPermission, "default", "from-global", rule),
+        (SyncDirection::Up, 10 | 11) => (
             key(Kind::DataplaneInsight, "default", ["d0", "d1"][slot - 10]),
             Labels::new(),
             json!({"metadata": {"v": variant}}),
         ),
-        (Way::Up, _) => of_zone(
+        (SyncDirection::Up, _) => of_zone(
             "east",
             Kind::MeshService,
             ["s0", "s1"][slot % 2],

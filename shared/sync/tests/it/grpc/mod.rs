@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use crate::testing::{Memory, key, labels_of};
+use crate::testing::{MemoryTiers, key, labels_of};
 use futures::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc, sync::watch};
@@ -54,7 +54,7 @@ use ursa_sync::{
 use ursa_test_kit::{network, patience, wait};
 
 #[derive(Clone)]
-struct MemorySink(Memory);
+struct MemorySink(MemoryTiers);
 
 impl ChangesetSink for MemorySink {
     fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
@@ -73,7 +73,7 @@ struct Way {
     begun: Arc<AtomicU64>,
 }
 
-struct WaySink(Memory, Way);
+struct WaySink(MemoryTiers, Way);
 
 impl ChangesetSink for WaySink {
     fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
@@ -105,7 +105,7 @@ impl QuorumMonitor for FakeQuorum {
 /// A global, or one node of it, with its KDS port.
 struct Global {
     name: &'static str,
-    memory: Memory,
+    memory: MemoryTiers,
     server: KdsServer,
     stages: PropagationLog,
     tasks: TaskGroup,
@@ -118,14 +118,14 @@ struct Global {
     dir: Arc<tempfile::TempDir>,
 }
 
-fn source(memory: &Memory) -> ResourceSource {
+fn source(memory: &MemoryTiers) -> ResourceSource {
     ResourceSource::new(memory.role, memory.views(), memory.observed.clone())
 }
 
 impl Global {
     async fn start() -> Self {
         tls::install_provider();
-        let memory = Memory::new(ControlPlaneRole::Global, 0xa);
+        let memory = MemoryTiers::new(ControlPlaneRole::Global, 0xa);
         let signing = SigningKey::generate().unwrap();
         let pem = serde_json::to_value(SecretSpec::of(signing.private_pem().as_bytes())).unwrap();
         memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", "zone-token-signing-key-1", pem);
@@ -147,7 +147,7 @@ impl Global {
 
     fn serve(
         name: &'static str,
-        memory: Memory,
+        memory: MemoryTiers,
         signing: SigningKey,
         dir: Arc<tempfile::TempDir>,
         tls: tls::ServerTls,
@@ -278,7 +278,7 @@ impl Global {
 
 /// A zone with Ursa's client.
 struct Zone {
-    memory: Memory,
+    memory: MemoryTiers,
     name: &'static str,
     status: watch::Receiver<ClientStatus>,
     zone_acks: ZoneAcks,
@@ -292,25 +292,25 @@ struct Zone {
 impl Zone {
     fn start(global: &Global, name: &'static str, history: u128) -> Self {
         Self::with(
-            Memory::new(ControlPlaneRole::Zone, history),
+            MemoryTiers::new(ControlPlaneRole::Zone, history),
             global,
             name,
             ZoneTokenSource::Text(global.token(name).into()),
         )
     }
 
-    fn with(memory: Memory, global: &Global, name: &'static str, token: ZoneTokenSource) -> Self {
+    fn with(memory: MemoryTiers, global: &Global, name: &'static str, token: ZoneTokenSource) -> Self {
         Self::at(memory, global, vec![format!("grpcs://{}", global.address)], name, token)
     }
 
     /// A zone that has the addresses of several nodes.
-    fn across(memory: Memory, nodes: &[&Global], name: &'static str) -> Self {
+    fn across(memory: MemoryTiers, nodes: &[&Global], name: &'static str) -> Self {
         let addresses = nodes.iter().map(|n| n.address.to_string()).collect();
         let token = ZoneTokenSource::Text(nodes[0].token(name).into());
         Self::at(memory, nodes[0], addresses, name, token)
     }
 
-    fn at(memory: Memory, global: &Global, addresses: Vec<String>, name: &'static str, token: ZoneTokenSource) -> Self {
+    fn at(memory: MemoryTiers, global: &Global, addresses: Vec<String>, name: &'static str, token: ZoneTokenSource) -> Self {
         let (tasks, stages, metrics) = (TaskGroup::new(), PropagationLog::default(), SyncMetrics::default());
         let config = ClientConfig {
             zone: name.parse().unwrap(),
@@ -361,7 +361,7 @@ impl Zone {
         .await;
     }
 
-    async fn stop(self) -> Memory {
+    async fn stop(self) -> MemoryTiers {
         self.tasks.cancel_token().cancel();
         wait::within("the zone ends", self.tasks.idle()).await;
         assert_eq!(self.tasks.panics(), 0);
@@ -370,7 +370,7 @@ impl Zone {
 }
 
 /// Number of changesets since a revision that changed a resource. (Others only record the global's revision.)
-fn changesets_since(memory: &Memory, revision: u64) -> usize {
+fn changesets_since(memory: &MemoryTiers, revision: u64) -> usize {
     let view = memory.view();
     let changes = view.changes_since(revision).unwrap();
     changes.filter(|c| !c.changes.is_empty()).count()

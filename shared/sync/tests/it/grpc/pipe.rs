@@ -10,7 +10,7 @@ use tokio::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum PipeMode {
     Forward,
     /// Open connections are closed, and new ones are closed as soon as they are accepted.
     Cut,
@@ -18,17 +18,17 @@ pub enum Mode {
     Silent,
 }
 
-pub struct Pipe {
+pub struct FaultyPipe {
     pub address: SocketAddr,
-    mode: watch::Sender<Mode>,
+    mode: watch::Sender<PipeMode>,
     _task: JoinSet<()>,
 }
 
-impl Pipe {
+impl FaultyPipe {
     pub async fn to(target: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (mode, modes) = watch::channel(Mode::Forward);
+        let (mode, modes) = watch::channel(PipeMode::Forward);
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut connections = JoinSet::new();
@@ -44,13 +44,13 @@ impl Pipe {
         }
     }
 
-    pub fn set(&self, mode: Mode) {
+    pub fn set(&self, mode: PipeMode) {
         self.mode.send_replace(mode);
     }
 }
 
-async fn forward(mut from: TcpStream, target: SocketAddr, mut modes: watch::Receiver<Mode>) {
-    if *modes.borrow_and_update() == Mode::Cut {
+async fn forward(mut from: TcpStream, target: SocketAddr, mut modes: watch::Receiver<PipeMode>) {
+    if *modes.borrow_and_update() == PipeMode::Cut {
         return;
     }
     let Ok(mut to) = TcpStream::connect(target).await else { return };
@@ -60,8 +60,8 @@ async fn forward(mut from: TcpStream, target: SocketAddr, mut modes: watch::Rece
             changed = modes.changed() => if changed.is_err() { return },
             // Data that is being copied when the mode changes is lost, so after a silence the connection is unusable, as with a real
             // network.
-            _ = tokio::io::copy_bidirectional(&mut from, &mut to), if mode == Mode::Forward => return,
-            () = std::future::ready(()), if mode == Mode::Cut => return,
+            _ = tokio::io::copy_bidirectional(&mut from, &mut to), if mode == PipeMode::Forward => return,
+            () = std::future::ready(()), if mode == PipeMode::Cut => return,
         }
     }
 }

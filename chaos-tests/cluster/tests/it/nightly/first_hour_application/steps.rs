@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use tokio::time::{Instant, sleep, timeout};
-use ursa_test_kit::cluster::Failure;
+use ursa_test_kit::cluster::CommandFailure;
 use ursa_test_kit::patience;
 
 use crate::nightly::first_hour::shell;
@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The calls that may fail during a step.
 #[derive(Clone, Copy)]
-pub enum Excused {
+pub enum AllowedCallFailures {
     Nothing,
     /// Redis' primary restarts. That causes one outage, also without the mesh.
     RedisRestart,
@@ -29,7 +29,7 @@ pub enum Excused {
     CartOutage,
 }
 
-impl Excused {
+impl AllowedCallFailures {
     fn covers(self, target: &str, tally: &Value) -> bool {
         match (self, target) {
             (Self::RedisRestart, "redis") | (Self::CartOutage, "redis" | "cart") => tally["outages"] == 1,
@@ -42,7 +42,7 @@ impl Excused {
 
 /// The commands of one test, and their failed expectations.
 #[derive(Default)]
-pub struct Steps {
+pub struct CommandSteps {
     failures: RefCell<Vec<String>>,
 }
 
@@ -57,7 +57,7 @@ impl Attempt {
         let command = shell(&format!("{FUNCTIONS}\n{script}"));
         let (succeeded, output) = match timeout(patience::scaled(COMMAND_TIMEOUT), command.output()).await {
             Ok(Ok(output)) => (true, output.stdout),
-            Ok(Err(Failure(output))) => (false, output + "\n"),
+            Ok(Err(CommandFailure(output))) => (false, output + "\n"),
             Err(_) => panic!("`{script}` has not ended"),
         };
         Self { succeeded, output }
@@ -74,7 +74,7 @@ impl Attempt {
     }
 }
 
-impl Steps {
+impl CommandSteps {
     /// Records a failure unless `holds` is true.
     pub fn expect(&self, holds: bool, failure: impl Display) {
         if !holds {
@@ -120,7 +120,7 @@ impl Steps {
     }
 
     /// Judges the calls of a Pod since its last report, and returns a tally for each target. The last call of each must have succeeded.
-    pub async fn calls(&self, caller: &str, step: &str, excused: Excused) -> Map<String, Value> {
+    pub async fn calls(&self, caller: &str, step: &str, excused: AllowedCallFailures) -> Map<String, Value> {
         let report = Attempt::of(&format!("report {caller}")).await.output;
         let tallies: Map<String, Value> = serde_json::from_str(&report).unwrap_or_default();
         self.expect(!tallies.is_empty(), format!("{step}: {caller} has no report: {report}"));

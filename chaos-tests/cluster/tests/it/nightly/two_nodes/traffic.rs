@@ -8,15 +8,15 @@ use futures::future::join_all;
 use nix::sched::{CloneFlags, setns};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use ursa_test_kit::cluster::{Command, wait};
-use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, SteadyCalls};
+use ursa_test_kit::cluster::{TestCommand, wait};
+use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, SteadyCalls, WorkloadClient, WorkloadProtocol};
 
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// The calls of one protocol to one address.
 struct Flow {
     name: &'static str,
-    caller: Caller,
+    caller: WorkloadClient,
     calls: SteadyCalls,
     /// The name of the instance on the second node. The server outside of the mesh has none there.
     second_instance: Option<String>,
@@ -31,7 +31,7 @@ pub(super) struct Traffic {
 
 /// Starts a runtime in the network namespace of the process whose command line ends with `marker`. It runs until the sender is dropped.
 pub(crate) async fn enter(marker: &str) -> (tokio::runtime::Handle, oneshot::Sender<()>) {
-    let pid = Command::new("pgrep --oldest --full").arg(format!(" {marker}$")).run().await;
+    let pid = TestCommand::new("pgrep --oldest --full").arg(format!(" {marker}$")).run().await;
     let namespace = File::open(format!("/proc/{}/ns/net", pid.trim())).expect("the Pod's network namespace");
     let ((report, handle), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
     std::thread::spawn(move || {
@@ -48,16 +48,16 @@ impl Traffic {
     /// succeed, and this function returns when the backend on `second_node` has answered in each protocol.
     pub(super) async fn start(marker: &str, web: &str, external: &str, second_node: &str) -> Self {
         let (runtime, thread) = enter(marker).await;
-        let call = Call::post(Body::bytes(64));
+        let call = CallSpec::post(BodyShape::bytes(64));
         let mut flows = Vec::new();
         for (name, protocol, host, port) in [
-            ("POST", Protocol::Http1, web, 8080),
-            ("gRPC", Protocol::Grpc, web, 8081),
-            ("TCP", Protocol::Tcp, web, 8082),
-            ("POST through the egress", Protocol::Http1, external, 80),
+            ("POST", WorkloadProtocol::Http1, web, 8080),
+            ("gRPC", WorkloadProtocol::Grpc, web, 8081),
+            ("TCP", WorkloadProtocol::Tcp, web, 8082),
+            ("POST through the egress", WorkloadProtocol::Http1, external, 80),
         ] {
             let address = format!("{host}:{port}").parse().unwrap();
-            let caller = runtime.spawn(Caller::start(protocol, address)).await.unwrap();
+            let caller = runtime.spawn(WorkloadClient::start(protocol, address)).await.unwrap();
             // No proxy can move an open TCP connection to another Pod.
             let caller = if protocol.is_tcp() { caller } else { caller.reuse_connections() };
             // Several calls in a row reach both backends, or both ingresses.
@@ -86,7 +86,7 @@ impl Traffic {
     /// Waits until the backend on the second node has answered a call of each protocol that began after `since`.
     pub(super) async fn second_node_answers(&self, since: Instant) {
         for flow in self.flows.iter().filter(|flow| flow.second_instance.is_some()) {
-            let is_answer = |outcome: &Outcome| outcome.started > since && outcome.instance == flow.second_instance;
+            let is_answer = |outcome: &ObservedCall| outcome.started > since && outcome.instance == flow.second_instance;
             let check = async || flow.caller.outcomes().iter().any(is_answer);
             wait(&format!("the second node answers {}", flow.name)).until(check).await;
         }
@@ -111,7 +111,7 @@ impl Traffic {
 /// The callers' results. `Display` prints the number, time and kind of the failures.
 pub(super) struct Results {
     origin: Instant,
-    flows: Vec<(&'static str, Vec<Outcome>)>,
+    flows: Vec<(&'static str, Vec<ObservedCall>)>,
 }
 
 impl Results {
