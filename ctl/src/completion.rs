@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
-use ursa_ctl_client::client::{BlockingClient, PAGE};
+use ursa_ctl_client::client::{BlockingClient, MAX_PAGE_SIZE};
 use ursa_ctl_client::contexts::ContextStore;
 use ursa_ctl_client::error::Result;
 
@@ -123,7 +123,7 @@ fn suggestions(client: &mut BlockingClient, mesh: &str, wanted: &WordKind, last:
     let mut names = |word: &str, prefix: &str| -> Result<BTreeSet<String>> {
         let kind = kinds.find(word)?;
         let typed = last.strip_prefix(prefix).unwrap_or_default();
-        let all = client.list(&format!("{}?name={}", kind.list(mesh), part(typed)), PAGE)?;
+        let all = client.list(&format!("{}?name={}", kind.list(mesh), part(typed)), MAX_PAGE_SIZE)?;
         Ok(all.iter().map(|resource| format!("{prefix}{}", display_name(resource))).collect())
     };
     match wanted {

@@ -152,7 +152,7 @@ fn refuse_kuma_2(word: &str) -> Result<()> {
     {
         Some((_, name, now)) => Err(Error::usage(format!(
             "{name} is a kind of Kuma 2 that was replaced by {now}; {}, and `ursactl types` lists all types of this version",
-            ursa_model::read::CONVERTER
+            ursa_model::read::MIGRATE_HINT
         ))),
         None => Ok(()),
     }

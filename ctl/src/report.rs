@@ -7,7 +7,7 @@ use crate::text::wrap;
 /// Width of the verdict column, including the gap after it.
 const INDENT: usize = 9;
 /// Minimum width for wrapping, even on a narrower terminal.
-const LEAST: usize = 40;
+const MIN_WIDTH: usize = 40;
 
 /// Formats a finding. `width` is the terminal's width, if the text must fit.
 pub(crate) fn render(finding: &CheckFinding, width: Option<usize>, paint: Paint) -> String {
@@ -17,7 +17,7 @@ pub(crate) fn render(finding: &CheckFinding, width: Option<usize>, paint: Paint)
         CheckStatus::Failed => ("failed", Colour::Red),
         CheckStatus::Unknown => ("unknown", Colour::Faint),
     };
-    let room = width.map_or(usize::MAX, |width| width.saturating_sub(INDENT).max(LEAST));
+    let room = width.map_or(usize::MAX, |width| width.saturating_sub(INDENT).max(MIN_WIDTH));
     let mut text = paint.paint(colour, word) + &" ".repeat(INDENT - word.len());
     text += &wrap(&line(&finding.message), room).join(&format!("\n{}", " ".repeat(INDENT)));
     text.push('\n');

@@ -8,7 +8,7 @@ use crate::text::wrap;
 /// Columns that are dropped, in this order, if the terminal is too narrow. `describe` shows their content.
 const SPARE: [&str; 3] = ["AGE", "CONNECTED", "VERSION"];
 /// Minimum width of a wrapped last column.
-const LEAST_TEXT: usize = 24;
+const MIN_TEXT_WIDTH: usize = 24;
 const GAP: &str = "  ";
 
 /// One field of a row.
@@ -125,7 +125,7 @@ impl Table {
             let last = widths.len().saturating_sub(1);
             let least = |(column, width): (usize, &usize)| {
                 if self.text && column == last {
-                    (*width).min(LEAST_TEXT)
+                    (*width).min(MIN_TEXT_WIDTH)
                 } else {
                     *width
                 }
@@ -149,7 +149,7 @@ impl Table {
             && let Some((last, before)) = widths.split_last_mut()
         {
             let taken: usize = before.iter().filter(|width| **width > 0).map(|width| width + GAP.len()).sum();
-            *last = (*last).min(width.saturating_sub(taken).max(LEAST_TEXT));
+            *last = (*last).min(width.saturating_sub(taken).max(MIN_TEXT_WIDTH));
         }
     }
 

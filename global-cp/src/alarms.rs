@@ -73,7 +73,7 @@ pub(crate) fn start(host: &ControlPlaneProcess, node: u64, settings: &Notificati
     }
     let alarms = Arc::new(Alarms {
         plane: host.plane.clone(),
-        own_state: host.plane_source(),
+        own_state: host.self_check_source(),
         node,
         receivers,
         interval: settings.interval,

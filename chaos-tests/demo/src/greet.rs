@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::bring_up;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::mesh::{DemoMesh, DemoOptions, SOON, StopSignals, describe, echo_reply, final_checks};
+use ursa_harness::mesh::{DemoMesh, DemoOptions, StopSignals, WAIT_TIMEOUT, describe, echo_reply, final_checks};
 use ursa_harness::processes::wait::{POLL, PollOutcome, wait_through, wait_until};
 use ursa_harness::report::ScenarioReport;
 
@@ -120,7 +120,7 @@ pub async fn start(demo: &mut DemoMesh, options: &DemoOptions, show: DemoVariant
 /// If the wait times out.
 pub(super) async fn answers(demo: &DemoMesh) -> anyhow::Result<()> {
     let api = TestHttpClient::new(demo.call().target);
-    wait_through("the backend answers the frontend", SOON, POLL, async || {
+    wait_through("the backend answers the frontend", WAIT_TIMEOUT, POLL, async || {
         let answer = api.get("/").await?;
         Ok(echo_reply(&answer).map_or_else(|_| PollOutcome::NotYet(describe(&answer)), PollOutcome::Ready))
     })

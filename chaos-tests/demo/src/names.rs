@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use tokio::time::Instant;
 use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient};
 use ursa_harness::mesh::programs::OUTSIDE;
-use ursa_harness::mesh::{DemoMesh, SOON, answered, bring_up, describe, echo_reply};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, answered, bring_up, describe, echo_reply};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
 use ursa_harness::traffic::switch::{PolicySwitchProbe, PolicyVersionSeen};
@@ -149,7 +149,7 @@ pub(crate) async fn act(demo: &mut DemoMesh) -> anyhow::Result<()> {
 /// If the redirection cannot be installed, or a name is not answered in time.
 pub async fn redirect(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.fleet.start(demo.places.outside())?;
-    demo.fleet.wait_ready(OUTSIDE, SOON).await?;
+    demo.fleet.wait_ready(OUTSIDE, WAIT_TIMEOUT).await?;
     for file in RESOURCES {
         demo.apply(file).await?;
     }
@@ -169,7 +169,7 @@ pub async fn redirect(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.report.note("dataplane transparent-proxy install --redirect-inbound=false");
     for (name, instance) in NAMES {
         let begin = Instant::now();
-        let (address, _) = wait_through(&format!("{name} is answered by {instance}"), SOON, POLL, async || {
+        let (address, _) = wait_through(&format!("{name} is answered by {instance}"), WAIT_TIMEOUT, POLL, async || {
             let Ok(address) = resolve(name).await else {
                 return Ok(PollOutcome::NotYet("there is no such name".into()));
             };
@@ -215,15 +215,15 @@ async fn fail_over(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
     for process in ["backend-east", "backend-east-app"] {
         demo.fleet.signal(process, nix::sys::signal::Signal::SIGKILL)?;
     }
-    let seen = probe.watch(&template, died, SOON, side("east")).await?;
+    let seen = probe.watch(&template, died, WAIT_TIMEOUT, side("east")).await?;
     demo.report.did("the first answer from zone west", seen.first_new);
     let mut wrong = seen.wrong;
     for process in ["backend-east-app", "backend-east"] {
-        demo.fleet.wait_gone(process, SOON).await?;
+        demo.fleet.wait_gone(process, WAIT_TIMEOUT).await?;
         demo.fleet.restart(process)?;
-        demo.fleet.wait_ready(process, SOON).await?;
+        demo.fleet.wait_ready(process, WAIT_TIMEOUT).await?;
     }
-    let seen = probe.watch(&template, Instant::now(), SOON, side("west")).await?;
+    let seen = probe.watch(&template, Instant::now(), WAIT_TIMEOUT, side("west")).await?;
     demo.report
         .did("the backend in east is ready again: the first answer from there", seen.first_new);
     demo.fleet.remember_new_envoys();

@@ -20,7 +20,7 @@ use http::Method;
 use tokio::task::JoinSet;
 use ursa_harness::client::{HttpTarget, TestHttpClient};
 use ursa_harness::mesh::topology::{DemoProxy, port};
-use ursa_harness::mesh::{DemoMesh, SOON, START, bring_up};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, bring_up};
 use ursa_harness::processes::ports;
 use ursa_harness::processes::wait::{POLL, PollOutcome, wait_through};
 use ursa_runtime::{CancellationToken, heartbeat};
@@ -107,7 +107,7 @@ impl Workload {
         for (port, protocol) in (port::OUTBOUND..).zip(self.calls) {
             let caller = WorkloadClient::start(*protocol, self.proxy().at(port)).await.without_record();
             let what = format!("{} can call through its port {port}", self.name);
-            wait_through(&what, SOON, POLL, async || {
+            wait_through(&what, WAIT_TIMEOUT, POLL, async || {
                 let outcome = caller.call(CallSpec::default()).await;
                 Ok(if outcome.is_ok() {
                     PollOutcome::Ready(())
@@ -147,7 +147,7 @@ pub async fn start(demo: &mut DemoMesh) -> anyhow::Result<DemoShop> {
             bring_up::start_proxy_alone(demo, &one.proxy()).await?;
         }
         let names: Vec<String> = group().map(|one| one.proxy().name).collect();
-        try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START))).await?;
+        try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START_TIMEOUT))).await?;
         for (one, callers) in group().zip(join_all(group().map(Workload::callers)).await) {
             let Some((protocol, _)) = one.serves else {
                 load = callers?;

@@ -43,7 +43,7 @@ pub struct RunCounters {
     pub reads: u64,
     pub unknown: u64,
     /// Number of committed writes that a client computed from the leader's local state, without a read barrier. The next field,
-    /// `overtaken`, counts the writes of this kind that failed because the leader lost leadership.
+    /// `conflict_reason`, counts the writes of this kind that failed because the leader lost leadership.
     pub early: u64,
     pub overtaken: u64,
     /// Writes that were sent as soon as a node became the leader.

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
-use ursa_pki::node::{ClusterCa, ClusterName, NODE_LIFE};
+use ursa_pki::node::{ClusterCa, ClusterName, NODE_CERT_LIFETIME};
 use ursa_runtime::tasks::{OnExit, TaskGroup};
 use ursa_state::Revision;
 use ursa_store::{NodeTls, RaftTimings, log};
@@ -112,7 +112,7 @@ fn make_certificates() -> BTreeMap<u64, NodeTls> {
     let material = ClusterCa::generate(&name, now).unwrap();
     let ca = ClusterCa::load(&material).unwrap();
     let issue = |id| {
-        let made = ca.issue(id, &["127.0.0.1".to_owned()], NODE_LIFE, now).unwrap();
+        let made = ca.issue(id, &["127.0.0.1".to_owned()], NODE_CERT_LIFETIME, now).unwrap();
         let tls = NodeTls {
             ca_pem: material.cert_pem.clone(),
             cert_pem: made.cert_pem,

@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode, Uri, body::Bytes, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
-use ursa_client::{AdminChange, BufferedRequest, CONNECT, RESPONSE_TIMEOUT, RestConnection, server_name};
+use ursa_client::{AdminChange, BufferedRequest, CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, server_name};
 use ursa_runtime::error::ErrorChain;
 use ursa_runtime::tls;
 
@@ -31,7 +31,7 @@ const PROBE: Duration = Duration::from_secs(5);
 /// Maximum number of attempts for a request whose connection breaks or whose outcome is unknown.
 const ATTEMPTS: usize = 4;
 /// Maximum page size of the API.
-pub const PAGE: usize = 1000;
+pub const MAX_PAGE_SIZE: usize = 1000;
 /// Maximum number of items that are read from a list.
 const MAX_ITEMS: usize = 1_000_000;
 
@@ -185,7 +185,7 @@ impl BlockingClient {
     pub fn list(&mut self, path: &str, limit: usize) -> Result<Vec<Value>> {
         let limit = limit.min(MAX_ITEMS);
         let joint = if path.contains('?') { '&' } else { '?' };
-        let mut next = Some(format!("{path}{joint}size={}", limit.clamp(1, PAGE)));
+        let mut next = Some(format!("{path}{joint}size={}", limit.clamp(1, MAX_PAGE_SIZE)));
         let mut items = Vec::new();
         while let Some(path) = next.filter(|_| items.len() < limit) {
             let mut page = self.get(&path)?;
@@ -322,7 +322,7 @@ impl BlockingClient {
         let limit = if self.addresses.len() > 1 {
             CONNECT_TO_ONE_OF_SEVERAL
         } else {
-            CONNECT
+            CONNECT_TIMEOUT
         };
         let local = self
             .forward

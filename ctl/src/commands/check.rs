@@ -282,7 +282,10 @@ fn findings(facts: &Facts) -> Vec<check::NamedCheckResult> {
     let reported = facts.health.iter().flat_map(|report| &report.checks);
     let others = reported.filter(|reported| CHECKS.iter().all(|(name, _)| *name != reported.check));
     let mut all: Vec<check::NamedCheckResult> = listed.chain(others.cloned()).collect();
-    for offer in all.iter_mut().filter(|check| check.finding.advice.ends_with(retries::APPLY)) {
+    for offer in all
+        .iter_mut()
+        .filter(|check| check.finding.advice.ends_with(retries::APPLY_COMMAND))
+    {
         offer.finding.advice += &flags(&facts.access);
     }
     all
@@ -345,7 +348,7 @@ impl CheckArgs {
 fn text(found: &[check::NamedCheckResult]) -> String {
     let (width, paint) = (width(), Paint::stdout());
     // Do not wrap the findings that contain a long shell command, which a line break would split.
-    let commands = [retries::APPLY, ursa_model::port_protocol::FIELD_MANAGER];
+    let commands = [retries::APPLY_COMMAND, ursa_model::port_protocol::FIELD_MANAGER];
     let line = |check: &check::NamedCheckResult| {
         render(
             &check.finding,

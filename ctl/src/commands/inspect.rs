@@ -2,7 +2,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 use ursa_api::inspect::{InspectedInboundRules, InspectedRule, InspectedRules, LayoutPort, ProxyLayout, ResourceMeta};
-use ursa_ctl_client::client::{BlockingClient, PAGE, typed};
+use ursa_ctl_client::client::{BlockingClient, MAX_PAGE_SIZE, typed};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::kind::{caller::SpiffeIdMatchType, dataplane_insight::DataplaneInsight, mesh_traffic_permission::PermissionMatch};
 use ursa_model::on_demand::LoadedServices;
@@ -142,7 +142,7 @@ impl InspectArgs {
     }
 
     fn service(&self, client: &mut BlockingClient, kinds: &Kinds, target: &Target, path: &str, title: &str) -> Result<()> {
-        let proxies = client.list(&format!("{path}/_dataplanes"), PAGE)?;
+        let proxies = client.list(&format!("{path}/_dataplanes"), MAX_PAGE_SIZE)?;
         if self.json {
             return print_data(&as_json(&json!({"total": proxies.len(), "items": proxies}))?);
         }

@@ -16,7 +16,7 @@ use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 use ursa_diagnosis::suggest::{SuggestionsBody, UNLOCKED};
 use ursa_model::labels::{K8S_NAMESPACE, ZONE};
-use ursa_traffic::ledger::RECENT;
+use ursa_traffic::ledger::RECENT_SECONDS;
 
 use self::changes::{Changes, Facts};
 use self::cluster::Inventory;
@@ -80,8 +80,8 @@ pub struct LockArgs {
 /// Returns the longest window that has no call from before `age` seconds. The control plane rounds long windows up to minutes or hours.
 fn window_within(age: u64) -> u64 {
     match age.saturating_sub(REPORT_DELAY) {
-        age if age <= RECENT => age,
-        age if age <= 6 * HOUR => age.saturating_sub(120).max(RECENT),
+        age if age <= RECENT_SECONDS => age,
+        age if age <= 6 * HOUR => age.saturating_sub(120).max(RECENT_SECONDS),
         age => (age - 2 * HOUR).max(6 * HOUR - 120),
     }
 }
@@ -373,7 +373,9 @@ mod tests {
     fn rounded_traffic_window_starts_after_the_namespace_was_added() {
         for age in MIN_WINDOW + REPORT_DELAY..9 * HOUR {
             let window = window_within(age);
-            let unit = [(6 * HOUR, HOUR), (RECENT, 60)].into_iter().find(|(above, _)| window > *above);
+            let unit = [(6 * HOUR, HOUR), (RECENT_SECONDS, 60)]
+                .into_iter()
+                .find(|(above, _)| window > *above);
             let rounded = unit.map_or(window, |(_, unit)| window.next_multiple_of(unit) + unit);
             assert!(rounded + REPORT_DELAY <= age && window >= age / 3, "{age}: {window}");
         }

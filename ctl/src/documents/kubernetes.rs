@@ -9,7 +9,7 @@ use ursa_model::{
     Kind,
     kind::SpecEncoding,
     labels,
-    read::{CONVERTER, METADATA, unknown_field},
+    read::{METADATA, MIGRATE_HINT, unknown_field},
 };
 
 use super::{IDENTITY, ROLLOUT, ROLLOUT_ANNOTATIONS};
@@ -51,7 +51,7 @@ pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Converted> {
         .is_some_and(|own| own == "system.kuma.io/secret" || own == "system.kuma.io/global-secret")
     {
         return Err(Error::usage(format!(
-            "this is a Secret of Kubernetes: apply it with kubectl, or write `type: Secret` with `data`; {CONVERTER}"
+            "this is a Secret of Kubernetes: apply it with kubectl, or write `type: Secret` with `data`; {MIGRATE_HINT}"
         )));
     }
     if let Some(version) = object.get("apiVersion").filter(|version| *version != API_VERSION) {

@@ -193,7 +193,7 @@ async fn acknowledgement_is_stored_without_a_receiver_and_survives_restart() {
 /// Returns a MeshTrust whose CA expires in 23 hours.
 fn expiring_trust(mesh: &str) -> Value {
     let (domain, now) = ("old.example".parse().unwrap(), time::OffsetDateTime::now_utc());
-    let made = now - ursa_pki::ca::CA_LIFE + time::Duration::minutes(23 * 60 + 30);
+    let made = now - ursa_pki::ca::CA_LIFETIME + time::Duration::minutes(23 * 60 + 30);
     let bundle = json!({"type": "Pem", "pem": {"value": ursa_pki::CertificateAuthority::generate(&domain, made).unwrap().cert_pem}});
     json!({"type": "MeshTrust", "mesh": mesh, "name": "old", "spec": {"trustDomain": "old.example", "caBundles": [bundle]}})
 }

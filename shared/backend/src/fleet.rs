@@ -26,7 +26,7 @@ pub const REPLACED_AFTER: Duration = Duration::from_secs(3600);
 pub const REMOVED_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Whether the machine's Enrolment still exists and names this machine. Only then is the machine's credential valid.
-pub fn holds_place(view: &StoreView, machine: &str) -> bool {
+pub fn is_enrolled_machine(view: &StoreView, machine: &str) -> bool {
     let key = machine
         .rsplit_once('.')
         .and_then(|(place, _)| ResourceKey::new(Kind::Enrolment, "", place).ok());
@@ -57,7 +57,7 @@ pub fn has_revoked_since(view: &StoreView, revision: Revision) -> bool {
     let mut machines = before
         .filter(|before| before.kind() == Kind::Enrolment)
         .filter_map(|place| place.label(MACHINE));
-    machines.any(|machine| !holds_place(view, machine))
+    machines.any(|machine| !is_enrolled_machine(view, machine))
 }
 
 /// Returns the operations that clean up fleets. They mark absent machines, delete the Enrolments of machines that stay absent, and delete
@@ -88,6 +88,6 @@ pub fn upkeep(view: &StoreView, now: Timestamp) -> Vec<WriteOp> {
     });
     let revoked = view
         .list(Kind::Dataplane)
-        .filter(|dataplane| dataplane.label(MACHINE).is_some_and(|machine| !holds_place(view, machine)));
+        .filter(|dataplane| dataplane.label(MACHINE).is_some_and(|machine| !is_enrolled_machine(view, machine)));
     places.chain(revoked.map(|dataplane| delete(dataplane))).collect()
 }

@@ -25,7 +25,7 @@ use ursa_runtime::outbound::TcpConnector;
 use ursa_runtime::tls::{self, TlsFailureCause};
 
 /// Timeout for connecting to one node.
-pub const CONNECT: Duration = Duration::from_secs(10);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a response. A control plane responds within a minute, even if it waits for zones or for a new leader.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a response that is read into memory. A page of 1,000 resources takes a few MiB.
@@ -42,7 +42,7 @@ pub enum Error {
     #[error("{0}")]
     Unreachable(String),
     /// No REST API listens at this address. Use another port.
-    #[error("{}", ServerKind::Api.is_not_at(.0))]
+    #[error("{}", ServerKind::Api.wrong_address_message(.0))]
     Port(String),
     /// The server's certificate was rejected. Trust another CA, or use a server name that is in the certificate.
     #[error("{0}; --ca-file names the CA of its certificate")]
@@ -213,7 +213,7 @@ mod tests {
         tasks.spawn("server", OnExit::Shutdown, |_| served);
 
         let tls = tls::client_config(server.ca_pem().as_bytes(), &["http/1.1"]).unwrap();
-        let mut connection = RestConnection::open(&address, tls, CONNECT).await.unwrap();
+        let mut connection = RestConnection::open(&address, tls, CONNECT_TIMEOUT).await.unwrap();
         let request = |path| request(&address, "", &Method::GET, path, None).unwrap();
         for _ in 0..2 {
             let (_, body) = connection.exchange(request("/"), RESPONSE_TIMEOUT).await.unwrap();

@@ -7,4 +7,4 @@ mod change;
 mod connection;
 
 pub use change::{AdminChange, part};
-pub use connection::{BufferedRequest, CONNECT, Error, RESPONSE_TIMEOUT, RestConnection, request, server_name};
+pub use connection::{BufferedRequest, CONNECT_TIMEOUT, Error, RESPONSE_TIMEOUT, RestConnection, request, server_name};

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Length of the newest period whose calls decide the verdict, in seconds. A proxy reports at least once in this time.
-pub const LATEST: u64 = 10;
+pub const LATEST_SECONDS: u64 = 10;
 /// Minimum number of bad calls in the newest period from which the calls alone prove a failure.
 const MIN_BAD_CALLS: u64 = 3;
 
@@ -31,7 +31,7 @@ pub fn counted(ends: &CallEndpoints, windows: &[TrafficWindow]) -> CallCounts {
 }
 
 /// Returns the findings for the calls between `ends`, and for alarms about these calls. `evidence` has the calls of the last minute, and
-/// `latest` those of the last [`LATEST`] seconds. Only the newest calls can give the verdict `Failed`, because an older fault may be fixed.
+/// `latest` those of the last [`LATEST_SECONDS`] seconds. Only the newest calls can give the verdict `Failed`, because an older fault may be fixed.
 pub fn findings(ends: &CallEndpoints, evidence: &IncidentEvidence, latest: &[TrafficWindow]) -> Vec<CallFinding> {
     let incidents = incident::of(evidence).alarms.into_iter();
     let own = incidents.filter(|incident| incident.alarm.edges.iter().any(|edge| ends.includes(edge)));
@@ -129,7 +129,7 @@ fn of_calls(ends: &CallEndpoints, minute: &CallCounts, latest: &CallCounts) -> C
     let advice = Vec::from_iter(advice.map(|(_, text)| text.as_str()).chain(protocol)).join(". ");
     if latest.calls() > 0 {
         message += &format!(
-            ". In the last {LATEST} seconds, {} of {} calls went wrong",
+            ". In the last {LATEST_SECONDS} seconds, {} of {} calls went wrong",
             bad(latest),
             latest.calls()
         );

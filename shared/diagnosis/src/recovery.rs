@@ -23,7 +23,7 @@ const MIN_CALLS: u64 = 5;
 /// Maximum number of callers in a baseline, and of its ports.
 const MAX_KEPT: usize = 10;
 /// The least rise of the share of bad calls that a baseline assumes. It limits the number of calls that a recovery needs.
-const LEAST_RISE: f64 = 0.1;
+const MIN_RISE: f64 = 0.1;
 /// A zone that started at most this many seconds after an alarm's first bad call has raised that alarm itself.
 const RAISED_AFTER: u64 = 10;
 
@@ -143,7 +143,7 @@ impl AlarmBaseline {
         let rise = if self.what == AlarmKind::Slow {
             1.0
         } else {
-            (self.share - self.usual_share).max(LEAST_RISE)
+            (self.share - self.usual_share).max(MIN_RISE)
         };
         let share = (bad as f64 / calls.max(1) as f64).min(1.0);
         if calls >= MIN_CALLS && share > self.usual_share + RECOVERED_RISE.min(rise / 4.0) {

@@ -71,7 +71,7 @@ pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
 ///
 /// # Errors
 /// The message contains a type that is not known.
-pub fn to_shown_json(mut message: DynamicMessage) -> Result<Value, String> {
+pub fn to_display_json(mut message: DynamicMessage) -> Result<Value, String> {
     to_json(&message).or_else(|_| {
         fill_missing_any_types(&mut message);
         to_json(&message)
@@ -183,7 +183,7 @@ mod tests {
         filter.set_field_by_name("typed_config", Field::Message(pack(&switch).unwrap()));
         to_json(&filter).unwrap_err();
         assert_eq!(
-            to_shown_json(filter).unwrap()["typedConfig"]["config"]["@type"],
+            to_display_json(filter).unwrap()["typedConfig"]["config"]["@type"],
             "type.googleapis.com/google.protobuf.Empty"
         );
     }

@@ -8,7 +8,7 @@
 use serde_json::Value;
 
 /// Envoy's format commands that take no argument, such as `%PROTOCOL%`.
-pub const PLAIN: &[&str] = &[
+pub const PLAIN_COMMANDS: &[&str] = &[
     "ACCESS_LOG_TYPE",
     "BYTES_RECEIVED",
     "BYTES_RETRANSMITTED",
@@ -346,7 +346,7 @@ impl<'a> Command<'a> {
         let is_path = |names: &str| names.split(':').all(|name| name.split('/').all(word));
         match self.argument {
             None if self.name == "START_TIME" => self.length.is_none(),
-            None => PLAIN.contains(&self.name) && optional_length,
+            None => PLAIN_COMMANDS.contains(&self.name) && optional_length,
             Some(format) if TIME_COMMANDS.contains(&self.name) => self.length.is_none() && is_time_format(format),
             Some(headers) if HEADER_COMMANDS.contains(&self.name) => {
                 let (first, second) = headers.split_once('?').unwrap_or((headers, headers));
@@ -473,7 +473,7 @@ pub fn refusal(command: &str) -> String {
     let with_argument = [HEADER_COMMANDS, METADATA_COMMANDS, OTHERS]
         .iter()
         .any(|names| names.contains(&name));
-    if with_argument || PLAIN.contains(&name) {
+    if with_argument || PLAIN_COMMANDS.contains(&name) {
         return format!("{command} does not match the syntax of Envoy's command operator {name}");
     }
     format!("{command} is not a known command operator of Envoy")

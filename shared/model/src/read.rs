@@ -26,7 +26,7 @@ mod tests;
 
 use field_path::{Fault, FieldPath, Step};
 use unknown::RemovedFields;
-pub use unknown::{CONVERTER, nearest, unknown_field};
+pub use unknown::{MIGRATE_HINT, nearest, unknown_field};
 use value::{Reader, Type};
 
 /// Maximum number of unknown fields reported.

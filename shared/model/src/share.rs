@@ -8,7 +8,7 @@ use std::{fmt, str::FromStr};
 
 use sha2::{Digest, Sha256};
 
-pub use crate::kind::rollout::WHOLE;
+pub use crate::kind::rollout::FULL_PERCENT;
 use crate::{Resource, labels::K8S_NAMESPACE};
 
 /// The policy label that limits a policy to some proxies. `in-10` applies the policy to 10 % of the proxies, and `out-10` to the other 90 %.
@@ -30,7 +30,7 @@ impl RolloutShare {
     pub fn contains(self, dataplane: &Resource) -> bool {
         match self {
             Self::In(0) => false,
-            Self::In(percent) => percent >= WHOLE || number(dataplane) < percent,
+            Self::In(percent) => percent >= FULL_PERCENT || number(dataplane) < percent,
             Self::Out(percent) => !Self::In(percent).contains(dataplane),
         }
     }
@@ -45,7 +45,7 @@ fn number(dataplane: &Resource) -> u8 {
         dataplane.label(K8S_NAMESPACE).unwrap_or_default()
     );
     let [a, b, c, d, ..]: [u8; 32] = Sha256::digest(name).into();
-    u8::try_from(u32::from_be_bytes([a, b, c, d]) % u32::from(WHOLE)).unwrap_or(0)
+    u8::try_from(u32::from_be_bytes([a, b, c, d]) % u32::from(FULL_PERCENT)).unwrap_or(0)
 }
 
 impl fmt::Display for RolloutShare {
@@ -90,7 +90,7 @@ mod tests {
             assert_eq!(RolloutShare::In(10).contains(&at_global), is_in);
             assert_eq!(RolloutShare::Out(10).contains(&in_zone), !is_in);
             assert!(!is_in || RolloutShare::In(50).contains(&in_zone));
-            assert!(RolloutShare::In(WHOLE).contains(&in_zone) && !RolloutShare::In(0).contains(&in_zone));
+            assert!(RolloutShare::In(FULL_PERCENT).contains(&in_zone) && !RolloutShare::In(0).contains(&in_zone));
             inside += usize::from(is_in);
         }
         assert!((70..130).contains(&inside), "{inside}");

@@ -29,7 +29,7 @@ pub(crate) mod tests;
 pub use request::SigningRequest;
 
 /// Lifetime of a generated CA, as in Kuma.
-pub const CA_LIFE: Duration = Duration::days(3650);
+pub const CA_LIFETIME: Duration = Duration::days(3650);
 /// Certificates are backdated by this much, so that a machine whose clock is behind accepts new ones. Kuma allows 10 s.
 pub const BACKDATE: Duration = Duration::minutes(5);
 /// Maximum jitter of [`renew_at`], as a fraction of the lifetime.
@@ -159,7 +159,7 @@ impl fmt::Debug for CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Generates a self-signed CA for `domain` with an ECDSA P-256 key. It is valid from `now` minus [`BACKDATE`] until `now` plus [`CA_LIFE`].
+    /// Generates a self-signed CA for `domain` with an ECDSA P-256 key. It is valid from `now` minus [`BACKDATE`] until `now` plus [`CA_LIFETIME`].
     ///
     /// # Errors
     /// The crypto library fails.
@@ -182,8 +182,8 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial()?);
-        params.not_before = now.checked_sub(BACKDATE).ok_or(Error::Validity(CA_LIFE))?;
-        params.not_after = now.checked_add(CA_LIFE).ok_or(Error::Validity(CA_LIFE))?;
+        params.not_before = now.checked_sub(BACKDATE).ok_or(Error::Validity(CA_LIFETIME))?;
+        params.not_after = now.checked_add(CA_LIFETIME).ok_or(Error::Validity(CA_LIFETIME))?;
         let certificate = params.self_signed(&pair)?;
         Ok(CaMaterial {
             cert_pem: certificate.pem(),

@@ -24,9 +24,9 @@ use crate::text;
 mod tests;
 
 /// Lifetime of a cluster's CA: ten years.
-pub const CA_LIFE: Duration = Duration::days(3650);
+pub const CA_LIFETIME: Duration = Duration::days(3650);
 /// Default lifetime of a node's certificate: a year.
-pub const NODE_LIFE: Duration = Duration::days(365);
+pub const NODE_CERT_LIFETIME: Duration = Duration::days(365);
 /// Certificates are backdated by this much, so that a node whose clock is behind accepts those of the others.
 const BACKDATE: Duration = Duration::minutes(5);
 /// Longest name of a cluster: a DNS label.
@@ -216,7 +216,7 @@ impl fmt::Debug for ClusterCa {
 }
 
 impl ClusterCa {
-    /// Generates a self-signed CA with an ECDSA P-256 key, valid for [`CA_LIFE`].
+    /// Generates a self-signed CA with an ECDSA P-256 key, valid for [`CA_LIFETIME`].
     ///
     /// # Errors
     /// The crypto library fails.
@@ -231,8 +231,8 @@ impl ClusterCa {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial().map_err(|error| Error::Crypto(error.to_string()))?);
-        params.not_before = now.checked_sub(BACKDATE).ok_or(Error::Validity(CA_LIFE))?;
-        params.not_after = now.checked_add(CA_LIFE).ok_or(Error::Validity(CA_LIFE))?;
+        params.not_before = now.checked_sub(BACKDATE).ok_or(Error::Validity(CA_LIFETIME))?;
+        params.not_after = now.checked_add(CA_LIFETIME).ok_or(Error::Validity(CA_LIFETIME))?;
         let certificate = params.self_signed(&pair)?;
         Ok(CaMaterial {
             cert_pem: certificate.pem(),

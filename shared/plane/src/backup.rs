@@ -39,9 +39,9 @@ use crate::ControlPlane;
 const ACCESS: &str = "a backup of the control plane";
 /// Maximum size of the request. It is enough for the largest allowed number of recipients.
 const MAX_BODY: usize = 64 * 1024;
-/// The size of each chunk of the response, in bytes. `PIECES` is the number of chunks that may be buffered for the client.
-const PIECE: usize = 256 * 1024;
-const PIECES: usize = 4;
+/// The size of each chunk of the response, in bytes. `BUFFERED_CHUNKS` is the number of chunks that may be buffered for the client.
+const CHUNK_BYTES: usize = 256 * 1024;
+const BUFFERED_CHUNKS: usize = 4;
 /// A client that reads nothing for this long is considered gone.
 const STALLED: Duration = Duration::from_secs(60);
 
@@ -78,7 +78,7 @@ async fn record(plane: &ControlPlane, site: &ControlPlaneMode, user: String) {
     let ops = Vec::from_iter(records::put(site.labels(), LAST, &now.rfc3339()).map(WriteOp::Put));
     let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), now, ops);
     set.actor = user;
-    if !matches!(within(RECORDING, plane.propose(set)).await, Ok(Ok(_))) {
+    if !matches!(within(RECORDING, plane.propose_to_store(set)).await, Ok(Ok(_))) {
         info!("the backup is complete, but its time cannot be recorded now");
     }
 }
@@ -141,7 +141,7 @@ async fn backup(parts: Parts, call: RequestContext, body: TypedBody<BackupReques
     ];
     let to: Vec<String> = recipients.iter().map(ToString::to_string).collect();
     info!(target: "audit", event = "backup_begun", user = %call.caller.user.name, history = %head.history, revision = head.revision, recipients = ?to);
-    let (sender, receiver) = mpsc::channel(PIECES);
+    let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
     let runtime = Handle::current();
     let (plane, site, user) = (parts.plane, parts.site, call.caller.user.name.clone());
     spawn_blocking(move || {
@@ -158,7 +158,7 @@ async fn backup(parts: Parts, call: RequestContext, body: TypedBody<BackupReques
 /// Writes the backup into the response body, and returns whether it is complete. This function blocks.
 fn make(export: &StateExport, recipients: &[AgeRecipient], pieces: Pieces) -> bool {
     let mut broken = BrokenOff(Some(pieces.clone()));
-    let mut out = BufWriter::with_capacity(PIECE, pieces);
+    let mut out = BufWriter::with_capacity(CHUNK_BYTES, pieces);
     let written = export.write(recipients, &mut out).and_then(|()| Ok(out.flush()?));
     // Discard the buffer. If the `BufWriter` were simply dropped, it would flush its buffer even after a failure.
     let (_, _) = out.into_parts();

@@ -434,7 +434,7 @@ impl ControlPlaneProcess {
             });
             api.gui = gui;
             api.links.clone_from(&self.links.0);
-            api.plane = Some(self.plane_source());
+            api.plane = Some(self.self_check_source());
             api.events = self.events.clone();
             api.access.anonymous_reads = self.login.anonymous_reads;
             api.provider = self.login.oidc.clone().map(OidcVerifier::new).transpose().context("login.oidc")?;

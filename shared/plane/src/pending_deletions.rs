@@ -202,7 +202,7 @@ impl PendingDeletions {
             };
             let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), vec![WriteOp::Put(put)]);
             set.actor = caller.user.name.clone();
-            let applied = self.plane.propose(set).await.map_err(|_| unavailable())?;
+            let applied = self.plane.propose_to_store(set).await.map_err(|_| unavailable())?;
             if applied.rejected.is_none() {
                 return Ok(());
             }

@@ -72,7 +72,7 @@ impl ControlPlane {
 
     /// Registers `copies` as the secondary store. Client writes then wait until the secondary store has them too. Writes that are synced
     /// from the global do not wait, because the global sends them again if they are missing. Only the first call has an effect.
-    pub fn keep_copies(&self, copies: impl SecondaryStore) {
+    pub fn set_secondary_store(&self, copies: impl SecondaryStore) {
         let _is_first = self.copies.set(Box::new(copies)).is_ok();
     }
 
@@ -142,7 +142,7 @@ impl ControlPlane {
     ///
     /// # Errors
     /// Any store error except [`Error::Rejected`].
-    pub fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
+    pub fn propose_to_store(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
         Box::pin(async move {
             let new = capabilities::new_to(&self.store, self.role, &set.ops);
             // A node that cannot store a log entry would block all later writes.
@@ -203,15 +203,15 @@ impl ControlPlane {
     /// Proposes a changeset, and waits until the [`SecondaryStore`] has it too, if there is one.
     ///
     /// # Errors
-    /// Fails as [`ControlPlane::propose`] does. Returns [`Error::Unknown`] if the write to the secondary store fails, although the change is
+    /// Fails as [`ControlPlane::propose_to_store`] does. Returns [`Error::Unknown`] if the write to the secondary store fails, although the change is
     /// already committed in the primary store.
     pub fn propose_everywhere(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, Error>> {
         Box::pin(async move {
             let Some(copies) = self.copies.get() else {
-                return self.propose(set).await;
+                return self.propose_to_store(set).await;
             };
             let keys = set.ops.iter().map(|op| op.key().clone()).collect();
-            let applied = self.propose(set).await?;
+            let applied = self.propose_to_store(set).await?;
             if applied.rejected.is_none() {
                 copies.hold(keys, applied.revision).await.map_err(Error::Unknown)?;
             }
@@ -387,7 +387,7 @@ fn not_stored(error: &Error, elsewhere: bool) -> SinkError {
 impl ChangesetSink for ControlPlane {
     fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
         Box::pin(async move {
-            Self::propose(self, set).await.map_err(|error| {
+            self.propose_to_store(set).await.map_err(|error| {
                 let elsewhere = self.store.peers().is_some() && self.store.refusing().is_some();
                 not_stored(&error, elsewhere)
             })

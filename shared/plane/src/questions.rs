@@ -17,7 +17,7 @@ use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_questions::in_effect;
 use ursa_questions::question::{
-    self, DiagnosticQuery, HeldAction, MAX_ANSWER, MAX_QUESTIONS, QueryError, QueryHandler, QueryReply, ReplyFuture, ZONE_TIMEOUT,
+    self, DiagnosticQuery, HeldAction, MAX_QUESTIONS, MAX_REPLY_BYTES, QueryError, QueryHandler, QueryReply, ReplyFuture, ZONE_TIMEOUT,
 };
 use ursa_runtime::lease::within;
 use ursa_state::{ControlPlaneRole, ObservedView, ResourceCatalog};
@@ -113,7 +113,7 @@ impl ZoneQuestions {
             .flat_map(|peers| peers.others().into_iter().map(move |id| (id, peers.channel(id))));
         let mut calls: FuturesUnordered<_> = others
             .map(|(id, channel)| {
-                let mut client = ObservedClient::new(channel).max_decoding_message_size(MAX_ANSWER + REST);
+                let mut client = ObservedClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES + REST);
                 let request = request.clone();
                 async move { (id, within(ZONE_TIMEOUT, client.ask_zone(request)).await) }
             })

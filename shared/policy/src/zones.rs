@@ -17,7 +17,7 @@ pub const LOCAL_PRIORITY: u32 = 0;
 /// Default priority of all other zones.
 pub const REMOTE_PRIORITY: u32 = 1;
 /// The lowest default priority. It is for ingresses of other zones that are unreachable or lead to no ready instance.
-pub const SILENT_PRIORITY: u32 = 2;
+pub const UNREACHABLE_PRIORITY: u32 = 2;
 
 /// Returns the merged MeshLoadBalancingStrategy for a caller's calls to a port.
 pub fn strategy(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> Option<LoadBalancingConf> {
@@ -62,7 +62,7 @@ impl CrossZoneUse {
     /// Returns the priority of another zone, or `None` if it is never called. Unreachable ingresses come after all reachable ones.
     pub fn priority(&self, zone: &str, is_silent: bool) -> Option<u32> {
         match self {
-            Self::Last => Some(if is_silent { SILENT_PRIORITY } else { REMOTE_PRIORITY }),
+            Self::Last => Some(if is_silent { UNREACHABLE_PRIORITY } else { REMOTE_PRIORITY }),
             Self::Alike => Some(if is_silent { LOCAL_PRIORITY + 1 } else { LOCAL_PRIORITY }),
             Self::By(rules) => {
                 let turn = (1..).zip(rules).find(|(_, to)| leads_to(to, zone))?.0;

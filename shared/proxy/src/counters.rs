@@ -300,7 +300,7 @@ impl Reading {
             return Some(());
         };
         // Connect time counts as latency only for clusters without HTTP requests.
-        if metric != outcome::TIME && (metric == "upstream_rq_time") != (total.counts.requests > 0) {
+        if metric != outcome::DURATION_HISTOGRAM && (metric == "upstream_rq_time") != (total.counts.requests > 0) {
             return Some(());
         }
         for bucket in buckets.split(", ").filter(|bucket| !bucket.is_empty()) {
@@ -318,8 +318,8 @@ impl Reading {
 
 /// The cluster that a metric belongs to, and the metric's own name.
 fn find<'a, 'b>(totals: &'a mut CountersByCluster, name: &'b str) -> Option<(&'a mut ClusterCounters, &'b str)> {
-    if let Some(inbound) = outcome::inbound_of(name, outcome::TIME) {
-        return Some((totals.get_mut(inbound)?, outcome::TIME));
+    if let Some(inbound) = outcome::inbound_of(name, outcome::DURATION_HISTOGRAM) {
+        return Some((totals.get_mut(inbound)?, outcome::DURATION_HISTOGRAM));
     }
     let (cluster, metric) = name.strip_prefix("cluster.")?.rsplit_once('.')?;
     let cluster = cluster.strip_suffix(".ssl").unwrap_or(cluster);

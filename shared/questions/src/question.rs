@@ -21,14 +21,14 @@ use ursa_traffic::{
 use crate::upgrade::{UpgradeOrder, ZoneUpgrade};
 
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
-pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
+pub const MAX_REPLY_BYTES: usize = 32 * 1024 * 1024;
 /// How long a zone's control plane waits for a proxy. An Envoy answers in milliseconds, for a large configuration in a second.
 pub const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a global control plane waits for a zone. It is longer than the zone's own timeout, so that the zone's error can arrive. Kuma's
 /// zones need at most 10 s.
 pub const ZONE_TIMEOUT: Duration = Duration::from_secs(11);
 /// Maximum number of concurrent proxy queries on one control plane. Further queries are rejected, because each response may take up to
-/// [`MAX_ANSWER`] bytes of memory.
+/// [`MAX_REPLY_BYTES`] bytes of memory.
 pub const MAX_QUESTIONS: usize = 8;
 /// Maximum length of a logger name. Envoy's longest name is half as long.
 const MAX_LOGGER: usize = 64;

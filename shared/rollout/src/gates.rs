@@ -13,7 +13,7 @@ use std::{
 use ursa_model::kind::rollout::RolloutGate;
 use ursa_traffic::{CallCounts, CallingWorkload, Reason, TrafficEdge};
 
-use crate::{RolloutScope, TrafficSample, WaveBaseline, float, sample::LEAST_BASELINE};
+use crate::{RolloutScope, TrafficSample, WaveBaseline, float, sample::MIN_BASELINE_CALLS};
 
 /// Evidence threshold of a single statistical test, as the natural logarithm of the likelihood ratio. If calls are independent, fewer than
 /// 1 in 100,000 tests reach the threshold by chance.
@@ -23,9 +23,9 @@ const EVIDENCE: f64 = 10.0;
 /// higher ratio.
 const SUSPICION: (f64, f64) = (0.10, 3.0);
 /// Minimum number of bad (for example failed or slow) calls before a health check reports a problem.
-const LEAST_BAD: f64 = 5.0;
+const MIN_BAD_CALLS: f64 = 5.0;
 /// Minimum number of fast calls needed to conclude that earlier slow calls were only a brief stall.
-const LEAST_QUICK: f64 = 20.0;
+const MIN_FAST_CALLS: f64 = 20.0;
 /// If there are no statistics from before the rollout, the checks assume that this many calls were made then, and that all succeeded. A pool
 /// of connections that worked counts as that many calls too.
 const ASSUMED_CALLS: u64 = 100;
@@ -242,7 +242,7 @@ impl Tally {
         let (now, before) = self.shares();
         let least_rise = measure.least_rise(self.with_changes / self.calls);
         let tolerated = before + before.min((1.0 - before) / 4.0).max(least_rise);
-        match self.bad >= LEAST_BAD && now >= tolerated {
+        match self.bad >= MIN_BAD_CALLS && now >= tolerated {
             true => evidence((self.calls, now), (self.baseline, before)),
             false => 0.0,
         }
@@ -340,7 +340,7 @@ impl GateComparison<'_> {
     pub(crate) fn is_quick(&self, group: &GateCallGroup) -> bool {
         let by_caller = self.baselines_of_callers();
         [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow).into_iter().all(|measure| {
-            let is_quick = |tally: &Tally| tally.calls >= LEAST_QUICK && tally.rise() < measure.least_rise(0.0);
+            let is_quick = |tally: &Tally| tally.calls >= MIN_FAST_CALLS && tally.rise() < measure.least_rise(0.0);
             self.tallies(measure, &by_caller).0.get(group).is_some_and(is_quick)
         })
     }
@@ -384,7 +384,7 @@ impl GateComparison<'_> {
             let of_caller = by_caller.get(&edge.from).filter(|_| is_comparable);
             let has_pool = measure == Measure::Failed && counts.requests == 0 && self.before.had_pool(edge);
             let mut baselines = has_pool.then_some(&pool).into_iter().chain(self.before.of(edge)).chain(of_caller);
-            let baseline = baselines.find(|counts| counts.calls() >= LEAST_BASELINE);
+            let baseline = baselines.find(|counts| counts.calls() >= MIN_BASELINE_CALLS);
             let measure = match (measure, baseline) {
                 (Measure::Slow(slow), Some(before)) if self.scope.has_moved(edge, before, counts) => Measure::Slow(Slow {
                     milliseconds: slow.milliseconds + FURTHER_AWAY,
@@ -434,7 +434,7 @@ impl GateComparison<'_> {
             // For slow calls, also compare with the calls to other services. A busy machine or network slows those too.
             let all_others = without.get(&GateCallGroup::All).filter(|_| measure.gate() == RolloutGate::Slow);
             let mut others = others.into_iter().chain(all_others);
-            let others = others.find(|others| others.bad >= LEAST_BAD && others.rise() >= tally.rise() / 2.0);
+            let others = others.find(|others| others.bad >= MIN_BAD_CALLS && others.rise() >= tally.rise() / 2.0);
             if measure.gate() == RolloutGate::Slow && others.is_some() && tally.rise() < MOSTLY_SLOW {
                 continue;
             }
@@ -483,7 +483,7 @@ impl GateComparison<'_> {
     fn failed_handshakes(&self) -> impl Iterator<Item = GateFailure> {
         self.now.failed_handshakes.iter().filter_map(|(edge, failed)| {
             let before = self.before.wave.failed_handshakes.get(edge).copied().unwrap_or(0);
-            (self.scope.has_tls_changes(edge) && float(*failed) >= LEAST_BAD + 2.0 * float(before)).then(|| GateFailure {
+            (self.scope.has_tls_changes(edge) && float(*failed) >= MIN_BAD_CALLS + 2.0 * float(before)).then(|| GateFailure {
                 gate: RolloutGate::Refused,
                 group: GateCallGroup::Edge(Box::new(edge.clone())),
                 text: format!(
@@ -515,7 +515,7 @@ impl GateComparison<'_> {
                 }
             }
             // A pool needs no new connections while its open ones work.
-            let is_pool = |now: &CallCounts| now.requests == 0 && now.calls() < LEAST_BASELINE && now.received_bytes > 0;
+            let is_pool = |now: &CallCounts| now.requests == 0 && now.calls() < MIN_BASELINE_CALLS && now.received_bytes > 0;
             if counts.requests == 0 && self.now.open.contains(edge) && self.now.edges.get(edge).is_some_and(is_pool) {
                 continue;
             }

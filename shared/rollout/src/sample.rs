@@ -7,7 +7,7 @@ use ursa_questions::question::{QueryHandler, TrafficFuture};
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{
     CallCounts, TrafficEdge, TrafficQuery, TrafficWindow,
-    ledger::{RECENT, ReportCoverage},
+    ledger::{RECENT_SECONDS, ReportCoverage},
     picture::MissingZone,
 };
 
@@ -18,7 +18,7 @@ const BASELINE: u64 = 90;
 /// Seconds after which the zones that have not sent a baseline are asked again.
 const BASELINE_AGAIN: u64 = 30;
 /// Minimum number of calls in a baseline.
-pub(crate) const LEAST_BASELINE: u64 = 10;
+pub(crate) const MIN_BASELINE_CALLS: u64 = 10;
 /// Minimum length in seconds of a baseline (the period before a wave) that is read from the zones' recent in-memory statistics.
 const SHORTEST_BASELINE: u64 = 30;
 /// A caller that made no calls in this many seconds before a wave is assumed to have finished its work.
@@ -85,7 +85,7 @@ impl WaveBaseline {
             return;
         }
         let ago = seconds(began, now) + 1;
-        if ago + LAST_SECONDS <= RECENT {
+        if ago + LAST_SECONDS <= RECENT_SECONDS {
             self.last_seconds.add(statistics.ask(LAST_SECONDS, Some(ago), true).await);
         }
         if rollout.status.wave <= 1 {
@@ -108,7 +108,7 @@ impl WaveBaseline {
     /// Whether the caller of `edge` used a pool before the wave: TCP connections that stayed open and worked, with too few new ones to
     /// compare with. The last seconds count on their own, because an outage before them has made the pool connect again and again.
     pub(crate) fn had_pool(&self, edge: &TrafficEdge) -> bool {
-        [(&self.wave, LEAST_BASELINE), (&self.last_seconds, 1)]
+        [(&self.wave, MIN_BASELINE_CALLS), (&self.last_seconds, 1)]
             .into_iter()
             .any(|(sample, calls)| {
                 sample.edges.get(edge).is_some_and(|counts| {
@@ -147,7 +147,7 @@ impl<'a> Statistics<'a> {
     fn before(self, time: Timestamp, now: Timestamp) -> TrafficFuture {
         // Add one second, so that rounding cannot include a later call.
         let ago = seconds(time, now) + 1;
-        let window = match RECENT.saturating_sub(ago) {
+        let window = match RECENT_SECONDS.saturating_sub(ago) {
             ..SHORTEST_BASELINE => SAVED_BASELINE,
             in_memory => in_memory.min(BASELINE),
         };
@@ -163,7 +163,7 @@ impl<'a> Statistics<'a> {
 
     /// The calls that were made since a time, limited to the last two minutes.
     pub(crate) async fn since(self, time: Timestamp, now: Timestamp) -> TrafficSample {
-        let (mut sample, window) = (TrafficSample::default(), seconds(time, now).min(RECENT));
+        let (mut sample, window) = (TrafficSample::default(), seconds(time, now).min(RECENT_SECONDS));
         if window > 0 {
             sample.add(self.ask(window, None, true).await);
         }
@@ -173,7 +173,7 @@ impl<'a> Statistics<'a> {
     /// The calls of a step that is `age` seconds old, in at most `longest` seconds. Returns `None` if [`Self::since`] covers as much.
     pub(crate) async fn whole(self, age: u64, longest: u64) -> Option<TrafficSample> {
         // Older statistics have a resolution of one minute. Shorten the window by one minute to exclude calls from before the step.
-        let window = Some(age.saturating_sub(60).min(longest)).filter(|window| *window > RECENT)?;
+        let window = Some(age.saturating_sub(60).min(longest)).filter(|window| *window > RECENT_SECONDS)?;
         Some(self.last(window).await)
     }
 }
@@ -214,7 +214,7 @@ impl TrafficSample {
     /// Returns a message if the caller of a wanted edge has not reported a bake time yet, which ended `overdue` seconds ago. Its reports
     /// must reach that end, and cover `least` seconds or a minute.
     pub(crate) fn unreported(&self, overdue: u64, least: u64, is_wanted: impl Fn(&TrafficEdge) -> bool) -> Option<String> {
-        let is_short = |reported: &ReportCoverage| reported.late > overdue || reported.seconds < least.min(RECENT / 2);
+        let is_short = |reported: &ReportCoverage| reported.late > overdue || reported.seconds < least.min(RECENT_SECONDS / 2);
         let short = self
             .reported
             .iter()

@@ -28,7 +28,7 @@ use ursa_model::{
 use ursa_policy::{name_of_outbound, select::has_labels};
 use ursa_questions::in_effect::LaggingProxy;
 use ursa_state::ResourceCatalog;
-use ursa_traffic::{CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, ledger::RECENT};
+use ursa_traffic::{CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, ledger::RECENT_SECONDS};
 
 use crate::{ActiveRollout, TrafficSample, float, refusals::RefusalJudge};
 
@@ -403,7 +403,7 @@ impl RolloutScope {
 
     /// Notes for how many seconds the whole wave has run the changes. Once samples begin after the replaced Pods have ended, all calls count.
     pub(crate) fn note_baked(&mut self, seconds: u64) {
-        if seconds >= TERMINATING + RECENT {
+        if seconds >= TERMINATING + RECENT_SECONDS {
             self.listed_ports = None;
         }
     }

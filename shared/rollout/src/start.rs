@@ -9,7 +9,7 @@ use ursa_model::{
     duration::GoDuration,
     kind::rollout::{MAX_CHANGES, Rollout, RolloutChange, RolloutGate, RolloutStatus, can_change},
     labels, name,
-    share::WHOLE,
+    share::FULL_PERCENT,
 };
 use ursa_state::{ResourceCatalog, WriteOp, WritePrecondition};
 
@@ -77,7 +77,7 @@ pub fn start(
         changes,
         ..spec(request, catalog, &mut found)
     };
-    if spec.waves.iter().any(|wave| wave.percent < WHOLE)
+    if spec.waves.iter().any(|wave| wave.percent < FULL_PERCENT)
         && let Some(change) = spec.changes.iter().find(|change| change.kind.descriptor().policy.is_none())
     {
         found.add(

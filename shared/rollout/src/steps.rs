@@ -105,7 +105,7 @@ impl ActiveRollout {
 
     /// Returns the reason why this rollout must stop, or `None`. It must stop if another writer has changed one of its resources, or if an
     /// older active rollout changes the same resource.
-    pub fn overtaken(&self, view: &StoreView) -> Option<String> {
+    pub fn conflict_reason(&self, view: &StoreView) -> Option<String> {
         let changed = self.spec.changes.iter().find_map(|change| {
             let key = change.key(self.resource.mesh())?;
             (view.get(&key).map(|stored| stored.mod_revision) != change.replaces).then_some(key)

@@ -13,7 +13,7 @@ use ursa_model::{
 };
 use ursa_questions::question::QueryHandler;
 use ursa_state::ResourceCatalog;
-use ursa_traffic::ledger::RECENT;
+use ursa_traffic::ledger::RECENT_SECONDS;
 
 use crate::{
     ActiveRollout, RolloutScope, RolloutStep, TrafficSample, WaveBaseline, blind_spots,
@@ -142,7 +142,7 @@ impl RolloutSupervisor {
             };
         }
         self.version = rollout.resource.version;
-        if let Some(why) = rollout.overtaken(&catalog.durable) {
+        if let Some(why) = rollout.conflict_reason(&catalog.durable) {
             return Some(RolloutStep::RollBack(why));
         }
         let is_running = rollout.status.phase == RolloutPhase::Running;
@@ -313,7 +313,7 @@ impl RolloutSupervisor {
     /// Returns a zone with changed proxies whose control plane has stopped during the wave, and has not yet counted calls for half of the
     /// bake time again. Without its calls, a wave that needs no minimum of calls would pass unwatched.
     fn restarted_zone(&self, rollout: &ActiveRollout, scope: &RolloutScope, sample: &TrafficSample) -> Option<&str> {
-        let least = (rollout.spec.bake.0.as_secs() / 2).min(RECENT / 2);
+        let least = (rollout.spec.bake.0.as_secs() / 2).min(RECENT_SECONDS / 2);
         let is_missing = |zone: &str| rollout.spec.min_calls == 0 && sample.missing.iter().any(|missing| missing.zone == zone);
         let is_short = |zone: &str| sample.seconds.get(zone).is_some_and(|seconds| *seconds < least);
         let mut zones = self.baseline.wave.seconds.keys().map(String::as_str);
@@ -345,7 +345,7 @@ impl RolloutSupervisor {
         let since = seconds(*self.stall_end.get_or_insert(Timestamp(now.0 + STALL * 1000)), now);
         let later = match since {
             0 => TrafficSample::default(),
-            _ => Statistics::of(rollout, zones).last(since.min(RECENT)).await,
+            _ => Statistics::of(rollout, zones).last(since.min(RECENT_SECONDS)).await,
         };
         let (before, now) = (&self.baseline, &later);
         let later = GateComparison { scope, before, now };

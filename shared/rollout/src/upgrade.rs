@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ursa_model::{
     FieldViolations, Kind, Resource, Timestamp,
     kind::rollout::{Rollout, RolloutStatus, percent_in},
-    share::WHOLE,
+    share::FULL_PERCENT,
 };
 use ursa_questions::{
     survey::ZoneReplies,
@@ -77,7 +77,7 @@ pub fn start(
         }
         room -= outdated.len();
         // A share is rounded up, so that the first wave tries the new version even in a small zone.
-        let reached = |wave| (usize::from(percent_in(spec.first_waves(wave), &zone.zone)) * outdated.len()).div_ceil(WHOLE.into());
+        let reached = |wave| (usize::from(percent_in(spec.first_waves(wave), &zone.zone)) * outdated.len()).div_ceil(FULL_PERCENT.into());
         let reached = Vec::from_iter((1..=spec.waves.len()).map(reached));
         let wave_of = |(at, unit): (usize, &&String)| ((*unit).clone(), reached.partition_point(|count| *count <= at) + 1);
         let planned: BTreeMap<_, _> = outdated.iter().enumerate().map(wave_of).collect();

@@ -4,7 +4,7 @@
 //! choose the times, and decide what follows from the result.
 
 use ursa_model::{Timestamp, kind::rollout::RolloutGate};
-use ursa_traffic::ledger::RECENT;
+use ursa_traffic::ledger::RECENT_SECONDS;
 
 use crate::{
     TrafficSample,
@@ -89,7 +89,7 @@ impl Watch {
         if now.0 < from.0 + rules.least_ms {
             return None;
         }
-        let later = statistics.last(seconds(from, now).min(RECENT)).await;
+        let later = statistics.last(seconds(from, now).min(RECENT_SECONDS)).await;
         let again = judge(&later);
         let is_confirmed = |one: &&GateFailure| {
             let mut again = again.iter().filter(|again| again.blames_rollout && again.gate == one.gate);

@@ -8,7 +8,7 @@ use ursa_model::{
     Kind, Labels,
     kind::rollout::{MAX_WAVES, RolloutWave, percent_in},
     read::nearest,
-    share::WHOLE,
+    share::FULL_PERCENT,
 };
 use ursa_state::StoreView;
 
@@ -86,17 +86,17 @@ pub fn parse_among(text: &str, known: &LabelsByZone) -> Result<Vec<RolloutWave>,
             return Err(Error::Repeated(text.to_owned()));
         }
         waves.push(wave);
-        if waves.len() + usize::from(percent_in(&waves, "") < WHOLE) > MAX_WAVES {
+        if waves.len() + usize::from(percent_in(&waves, "") < FULL_PERCENT) > MAX_WAVES {
             return Err(Error::TooMany);
         }
     }
     if waves.is_empty() {
         return Err(Error::Empty);
     }
-    if percent_in(&waves, "") < WHOLE {
+    if percent_in(&waves, "") < FULL_PERCENT {
         waves.push(RolloutWave {
             zones: BTreeSet::new(),
-            percent: WHOLE,
+            percent: FULL_PERCENT,
         });
     }
     Ok(waves)
@@ -105,10 +105,10 @@ pub fn parse_among(text: &str, known: &LabelsByZone) -> Result<Vec<RolloutWave>,
 /// Splits a wave into its names and labels, of which `rest` has none, and its percentage.
 fn words(text: &str) -> Result<(Vec<&str>, u8), Error> {
     let (list, percent) = match text.strip_suffix('%').map(str::trim_end) {
-        None => (text, Some(WHOLE)),
+        None => (text, Some(FULL_PERCENT)),
         Some(rest) => {
             let (list, number) = rest.rsplit_once(char::is_whitespace).unwrap_or(("", rest));
-            (list, number.parse().ok().filter(|percent| (1..=WHOLE).contains(percent)))
+            (list, number.parse().ok().filter(|percent| (1..=FULL_PERCENT).contains(percent)))
         }
     };
     let percent = percent.ok_or_else(|| Error::Percent(text.to_owned()))?;
@@ -154,7 +154,7 @@ pub fn describe(wave: &RolloutWave) -> String {
         false => some_of(wave.zones.iter().map(String::as_str)),
     };
     match wave.percent {
-        WHOLE => zones,
+        FULL_PERCENT => zones,
         percent => format!("{zones} {percent}%"),
     }
 }
@@ -170,7 +170,7 @@ pub fn list(waves: &[RolloutWave], zones: &LabelsByZone) -> Vec<String> {
             (true, true) => format!("{REST} (zones that join later)"),
         };
         match wave.percent {
-            WHOLE => format!("Wave {}: {names}", index + 1),
+            FULL_PERCENT => format!("Wave {}: {names}", index + 1),
             percent => format!("Wave {}: {percent}% of {names}", index + 1),
         }
     };

@@ -77,7 +77,7 @@ pub enum ServerKind {
 impl ServerKind {
     /// Returns an error message for a user who gave the wrong address. It says that this kind of server does not listen at `address`, and
     /// names the server's default port.
-    pub fn is_not_at(self, address: impl Display) -> String {
+    pub fn wrong_address_message(self, address: impl Display) -> String {
         let (port, default) = match self {
             Self::Api => ("REST API port of a control plane", 5682),
             Self::ZoneSync => ("zone sync port of a global control plane", 5685),
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn wrong_port_error_names_the_expected_server_and_port() {
         assert_eq!(
-            ServerKind::ZoneSync.is_not_at("global:5682"),
+            ServerKind::ZoneSync.wrong_address_message("global:5682"),
             "global:5682 is not the zone sync port of a global control plane; by default that is 5685"
         );
     }

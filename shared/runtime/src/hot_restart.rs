@@ -13,7 +13,7 @@ pub const REQUEST: &[u8; 8] = b"restart\n";
 /// Time in which the new sidecar must be ready.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Path of the socket at which a sidecar passes the orders of `ursactl upgrade proxies` to the machine's installer.
-pub const ORDERS: &str = "/run/ursa-upgrade.sock";
+pub const ORDERS_SOCKET: &str = "/run/ursa-upgrade.sock";
 /// Maximum size of a message at either socket, in bytes.
 pub const MAX_MESSAGE: u64 = 16 * 1024;
 

@@ -44,11 +44,11 @@ pub use change::{
     ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, OpError, OpResult, PutOp, RequestId, ResourceChange, Revision,
     RevisionChanges, StoreCommand, WriteOp, WritePrecondition, pieces,
 };
-pub use history::{HistorySize, MAX_BYTES, MAX_REVISIONS, RECENT};
+pub use history::{HistorySize, MAX_BYTES, MAX_REVISIONS, RECENT_REVISIONS};
 pub use observed::{ObservedTier, ObservedView, ObservedWriteAuthority};
 pub use origin::{HistoryOrigin, OriginKind};
 pub use past::{ChangeOperation, HistoryReadError, HistoryReader, HistoryRetention, KeyFilter, LogEntry};
-pub use recovery::{GAP, RecoveryOrigin};
+pub use recovery::{REVISION_GAP, RecoveryOrigin};
 pub use requests::{MAX_REQUESTS, MIN_REQUESTS, REQUEST_MILLIS};
 pub use snapshot::SnapshotError;
 pub use state::StoreState;

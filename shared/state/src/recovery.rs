@@ -1,7 +1,7 @@
 //! Starts a new history after a backup was restored or the majority of a group was lost. The new state has the same resources, a new history id and a
 //! much higher revision.
 //!
-//! Invariants: a pair of history ID and revision always identifies one state. The new history starts [`GAP`] revisions after the last known
+//! Invariants: a pair of history ID and revision always identifies one state. The new history starts [`REVISION_GAP`] revisions after the last known
 //! revision of the old one, so their revision numbers overlap only if the old history advanced by that much more. Retained past revisions
 //! stay readable.
 
@@ -15,9 +15,9 @@ use crate::{
 
 /// The jump in the revision number at a restore or recovery. It is larger than the number of writes that can happen between a backup and
 /// the loss of the store, so revision numbers are not reused. The round value makes the jump easy to recognize.
-pub const GAP: u64 = 1_000_000_000;
+pub const REVISION_GAP: u64 = 1_000_000_000;
 
-/// Parameters of [`StoreState::begin_anew`].
+/// Parameters of [`StoreState::with_new_history`].
 #[derive(Clone, Debug)]
 pub struct RecoveryOrigin {
     pub by: OriginKind,
@@ -36,7 +36,7 @@ impl StoreState {
     /// Returns a state that has the same resources but a new history. The first revision of that history records the restore or recovery.
     /// Request results are kept, so a retry of an already applied request still gets its first result.
     #[must_use]
-    pub fn begin_anew(&self, anew: &RecoveryOrigin) -> Self {
+    pub fn with_new_history(&self, anew: &RecoveryOrigin) -> Self {
         let mut next = self.clone();
         let old = self.view.at_global();
         next.applied_index = next.applied_index.max(anew.index);
@@ -110,7 +110,7 @@ mod tests {
             by: OriginKind::Restore,
             history: HistoryId(8),
             index,
-            gap: GAP,
+            gap: REVISION_GAP,
             at: Timestamp(150),
             forget: vec![ResourceKey::mesh_itself("b").unwrap()],
         }
@@ -124,25 +124,34 @@ mod tests {
 
     #[test]
     fn recovered_state_gets_a_new_history_id_and_a_revision_gap() {
-        let state = reread(&old().begin_anew(&anew(10)));
+        let state = reread(&old().with_new_history(&anew(10)));
         let view = state.view();
-        assert_eq!((view.history_id(), view.revision(), view.len()), (HistoryId(8), GAP + 10, 1));
+        assert_eq!(
+            (view.history_id(), view.revision(), view.len()),
+            (HistoryId(8), REVISION_GAP + 10, 1)
+        );
         assert_eq!(view.time(), Timestamp(200), "time does not go back");
         let origin = view.origin().unwrap();
-        assert_eq!((origin.history, origin.revision, origin.begins), (HistoryId(7), 3, GAP + 10));
+        assert_eq!(
+            (origin.history, origin.revision, origin.begins),
+            (HistoryId(7), 3, REVISION_GAP + 10)
+        );
         assert_eq!(view.past().oldest(), old().view().past().oldest());
         // The new history keeps the past revisions of the old one. They still contain the resources that the recovery deleted.
         let past = view.past();
         assert_eq!(past.view(3).unwrap().len(), 2);
         let mut state = state;
-        assert_eq!(state.apply(11, &put("c", 4, 300)).revision, GAP + 11);
-        assert_eq!(state.apply(12, &StoreCommand::Init { history: HistoryId(9) }).revision, GAP + 11);
+        assert_eq!(state.apply(11, &put("c", 4, 300)).revision, REVISION_GAP + 11);
+        assert_eq!(
+            state.apply(12, &StoreCommand::Init { history: HistoryId(9) }).revision,
+            REVISION_GAP + 11
+        );
         assert_eq!(state.history_id(), HistoryId(8), "a history is named once");
     }
 
     #[test]
     fn recovered_state_still_deduplicates_known_requests() {
-        let mut state = old().begin_anew(&anew(10));
+        let mut state = old().with_new_history(&anew(10));
         assert_eq!(state.apply(11, &put("a", 2, 300)).revision, 2);
         assert_eq!(state.applied_index(), 11);
     }
@@ -151,7 +160,7 @@ mod tests {
     fn recovery_never_lowers_the_revision() {
         let mut state = old();
         state.view.revision = 5_000_000_000;
-        let state = state.begin_anew(&anew(10));
+        let state = state.with_new_history(&anew(10));
         assert_eq!(state.view().revision(), 5_000_000_001);
         let mut state = reread(&state);
         assert_eq!(state.apply(11, &put("c", 4, 300)).revision, 5_000_000_002);

@@ -34,7 +34,7 @@ const FORMAT: u32 = 2;
 /// Version of the format that consists of JSON only.
 const FORMAT_JSON: u32 = 1;
 /// Size of the write buffer for the JSON, in bytes.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +85,7 @@ impl StoreState {
         out.write_all(MAGIC)?;
         out.write_all(&FORMAT.to_le_bytes())?;
         out.write_all(&length.0.to_le_bytes())?;
-        let mut buffered = std::io::BufWriter::with_capacity(PIECE, &mut out);
+        let mut buffered = std::io::BufWriter::with_capacity(CHUNK_BYTES, &mut out);
         serde_json::to_writer(&mut buffered, &document).map_err(of_writer)?;
         buffered.flush()?;
         drop(buffered);

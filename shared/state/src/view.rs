@@ -120,7 +120,7 @@ impl StoreView {
         later.map(|(_, r)| r).take_while(move |r| r.kind() == kind)
     }
 
-    /// The oldest revision that [`StoreView::changes_since`] accepts. The newest [`crate::RECENT`] revisions are available, unless they were compacted.
+    /// The oldest revision that [`StoreView::changes_since`] accepts. The newest [`crate::RECENT_REVISIONS`] revisions are available, unless they were compacted.
     pub fn floor(&self) -> Revision {
         self.history.recent_floor()
     }

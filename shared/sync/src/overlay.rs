@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::rollout::{self, RolloutChange, RolloutWave, percent_in},
-    share::{self, RolloutShare, WHOLE},
+    share::{self, FULL_PERCENT, RolloutShare},
 };
 
 use crate::{
@@ -62,7 +62,7 @@ impl Overlay {
     /// Per cent of the recipient's proxies that get the changes.
     pub(crate) fn percent_for(&self, recipient: &SyncRecipient) -> u8 {
         let percent = recipient.zone.as_ref().map_or(0, |zone| percent_in(&self.waves, zone));
-        match percent == WHOLE || recipient.features.contains(PeerFeatures::ROLLOUT_SHARES) {
+        match percent == FULL_PERCENT || recipient.features.contains(PeerFeatures::ROLLOUT_SHARES) {
             true => percent,
             false => 0,
         }
@@ -103,7 +103,7 @@ fn replace(context: &MappingContext<'_>, class: &PeerClass, rollout: &Resource, 
         Some(((change.kind, entry.name.clone()), Some(Arc::new(entry))))
     };
     let stored = change.key(mesh).and_then(|key| context.catalog.get(&key));
-    let is_share = percent < WHOLE;
+    let is_share = percent < FULL_PERCENT;
     let mut replacements = Replacements::new();
     replacements.extend(stored.and_then(|old| entry(old, None)).map(|(name, _)| (name, None)));
     replacements.extend(

@@ -17,7 +17,7 @@ use tonic::Status;
 use ursa_proto::peer::{QuotaAnswer, QuotaAsk, QuotaGrant, QuotaRequest};
 
 /// Maximum number of quotas in one request.
-pub const MAX_ASKS: usize = 1024;
+pub const MAX_QUOTAS_PER_REQUEST: usize = 1024;
 /// Maximum number of quotas that are in use at the same time.
 const MAX_QUOTAS: usize = 100_000;
 /// A zone counts as idle after this many milliseconds without a quota request. A busy zone asks several times a second.
@@ -88,9 +88,9 @@ impl QuotaLedger {
     /// # Errors
     /// The request has too many quotas or an invalid one, or the ledger is full.
     pub fn take(&mut self, now: u64, request: &QuotaRequest) -> Result<QuotaAnswer, Status> {
-        if request.asks.len() > MAX_ASKS {
+        if request.asks.len() > MAX_QUOTAS_PER_REQUEST {
             return Err(Status::invalid_argument(format!(
-                "more than {MAX_ASKS} quotas are asked for at once"
+                "more than {MAX_QUOTAS_PER_REQUEST} quotas are asked for at once"
             )));
         }
         let grants = request.asks.iter().map(|ask| self.grant(now, &request.zone, ask));

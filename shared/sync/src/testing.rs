@@ -36,7 +36,7 @@ pub fn labels_of(pairs: &[(&str, &str)]) -> Labels {
 }
 
 /// Returns the labels that a write at `site` would compute for this key.
-pub fn made_at(site: labels::WritingControlPlane<'_>, key: &ResourceKey) -> Labels {
+pub fn labels_written_at(site: labels::WritingControlPlane<'_>, key: &ResourceKey) -> Labels {
     labels::computed(site, key.kind(), key.mesh(), key.name(), Labels::new(), None)
 }
 
@@ -99,7 +99,7 @@ impl MemoryTiers {
     /// Stores a resource with the labels that it would get if a user wrote it at `site`.
     pub fn put(&self, site: labels::WritingControlPlane<'_>, kind: Kind, mesh: &str, name: &str, spec: Value) {
         let key = key(kind, mesh, name);
-        let labels = made_at(site, &key);
+        let labels = labels_written_at(site, &key);
         self.put_with(key, labels, spec);
     }
 

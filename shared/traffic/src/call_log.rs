@@ -13,7 +13,7 @@ pub const FEATURE: &str = "feature-call-log";
 /// the same for all proxies, which therefore share their listeners.
 pub const PATH: &str = "/proc/self/fd/0";
 /// The key of Envoy's runtime that holds the percentage of the calls that are logged.
-pub const SWITCH: &str = "ursa.tap";
+pub const SAMPLING_KEY: &str = "ursa.tap";
 /// Maximum length of a shown path, in bytes.
 pub const MAX_PATH: usize = 256;
 

@@ -33,7 +33,7 @@ const STEP: u64 = 2;
 /// The counts that are saved to the history are summed over intervals of this many seconds.
 const LONG_STEP: u64 = 60;
 /// How long recent steps are kept, in seconds. It is the longest window that the ledger can report.
-pub const RECENT: u64 = 120;
+pub const RECENT_SECONDS: u64 = 120;
 /// How long idle edges and unsaved minutes are kept, in seconds.
 const KEPT: u64 = 3600;
 /// The call rate of a new edge is computed over at least this many seconds, so that a single call does not show as a high rate.
@@ -196,7 +196,7 @@ impl Series {
         }
         self.total.add(counts);
         self.new.add(counts);
-        record(&mut self.recent, STEP, RECENT, now, counts);
+        record(&mut self.recent, STEP, RECENT_SECONDS, now, counts);
         record(&mut self.unsaved, LONG_STEP, KEPT, now, counts);
     }
 
@@ -367,7 +367,7 @@ impl TrafficCounters {
         self.edges.retain(|_, series| series.last + KEPT > now);
         self.totals.forget(now);
         self.intercepted.forget(now);
-        self.failed_handshakes.forget(now.saturating_sub(RECENT));
+        self.failed_handshakes.forget(now.saturating_sub(RECENT_SECONDS));
         self.host_edges = self.edges.keys().filter(|edge| edge.to.is_host()).count();
         self.reporters
             .retain(|_, reporter| reporter.expected_until.max(reporter.at + SILENT) > now);
@@ -395,16 +395,16 @@ impl TrafficCounters {
         open
     }
 
-    /// The counts of one edge in the last `seconds`, at most [`RECENT`].
+    /// The counts of one edge in the last `seconds`, at most [`RECENT_SECONDS`].
     pub fn counts(&self, edge: &TrafficEdge, now: u64, seconds: u64) -> CallCounts {
         self.edges
             .get(edge)
             .map_or_else(CallCounts::default, |series| series.sum(now.saturating_sub(seconds)..u64::MAX))
     }
 
-    /// The edges that had a failed or refused call in the last [`RECENT`] seconds.
+    /// The edges that had a failed or refused call in the last [`RECENT_SECONDS`] seconds.
     pub fn with_bad_calls(&self, now: u64) -> impl Iterator<Item = (&Arc<TrafficEdge>, RecentEdgeCounts<'_>)> {
-        let edges = self.edges.iter().filter(move |(_, series)| series.last_bad + RECENT > now);
+        let edges = self.edges.iter().filter(move |(_, series)| series.last_bad + RECENT_SECONDS > now);
         edges.map(|(edge, series)| (edge, series.recent()))
     }
 
@@ -448,9 +448,9 @@ impl TrafficCounters {
         self.reporters.len()
     }
 
-    /// The traffic of the `wanted` edges in the last `seconds`, at most [`RECENT`].
+    /// The traffic of the `wanted` edges in the last `seconds`, at most [`RECENT_SECONDS`].
     pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&TrafficEdge) -> bool) -> TrafficWindow {
-        let seconds = seconds.clamp(STEP, RECENT);
+        let seconds = seconds.clamp(STEP, RECENT_SECONDS);
         let mut flows = self.flows(now.saturating_sub(seconds)..u64::MAX, &self.open(now), wanted);
         for flow in &mut flows {
             let age = self.edges.get(&flow.edge).map(|series| now.saturating_sub(series.first) + STEP);
@@ -464,7 +464,7 @@ impl TrafficCounters {
         }
     }
 
-    /// The traffic of the `seconds` before `until`, as far as it lies within [`RECENT`]. Excludes calls reported after `until`.
+    /// The traffic of the `seconds` before `until`, as far as it lies within [`RECENT_SECONDS`]. Excludes calls reported after `until`.
     pub fn window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&TrafficEdge) -> bool) -> TrafficWindow {
         let until = until - until % STEP;
         TrafficWindow {

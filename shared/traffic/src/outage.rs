@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::counts::CallCounts;
 use crate::detector::{AlarmKind, EdgeTrouble, TroubleLevel};
 use crate::latency::LatencyHistogram;
-use crate::ledger::{RECENT, RecentEdgeCounts};
+use crate::ledger::{RECENT_SECONDS, RecentEdgeCounts};
 use crate::reason::Reason;
 
 /// Seconds between two checks.
@@ -36,7 +36,7 @@ const PARTIAL: Rule = Rule {
 };
 const PARTIAL_RISE: f64 = 0.15;
 /// Minimum number of calls before a suspected outage that are needed to compute the usual share of bad calls.
-const LEAST_BEFORE: f64 = 10.0;
+const MIN_CALLS_BEFORE: f64 = 10.0;
 /// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
 const RECOVERED_SECONDS: u64 = 20;
 /// The share of bad calls by which recovered calls may exceed their usual share.
@@ -130,7 +130,7 @@ impl Tally {
 
 /// The tallies of the last two minutes, each with its time, oldest first.
 fn tallies(measure: Measure, recent: RecentEdgeCounts<'_>, now: u64) -> Vec<(u64, Tally)> {
-    let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
+    let steps = recent.steps.iter().filter(|step| step.begin + RECENT_SECONDS > now);
     steps.map(|step| (step.begin, Tally::of(measure, &step.counts))).collect()
 }
 
@@ -154,7 +154,7 @@ fn tally_of_recovery(measure: Measure, counts: &CallCounts, is_http: bool) -> Ta
 
 /// Like [`tallies`], for the end of an outage.
 fn tallies_of_recovery(measure: Measure, recent: RecentEdgeCounts<'_>, is_http: bool, now: u64) -> Vec<(u64, Tally)> {
-    let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
+    let steps = recent.steps.iter().filter(|step| step.begin + RECENT_SECONDS > now);
     steps
         .map(|step| (step.begin, tally_of_recovery(measure, &step.counts, is_http)))
         .collect()
@@ -211,10 +211,10 @@ impl EdgeOutage {
         let all = Tally::of((kind, usual_p95), recent.total);
         let own = Tally::sum(steps.iter().filter(|(at, _)| *at >= since));
         let measured = (all.calls > own.calls).then(|| ((all.bad - own.bad) / (all.calls - own.calls)).clamp(0.0, 1.0));
-        let usual = baseline.usual.or(measured.filter(|_| all.calls - own.calls >= LEAST_BEFORE));
+        let usual = baseline.usual.or(measured.filter(|_| all.calls - own.calls >= MIN_CALLS_BEFORE));
         let is_never_normal = !baseline.needs_good_past && (kind == AlarmKind::Failed || run.denied * 2.0 > run.bad);
         let is_outage = match usual {
-            _ if kind == AlarmKind::Slow => total.is_some() && run.bad >= LEAST_BEFORE,
+            _ if kind == AlarmKind::Slow => total.is_some() && run.bad >= MIN_CALLS_BEFORE,
             _ if total.is_some() && is_never_normal => true,
             // Ignore a usual share near 0.5. The detector caps the usual share at 0.5, so such a value may come from a history of only bad
             // calls.

@@ -31,9 +31,9 @@ pub const INBOUND: &str = "self_inbound_dp_";
 /// The counter of the TCP connections that have begun at an inbound.
 pub const OPENED: &str = "opened";
 /// The histogram of the durations of an inbound's requests.
-pub const TIME: &str = "time";
+pub const DURATION_HISTOGRAM: &str = "time";
 /// The listener name that a gateway's counters use, because its listeners belong to no single service.
-pub const ABSENT: &str = "-";
+pub const NO_LISTENER: &str = "-";
 
 /// The name prefix of the call counters, and the maximum number of them in one Envoy. The limit is needed because a server can invent any number of
 /// gRPC statuses.
@@ -125,7 +125,7 @@ impl<'a> OutcomeCounterName<'a> {
             _ => return None,
         };
         let called = if is_service(cluster) { cluster } else { listener };
-        (called != ABSENT).then_some(Self { called, cluster, outcome })
+        (called != NO_LISTENER).then_some(Self { called, cluster, outcome })
     }
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn is_routed(cluster: &str, listener: &str) -> bool {
     is_service(cluster) || listener.starts_with(INBOUND) || (listener == PASSTHROUGH && !cluster.is_empty())
 }
 
-/// Returns the inbound in the name of a statistic, if that statistic is `wanted`: [`OPENED`] or [`TIME`].
+/// Returns the inbound in the name of a statistic, if that statistic is `wanted`: [`OPENED`] or [`DURATION_HISTOGRAM`].
 pub fn inbound_of<'a>(name: &'a str, wanted: &str) -> Option<&'a str> {
     name.strip_prefix(CALLS.0)?
         .strip_prefix('.')?

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::counts::{AttemptCounts, CallCounts};
 use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
-use crate::ledger::{EdgeTraffic, RECENT, TrafficWindow};
+use crate::ledger::{EdgeTraffic, RECENT_SECONDS, TrafficWindow};
 use crate::outcome::PASSTHROUGH;
 use crate::outside::OutsideHost;
 use crate::reason::{self, ReasonCount};
@@ -85,7 +85,7 @@ impl TrafficQuery {
 
     /// Whether the query needs the history on the zone's disk.
     pub fn needs_history(&self) -> bool {
-        !self.alarms && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT)
+        !self.alarms && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT_SECONDS)
     }
 
     pub fn wants(&self, edge: &TrafficEdge) -> bool {

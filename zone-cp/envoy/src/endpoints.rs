@@ -22,7 +22,7 @@ use ursa_model::{
 };
 use ursa_policy::{
     DestinationPort, ParsedResource,
-    zones::{LOCAL_PRIORITY, REMOTE_PRIORITY, SILENT_PRIORITY},
+    zones::{LOCAL_PRIORITY, REMOTE_PRIORITY, UNREACHABLE_PRIORITY},
 };
 use ursa_zone_world::{
     addresses::{ResolvedNames, UnreachableIngresses},
@@ -252,7 +252,7 @@ impl CachedEndpoints {
         let (mut best, sick) = instances.best(remote.is_usable());
         groups.append(&mut best);
         remote.merge_into(&mut groups);
-        let last_resorts = groups.range((SILENT_PRIORITY, String::new())..);
+        let last_resorts = groups.range((UNREACHABLE_PRIORITY, String::new())..);
         let unusable = last_resorts.flat_map(|((_, zone), hosts)| hosts.values().map(|host| (zone.clone(), host.socket.clone())));
         let unusable = unusable.collect();
         promote_unreachable_ingresses(&mut groups);
@@ -344,7 +344,7 @@ fn promote_unreachable_ingresses(groups: &mut Groups) {
         .iter()
         .any(|((priority, _), hosts)| *priority == REMOTE_PRIORITY && !hosts.is_empty())
     {
-        let silent = groups.split_off(&(SILENT_PRIORITY, String::new()));
+        let silent = groups.split_off(&(UNREACHABLE_PRIORITY, String::new()));
         groups.extend(silent.into_iter().map(|((_, zone), hosts)| ((REMOTE_PRIORITY, zone), hosts)));
     }
 }

@@ -127,7 +127,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
         .is_some_and(|address| address.from == AddressSource::ProxyProtocol);
     let [mut chains, mut of_quic] = [chains, of_quic];
     for chains in [&mut chains, &mut of_quic] {
-        builder.count_calls(ursa_traffic::outcome::ABSENT, chains);
+        builder.count_calls(ursa_traffic::outcome::NO_LISTENER, chains);
     }
     for &(suffix, ip) in addresses {
         let listener = ListenerPlan {

@@ -26,7 +26,7 @@ use ursa_zone_world::{
     ranges::CidrRange,
     world::ZoneSnapshot,
 };
-use ursa_zone_xds::names::WANTED;
+use ursa_zone_xds::names::ON_DEMAND_PREFIX;
 
 use crate::{
     Builder, CONNECT_TIMEOUT, denied_pods,
@@ -112,7 +112,7 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut ListenerPlan, cho
     builder
         .plan
         .clusters
-        .extend(released.map(|address| (format!("{WANTED}{address}"), to_second_pass(&path))));
+        .extend(released.map(|address| (format!("{ON_DEMAND_PREFIX}{address}"), to_second_pass(&path))));
     if demand.calls_pods {
         if builder.dataplane.spec.networking.gateway.is_some() {
             listener

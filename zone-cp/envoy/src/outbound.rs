@@ -110,7 +110,7 @@ fn build_one(builder: &mut Builder<'_>, outbound: &DataplaneOutbound) {
     };
     let namespace = builder.dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
     let destinations = builder.destinations;
-    builder.reads.looked_for(name_of_outbound(reference).as_deref());
+    builder.reads.record_lookup(name_of_outbound(reference).as_deref());
     let Some(backend) = resolve_outbound(reference, namespace, destinations) else {
         builder.plan.warn(format!("outbound {socket} is left out: there is no {reference}"));
         return;
@@ -166,7 +166,7 @@ fn handler_to(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, kri: &Kr
     let rules = |kind| matched.outbound.get(&kind).map(Arc::as_ref);
     for kind in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute] {
         for looked_for in policy::http_route::names_of_backends(rules(kind), kri) {
-            builder.reads.looked_for(looked_for);
+            builder.reads.record_lookup(looked_for);
         }
     }
     let split = policy::tcp_route::split(matched, backend, destinations);

@@ -67,7 +67,7 @@ fn build_one(builder: &mut Builder<'_>, model: &DataplaneListener, tls: &Downstr
     let Some(socket) = zone_ingress::socket(builder, model, &name) else {
         return;
     };
-    builder.reads.looked_for(None);
+    builder.reads.record_lookup(None);
     let mut chains = BTreeMap::new();
     for destination in builder.destinations.iter() {
         let (Some(service), [port]) = (destination.outside(), destination.ports()) else {

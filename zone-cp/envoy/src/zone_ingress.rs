@@ -95,7 +95,7 @@ pub(super) fn socket(builder: &mut Builder<'_>, model: &DataplaneListener, name:
 /// Returns the ports that other zones may call: those of this zone's services, and of the external services that must be called through
 /// this zone's egress.
 fn ports<'a>(builder: &mut Builder<'a>) -> Vec<Port<'a>> {
-    builder.reads.looked_for(None);
+    builder.reads.record_lookup(None);
     let (mesh, mut ports, mut taken) = (builder.mesh, Vec::new(), BTreeSet::new());
     let is_pinned_here = |service: &Arc<ParsedResource<MeshExternalService>>| service.resource.label(EGRESS_ZONE) == Some(&*mesh.zone);
     let is_here = |destination: &&ServiceDestination| {

@@ -204,7 +204,7 @@ pub(super) async fn start(
         mirror.hear(kind, told).await;
     }
     let (progress, reached) = watch::channel(Progress::default());
-    host.plane.keep_copies(InCluster(reached));
+    host.plane.set_secondary_store(InCluster(reached));
     let user_objects = mirror.user_objects.subscribe();
     host.tasks
         .spawn("kubernetes-mirror", OnExit::Shutdown, |cancel| mirror.run(told, progress, cancel));
@@ -427,7 +427,7 @@ impl Mirror {
         for (i, part) in parts.into_iter().enumerate() {
             let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
             set.global = global.filter(|_| i == last);
-            // Bypass `ControlPlane::propose`, which would wait until the cluster has the change.
+            // Bypass `propose_everywhere`, which would wait until the cluster has the change.
             self.plane.store.propose(set).await?;
         }
         Ok(())

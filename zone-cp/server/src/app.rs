@@ -238,8 +238,8 @@ async fn serve(
     });
 
     if let Some(client) = &global {
-        client.answer_questions(host.answers_for_global(&zone, inspection));
-        host.tell_global(&zone, client.events());
+        client.answer_questions(host.global_query_handler(&zone, inspection));
+        host.forward_warnings(&zone, client.events());
     }
     let quotas = global.as_ref().map(|client| Arc::new(client.quotas()) as Arc<dyn QuotaGrantor>);
     let registrar = DataplaneRegistrar {
@@ -289,7 +289,7 @@ fn watch_tokens(host: &ControlPlaneProcess, config: &Config, registrar: &Datapla
     let (uses, views) = (registrar.tokens.uses.clone(), host.plane.store.subscribe());
     host.tasks.spawn("revocations", OnExit::Ignore, |cancel| uses.follow(views, cancel));
     let (uses, file) = (registrar.tokens.uses.clone(), config.global.token_file.clone());
-    host.show_tokens(move || {
+    host.set_token_source(move || {
         let own = file.as_ref().and_then(|file| describe(&text::read(file, MAX_TOKEN_FILE).ok()?));
         let own = own.map(|token| TokenInfo {
             used_by: survey::ProxySample::of([token.holder.as_str()]),

@@ -24,7 +24,7 @@ async fn follow(plane: ControlPlane) {
         drop(view);
         // The store rejects the changeset only if a key has changed meanwhile, and that change starts another pass.
         if let Some(set) = needed
-            && let Err(error) = plane.propose(set).await
+            && let Err(error) = plane.propose_to_store(set).await
         {
             tracing::warn!(error = %ErrorChain(&error), "cannot update the zone's signing keys for proxy tokens: trying again");
             Deadline::after(backoff.next_delay()).passed().await;

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 use ursa_proto::peer::QuotaRequest;
 use ursa_runtime::{error::ErrorChain, lease::within};
-use ursa_sync::quotas::{MAX_ASKS, QuotaGrantor};
+use ursa_sync::quotas::{MAX_QUOTAS_PER_REQUEST, QuotaGrantor};
 use ursa_zone_world::proxy::ProxyId;
 use ursa_zone_xds::{
     ingress,
@@ -141,7 +141,7 @@ impl RateLimiter {
                     () = cancel.cancelled() => return,
                     () = self.inner.needed.notified() => {}
                 }
-                let (names, asks) = self.inner.stocks.lock().asks(self.inner.now(), MAX_ASKS);
+                let (names, asks) = self.inner.stocks.lock().asks(self.inner.now(), MAX_QUOTAS_PER_REQUEST);
                 if asks.is_empty() {
                     continue;
                 }

@@ -164,7 +164,7 @@ impl Recovering {
     async fn store(&self, ops: Vec<WriteOp>) -> Result<(), String> {
         let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), ops);
         set.actor = ursa_backend::CONTROL_PLANE.into();
-        for result in self.plane.propose(set).await.map_err(|error| error.to_string())?.results {
+        for result in self.plane.propose_to_store(set).await.map_err(|error| error.to_string())?.results {
             if let OpResult::Refused(why) = result {
                 warn!(%why, "a resource of the recovery kit was refused");
             }

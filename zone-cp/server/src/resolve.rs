@@ -154,7 +154,7 @@ impl DnsResolver {
             self.tried.insert(name.clone());
             let is_outside = self.outside.contains(&name);
             match found {
-                Ok(_) if is_outside => names.is_back(&name),
+                Ok(_) if is_outside => names.mark_resolved(&name),
                 Ok(found) => names.set(name, found),
                 Err(why) => {
                     if is_outside {

@@ -21,7 +21,7 @@ use ursa_runtime::{
 };
 use ursa_state::events::{EventReason, EventRecorder, NewEvent};
 use ursa_zone_world::{proxy::ProxyId, services::scaled_deployment, world::ZoneSnapshot};
-use ursa_zone_xds::holds::{self, CheckRequest, CheckResponse, HoldService, LONGEST, ScaleFromZeroHold};
+use ursa_zone_xds::holds::{self, CheckRequest, CheckResponse, HoldService, MAX_HOLD_TIME, ScaleFromZeroHold};
 
 use crate::{connections::ProxyRegistry, dp::ads::DataplaneRegistrar};
 
@@ -114,9 +114,9 @@ impl ServiceActivator {
         let late = || {
             let advice =
                 "`kubectl describe pods` says why. If there is no Pod, an autoscaler or a GitOps tool has set the replicas back to 0";
-            format!("no Pod was ready within {} s: {advice}", LONGEST.as_secs())
+            format!("no Pod was ready within {} s: {advice}", MAX_HOLD_TIME.as_secs())
         };
-        match within(LONGEST, self.start(service)).await.unwrap_or_else(|_| Err(late())) {
+        match within(MAX_HOLD_TIME, self.start(service)).await.unwrap_or_else(|_| Err(late())) {
             Ok(revision) => drop(self.connections.applied(revision, APPLIED).await),
             Err(why) => {
                 let message = format!("requests fail, because the Deployment {} did not start: {why}", service.deployment);

@@ -78,7 +78,7 @@ fn endpoint_change_rebuilds_only_the_proxies_that_use_it() {
         took("all proxies", start);
         let start = Instant::now();
         for id in &ids {
-            if reads[id].is_concerned(&next.changes[MESH]) {
+            if reads[id].is_affected_by(&next.changes[MESH]) {
                 reads.insert(id, build_tracked(&next, id, &encoder).unwrap().1);
                 built += 1;
             }

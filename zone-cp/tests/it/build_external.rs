@@ -183,7 +183,7 @@ fn egress_is_rebuilt_when_its_certificate_secret_changes() {
     assert_eq!(plan.own.clusters[API].members, ClusterDiscovery::Nobody);
     zone.put_secret("ca", ca("east").cert_pem());
     let second = zone.next_world(&first);
-    assert!(reads.is_concerned(&second.changes[MESH]));
+    assert!(reads.is_affected_by(&second.changes[MESH]));
     let plan = zone.plan("zone-egress");
     let tls = plan.clusters[API].server_tls.as_ref().unwrap();
     assert!(tls.accepted.is_empty() && matches!(&tls.authorities, Some(TrustedCaSource::Secret(name)) if plan.secrets.contains_key(name)));
@@ -202,7 +202,7 @@ fn egress_address_change_rebuilds_only_external_callers() {
         plan_tracked(&first, &ProxyId::new(MESH, name), &ProxyConfigEncoder::default())
             .unwrap()
             .1
-            .is_concerned(changes)
+            .is_affected_by(changes)
     };
     assert!(is_concerned("frontend-1") && !is_concerned("backend-1"));
 }

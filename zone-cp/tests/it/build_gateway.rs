@@ -46,7 +46,7 @@ fn new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
     zone.put_secret("shop", &ca.issue(&["shop.test"]));
     let after = before.next(zone.view(), before.inputs.clone(), Arc::clone(&before.svids), &mut Vec::new());
     let built = |world, proxy| build_tracked(world, &ProxyId::new(MESH, proxy), &encoder).unwrap();
-    let is_woken = |proxy| built(&before, proxy).1.is_concerned(&after.changes[MESH]);
+    let is_woken = |proxy| built(&before, proxy).1.is_affected_by(&after.changes[MESH]);
     assert!(is_woken("edge-1") && !is_woken("frontend-1"));
     assert_eq!(
         changed(&built(&before, "edge-1").0, &built(&after, "edge-1").0),
@@ -138,6 +138,6 @@ fn backend_uses_mtls_only_for_endpoints_with_a_sidecar() {
     let before = zone.world();
     zone.put_dataplane("db-0", "db", json!({"address": "10.0.0.20", "inbound": [{"port": 80}]}));
     let (_, reads) = build_tracked(&before, &ProxyId::new(MESH, "edge-1"), &encoder).unwrap();
-    assert!(reads.is_concerned(&zone.next_world(&before).changes[MESH]));
+    assert!(reads.is_affected_by(&zone.next_world(&before).changes[MESH]));
     assert_eq!(called(&mut zone), (1, Some(vec![spiffe_id("east", "db")])));
 }

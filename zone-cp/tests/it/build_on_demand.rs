@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, labels};
 use ursa_state::WriteOp;
-use ursa_zone_cp::{derive::called, inspection::without_keys};
+use ursa_zone_cp::{derive::called, inspection::redact_keys};
 use ursa_zone_envoy::{
     ProxyConfigEncoder,
     snapshot::{ProxySnapshot, XdsType},
@@ -94,7 +94,7 @@ fn services(snapshot: &ProxySnapshot) -> Vec<String> {
 
 /// Returns the address ranges whose connections wait for the control plane, and the ranges that are excluded.
 fn waiting(snapshot: &ProxySnapshot) -> [Vec<String>; 2] {
-    let listener = without_keys(XdsType::Listener, &snapshot.of(XdsType::Listener)[OUTBOUND]).unwrap();
+    let listener = redact_keys(XdsType::Listener, &snapshot.of(XdsType::Listener)[OUTBOUND]).unwrap();
     let condition = &listener["filterChainMatcher"]["matcherList"]["matchers"][0]["predicate"];
     let both = &condition["andMatcher"]["predicate"];
     let within = if both.is_null() { condition } else { &both[0] };
@@ -169,7 +169,7 @@ fn in_a_closed_mesh_a_sidecar_calls_only_what_it_lists() {
     let reaches = |world: &ZoneSnapshot| {
         let (snapshot, _) = build(world, &["10.96.3.7"]);
         let mut filters = snapshot.of(XdsType::Filter).values();
-        let passes = filters.any(|filter| without_keys(XdsType::Filter, filter).unwrap()["typedConfig"]["cluster"] == OUTBOUND);
+        let passes = filters.any(|filter| redact_keys(XdsType::Filter, filter).unwrap()["typedConfig"]["cluster"] == OUTBOUND);
         (services(&snapshot).join(" "), passes)
     };
     let open = zone.world();
@@ -177,7 +177,7 @@ fn in_a_closed_mesh_a_sidecar_calls_only_what_it_lists() {
     let labels = label_map([("ursa.io/destinations", "on-demand"), ("ursa.io/outbound", "closed")]);
     zone.put_raw(Kind::Mesh, "", MESH, labels, json!({}), None);
     let closed = zone.next_world(&open);
-    assert!(build(&open, &[]).1.is_concerned(&closed.changes[MESH]));
+    assert!(build(&open, &[]).1.is_affected_by(&closed.changes[MESH]));
     assert_eq!(reaches(&closed), (String::new(), false));
     let listed = json!({"refs": [{"kind": "MeshService", "name": "cart"}]});
     let proxying = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4", "reachableBackends": listed});
@@ -209,7 +209,7 @@ fn change_rebuilds_only_sidecars_that_hold_the_changed_service() {
                 snapshot.names.clone(),
             )
         };
-        let is_concerned = second.changes.get(MESH).is_some_and(|changes| reads.is_concerned(changes));
+        let is_concerned = second.changes.get(MESH).is_some_and(|changes| reads.is_affected_by(changes));
         assert_eq!(is_concerned, versions(&before) != versions(&build(&second, &asked).0));
         is_concerned
     };

@@ -233,7 +233,7 @@ proptest! {
         for name in PROXIES {
             let proxy = ProxyId::new(MESH, name);
             let Some((before, reads)) = plan_tracked(&first, &proxy, &encoder) else { continue };
-            if !second.changes.get(MESH).is_some_and(|changes| reads.is_concerned(changes)) {
+            if !second.changes.get(MESH).is_some_and(|changes| reads.is_affected_by(changes)) {
                 prop_assert_eq!(Some(before.whole()), plan(&second, &proxy), "{} would be different", name);
             }
         }
@@ -335,7 +335,7 @@ fn change_rebuilds_only_the_proxies_that_read_it() {
     let concerned = |second: &ZoneSnapshot| -> Vec<&str> {
         reads
             .iter()
-            .filter(|(_, r)| second.changes.get(MESH).is_some_and(|changes| r.is_concerned(changes)))
+            .filter(|(_, r)| second.changes.get(MESH).is_some_and(|changes| r.is_affected_by(changes)))
             .map(|(name, _)| *name)
             .collect()
     };
@@ -392,7 +392,7 @@ fn change_rebuilds_only_the_proxies_that_read_it() {
             json!({"address": "10.0.0.9", "inbound": inbound}),
         );
         assert_eq!(
-            of_caller.is_concerned(&moved.next_world(&before).changes[MESH]),
+            of_caller.is_affected_by(&moved.next_world(&before).changes[MESH]),
             is_called,
             "{workload}"
         );
@@ -457,7 +457,7 @@ fn unresponsive_ingresses_get_the_lowest_priority() {
         let reads = plan_tracked(&first, &ProxyId::new(MESH, proxy), &ProxyConfigEncoder::default())
             .unwrap()
             .1;
-        reads.is_concerned(&world.changes[MESH])
+        reads.is_affected_by(&world.changes[MESH])
     };
     assert_eq!([concerned("all-1"), concerned("west-1"), concerned("own-1")], [true, true, false]);
 

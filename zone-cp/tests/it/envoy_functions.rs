@@ -200,7 +200,7 @@ async fn egress_signs_function_calls_and_key_rotation_fails_none() {
         .into_iter()
         .flat_map(|kind| after.of(kind).iter().map(move |(_, resource)| (kind, resource)));
     let inspected: Value = inspected
-        .map(|(kind, resource)| ursa_zone_cp::inspection::without_keys(kind, resource).unwrap())
+        .map(|(kind, resource)| ursa_zone_cp::inspection::redact_keys(kind, resource).unwrap())
         .collect();
     for shown in [
         envoys[1].admin("/config_dump").await,

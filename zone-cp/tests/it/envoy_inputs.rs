@@ -197,7 +197,10 @@ async fn envoy_accepts_valid_policies(tries: usize) {
     let durations = header_format::TIME_POINTS
         .iter()
         .map(|from| format!("%COMMON_DURATION({from}:DS_TX_END)%"));
-    let commands = header_format::PLAIN.iter().chain(&with_arguments).map(|c| format!("%{c}%"));
+    let commands = header_format::PLAIN_COMMANDS
+        .iter()
+        .chain(&with_arguments)
+        .map(|c| format!("%{c}%"));
     let commands = commands.chain(with_keywords).chain(durations);
     let headers: Vec<Value> = commands
         .inspect(|value| assert_eq!(header_format::read(value), HeaderValueSyntax::Formatted, "{value}"))

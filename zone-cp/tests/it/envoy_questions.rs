@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use ursa_model::{Kind, Resource, ResourceKey};
-use ursa_pki::node::{CA_LIFE, ClusterCa};
+use ursa_pki::node::{CA_LIFETIME, ClusterCa};
 use ursa_questions::question::{DiagnosticQuery, EnvoyLogger, LogLevel, QueryError, QueryHandler};
 use ursa_test_kit::wait;
 
@@ -183,7 +183,7 @@ fn stranger(certified: bool) -> Arc<ClientConfig> {
     let material = ClusterCa::generate(&"proxies".parse().unwrap(), now).unwrap();
     let own = ClusterCa::load(&material)
         .unwrap()
-        .issue(1, &["kuma-cp".to_owned()], CA_LIFE, now)
+        .issue(1, &["kuma-cp".to_owned()], CA_LIFETIME, now)
         .unwrap();
     let certificate = CertificateDer::from_pem_slice(own.cert_pem.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes()).unwrap();

@@ -22,7 +22,7 @@ use ursa_test_kit::wait;
 use ursa_zone_cp::{connections::ProxyRegistry, scale_from_zero::ServiceActivator};
 use ursa_zone_envoy::{ProxyConfigEncoder, build_tracked, snapshot::XdsType};
 use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
-use ursa_zone_xds::holds::{LONGEST, ScaleFromZeroHold};
+use ursa_zone_xds::holds::{MAX_HOLD_TIME, ScaleFromZeroHold};
 
 use crate::{
     demo::{changed, demo},
@@ -69,7 +69,7 @@ fn service_that_stops_changes_no_listener() {
     let built = |world| build_tracked(world, &ProxyId::new(MESH, "caller-1"), &encoder).unwrap();
     let after = zone.next_world(&before);
     let (old, reads) = built(&before);
-    assert!(reads.is_concerned(&after.changes[MESH]));
+    assert!(reads.is_affected_by(&after.changes[MESH]));
     let kinds: Vec<_> = changed(&old, &built(&after).0).into_iter().map(|(kind, _)| kind).collect();
     assert_eq!(kinds, [XdsType::Route]);
 }
@@ -107,7 +107,7 @@ fn requests_to_a_multi_zone_service_are_held_once_it_runs_in_no_zone() {
 
     put_in_west(&mut zone, "Unavailable");
     let after = zone.next_world(&before);
-    assert!(reads.is_concerned(&after.changes[MESH]));
+    assert!(reads.is_affected_by(&after.changes[MESH]));
     let kinds: Vec<_> = changed(&old, &built(&after).0).into_iter().map(|(kind, _)| kind).collect();
     assert_eq!(kinds, [XdsType::Route]);
 }
@@ -165,7 +165,7 @@ async fn concurrent_held_requests_trigger_one_scale_up_and_then_proceed() {
         tokio::time::advance(start).await;
         plane.worlds.send_replace(Arc::new(zone_with_web("Available", "web-v2").world()));
     });
-    assert!(times.iter().all(|time| (start..LONGEST).contains(time)), "{times:?}");
+    assert!(times.iter().all(|time| (start..MAX_HOLD_TIME).contains(time)), "{times:?}");
     // No scale request is sent for `web`, which already runs (an Envoy with an outdated route may still ask for it). None is sent for
     // services without scale-from-zero, or for unknown services.
     for service in ["web.shop", "backend", "nothing"] {
@@ -177,7 +177,7 @@ async fn concurrent_held_requests_trigger_one_scale_up_and_then_proceed() {
 #[tokio::test(start_paused = true)]
 async fn after_a_failed_start_requests_fail_at_once_until_the_next_try() {
     for (answer, first, why) in [
-        (Ok(false), LONGEST, "no Pod was ready"),
+        (Ok(false), MAX_HOLD_TIME, "no Pod was ready"),
         (Err("refused".into()), Duration::ZERO, "refused"),
     ] {
         let mut plane = plane(answer);
@@ -189,7 +189,7 @@ async fn after_a_failed_start_requests_fail_at_once_until_the_next_try() {
         );
         assert_eq!(held(&plane.starter, "web.shop").await, Duration::ZERO);
         assert_eq!(plane.asked.load(Ordering::Relaxed), 1);
-        tokio::time::advance(LONGEST).await;
+        tokio::time::advance(MAX_HOLD_TIME).await;
         wait::until("the failed start is forgotten", async || plane.starter.starts.lock().is_empty()).await;
         assert_eq!(held(&plane.starter, "web.shop").await, first);
         assert_eq!(plane.asked.load(Ordering::Relaxed), 2);

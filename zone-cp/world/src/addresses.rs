@@ -149,7 +149,7 @@ impl ResolvedNames {
     }
 
     /// Notes that the name of a server outside of the mesh resolves again.
-    pub fn is_back(&mut self, name: &str) {
+    pub fn mark_resolved(&mut self, name: &str) {
         self.missing.remove(name);
     }
 

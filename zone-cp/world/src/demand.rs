@@ -117,7 +117,7 @@ impl OnDemandState {
         wanted.extend(remembered.map(|kri| (kri.clone(), LoadCause::Remembered)));
         if let Some(id) = world.spiffe_id(&ProxyId::new(dataplane.mesh(), dataplane.name())) {
             for target in mesh.permitted.of(&id).take(MAX_REMEMBERED) {
-                reads.looked_for(Some(&target.name));
+                reads.record_lookup(Some(&target.name));
                 wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, LoadCause::Permitted)));
             }
             reads.add(&DependencyTopic::Permitted(id.into()));
@@ -127,7 +127,7 @@ impl OnDemandState {
             if chosen.services.contains_key(&kri) {
                 continue;
             }
-            reads.looked_for(Some(&kri.name));
+            reads.record_lookup(Some(&kri.name));
             for address in mesh.directory.addresses_of(&kri) {
                 if mesh.directory.is_of_pod(address) {
                     chosen.pods.insert(address);
@@ -135,7 +135,7 @@ impl OnDemandState {
                 }
                 // Envoy asks for an address only once, so it gets all services of that address.
                 for kri in mesh.directory.all_at(address) {
-                    reads.looked_for(Some(&kri.name));
+                    reads.record_lookup(Some(&kri.name));
                     let counted_as = Vec::new();
                     chosen.services.entry(kri.clone()).or_insert(OnDemandService { cause, counted_as });
                 }

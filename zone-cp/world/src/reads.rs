@@ -53,7 +53,7 @@ impl ConfigDependencies {
 
     /// Records a lookup of destinations by display name. Pass `None` for a lookup by other labels,
     /// which depends on all destinations.
-    pub fn looked_for(&mut self, name: Option<&str>) {
+    pub fn record_lookup(&mut self, name: Option<&str>) {
         if !self.0.contains(&DependencyTopic::AnyDestination) {
             self.0
                 .insert(name.map_or(DependencyTopic::AnyDestination, |name| DependencyTopic::Destination(name.into())));
@@ -82,7 +82,7 @@ impl ConfigDependencies {
     }
 
     /// Whether these changes can affect the result of the build.
-    pub fn is_concerned(&self, changes: &MeshChanges) -> bool {
+    pub fn is_affected_by(&self, changes: &MeshChanges) -> bool {
         !self.0.is_disjoint(&changes.topics)
     }
 }

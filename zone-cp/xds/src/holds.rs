@@ -13,7 +13,7 @@ pub use envoy_types::pb::envoy::service::auth::v3::{
 };
 
 /// Maximum time for which Envoy holds a request back while its service is scaled up from zero.
-pub const LONGEST: Duration = Duration::from_secs(60);
+pub const MAX_HOLD_TIME: Duration = Duration::from_secs(60);
 
 const MESH: &str = "mesh";
 const SERVICES: &str = "services";

@@ -17,7 +17,7 @@ pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbou
 
 /// Name prefix of the placeholder cluster that Envoy requests on demand when it has no configuration for a connection's destination. The
 /// destination IP address follows the prefix.
-pub const WANTED: &str = "wanted:";
+pub const ON_DEMAND_PREFIX: &str = "wanted:";
 
 /// Name of the cluster for calls to the Pods behind a service's port, at their own addresses.
 pub fn pods(port: &str, has_tls: bool) -> String {

@@ -27,7 +27,7 @@ const MAX_REQUEST: usize = 24 * 1024 * 1024;
 const PREFIX: usize = 5;
 
 /// Size of each piece of a response except the last: one HTTP/2 frame.
-const PIECE: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The characters that gRPC requires to be escaped in a status message. tonic also escapes spaces and quotes, which Envoy would log unchanged.
 /// <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#responses>
@@ -220,7 +220,7 @@ impl<R: LazyResponse> Pieces<R> {
         let head = response.head();
         let lengths = (0..).map_while(|at| Some(response.resource(at)?.len()));
         let length = head.encoded_len() + lengths.sum::<usize>();
-        let mut begun = Vec::with_capacity(length.min(PIECE) + PREFIX);
+        let mut begun = Vec::with_capacity(length.min(CHUNK_BYTES) + PREFIX);
         begun.put_u8(0);
         // The length fits into a `u32`, because a proxy's configuration is far smaller than 4 GiB.
         begun.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -238,8 +238,8 @@ impl<R: LazyResponse> Pieces<R> {
     fn piece(&mut self) -> Option<Bytes> {
         let mut piece = mem::take(&mut self.begun);
         let begun = piece.len();
-        piece.reserve(self.left.min(PIECE.saturating_sub(begun)));
-        while let room @ 1.. = PIECE.saturating_sub(piece.len())
+        piece.reserve(self.left.min(CHUNK_BYTES.saturating_sub(begun)));
+        while let room @ 1.. = CHUNK_BYTES.saturating_sub(piece.len())
             && let Some(resource) = self.response.resource(self.at)
         {
             let rest = resource.get(self.sent_of_it..).unwrap_or_default();

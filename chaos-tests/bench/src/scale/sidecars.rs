@@ -15,7 +15,7 @@ use ursa_harness::times::DurationHistogram;
 
 use super::process::{BenchControlPlane, MESH, put};
 use super::sidecar::{SharedSidecarState, SimulatedSidecar, TrafficReportControl};
-use super::topology::{INSTANCES, MOST, ZONE, ZoneSize, dataplane, service_name};
+use super::topology::{INSTANCES, MAX_PROXIES, ZONE, ZoneSize, dataplane, service_name};
 
 /// Poll interval while waiting for all sidecars to join.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -115,7 +115,12 @@ impl SimulatedSidecarFleet {
         let store = async |api: &TestHttpClient, n: usize| {
             let service = if n < INSTANCES { 0 } else { 1 + size.proxies + n - INSTANCES };
             let name = format!("still-{n}");
-            put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
+            put(
+                api,
+                &path(&name),
+                &dataplane(&self.zone, &name, MAX_PROXIES - 1 - n, service, Some(&[])),
+            )
+            .await
         };
         // Store the Dataplanes that have no sidecar only on the first call. They still exist when the zone grows later.
         if have == 0 {
@@ -255,7 +260,7 @@ fn path(dataplane: &str) -> String {
 /// # Errors
 /// If the write is refused.
 pub async fn endpoint_joins(zone_cp: &BenchControlPlane) -> anyhow::Result<()> {
-    put(zone_cp.api(), &path(EXTRA), &dataplane(ZONE, EXTRA, MOST, 0, Some(&[]))).await?;
+    put(zone_cp.api(), &path(EXTRA), &dataplane(ZONE, EXTRA, MAX_PROXIES, 0, Some(&[]))).await?;
     Ok(())
 }
 

@@ -23,7 +23,7 @@ const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The port to which the transparent proxy redirects outgoing traffic, for applications that call services by DNS name.
 pub const REDIRECTED: u16 = 15001;
 /// Maximum number of Dataplanes. Each needs its own address in 127.1.0.0/16.
-pub const MOST: usize = 65_000;
+pub const MAX_PROXIES: usize = 65_000;
 
 /// How large the zone is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +50,8 @@ impl ZoneSize {
         );
         let all = self.proxies + self.without_proxies() + INSTANCES;
         anyhow::ensure!(
-            all < MOST,
-            "{all} proxies and services are too many: {MOST} have an address of their own"
+            all < MAX_PROXIES,
+            "{all} proxies and services are too many: {MAX_PROXIES} have an address of their own"
         );
         Ok(())
     }
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn impossible_topology_size_is_rejected() {
-        for (proxies, services) in [(10, 1), (MOST, 100), (10, MOST)] {
+        for (proxies, services) in [(10, 1), (MAX_PROXIES, 100), (10, MAX_PROXIES)] {
             let size = ZoneSize {
                 proxies,
                 services,
@@ -181,6 +181,6 @@ mod tests {
                 .unwrap()
                 .to_owned()
         };
-        assert_eq!((address(0).as_str(), address(MOST).as_str()), ("127.1.0.1", "127.1.253.233"));
+        assert_eq!((address(0).as_str(), address(MAX_PROXIES).as_str()), ("127.1.0.1", "127.1.253.233"));
     }
 }

@@ -21,7 +21,7 @@ use super::programs::{self, Client, Server};
 use super::script::{self, Pause, Script};
 use super::testbed::Endpoint;
 
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// How a call has ended for its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,8 +189,8 @@ async fn run_command(client: Client, at: &Endpoint, url: &str, script: &Script) 
     let (mut open_input, mut output) = (process.stdin.take(), process.stdout.take().context("a client has no pipes")?);
     let write = async {
         let input = open_input.as_mut().ok_or(std::io::ErrorKind::BrokenPipe)?;
-        for (index, piece) in script::body(script.up.unwrap_or_default()).chunks(PIECE).enumerate() {
-            pause(script.client_write, index * PIECE, piece.len()).await;
+        for (index, piece) in script::body(script.up.unwrap_or_default()).chunks(CHUNK_BYTES).enumerate() {
+            pause(script.client_write, index * CHUNK_BYTES, piece.len()).await;
             input.write_all(piece).await?;
         }
         open_input = None;
@@ -198,7 +198,7 @@ async fn run_command(client: Client, at: &Endpoint, url: &str, script: &Script) 
     };
     let read = async {
         let mut body = Vec::new();
-        while let count @ 1.. = (&mut output).take(PIECE as u64).read_to_end(&mut body).await? {
+        while let count @ 1.. = (&mut output).take(CHUNK_BYTES as u64).read_to_end(&mut body).await? {
             pause(script.client_read, body.len() - count, count).await;
         }
         std::io::Result::Ok(body)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 use ursa_harness::faults::NetworkPartition;
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::oracles;
 use ursa_harness::oracles::leadership::{self, ExpectedLeadership, FaultAttempts, LIMIT, LeadershipViolation, PartitionObservation};
 use ursa_harness::report::milliseconds;
@@ -118,9 +118,10 @@ async fn one(
     let accepted = match expected {
         ExpectedLeadership::Nothing => None,
         // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
-        ExpectedLeadership::Stays | ExpectedLeadership::Fails => {
-            probe.accepted_after(begin, "a write is accepted", limit.max(START)).await.ok()
-        }
+        ExpectedLeadership::Stays | ExpectedLeadership::Fails => probe
+            .accepted_after(begin, "a write is accepted", limit.max(START_TIMEOUT))
+            .await
+            .ok(),
     };
     if let Some(left) = LASTS.checked_sub(begin.elapsed()) {
         stage.last(left).await;

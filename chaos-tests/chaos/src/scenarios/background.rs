@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use ursa_harness::client::{ConnectionMode, TestHttpClient};
 use ursa_harness::mesh::topology::MESH;
-use ursa_harness::mesh::{DemoMesh, SOON, describe, echo_reply};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, describe, echo_reply};
 use ursa_harness::oracles::streams::{AcknowledgedWrite, ChangeLogExceptions};
 use ursa_harness::oracles::{self, registers::RegisterHistory};
 use ursa_harness::processes::wait::RateSchedule;
@@ -84,7 +84,7 @@ pub async fn open_the_way(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.apply("mesh-http-route-header.yaml").await?;
     for (name, template, zone) in pairs(demo) {
         let judge = answered_in(zone);
-        wait_through(&format!("{name} is answered"), SOON, POLL, async || {
+        wait_through(&format!("{name} is answered"), WAIT_TIMEOUT, POLL, async || {
             let mut outcome = LoadGenerator::exactly(
                 LoadPlan {
                     name: name.into(),
@@ -184,7 +184,7 @@ impl BackgroundTraffic {
     /// # Errors
     /// If some node accepts no write now.
     pub async fn probe(&self) -> anyhow::Result<WriteProbe> {
-        WriteProbe::start(&self.nodes, SOON).await
+        WriteProbe::start(&self.nodes, WAIT_TIMEOUT).await
     }
 
     /// Starts a write probe at every node, without waiting until a write is accepted.
@@ -210,10 +210,10 @@ impl BackgroundTraffic {
     /// Waits until this many more writes are acknowledged.
     ///
     /// # Errors
-    /// If the writes are not acknowledged within [`SOON`].
+    /// If the writes are not acknowledged within [`WAIT_TIMEOUT`].
     pub async fn until_further(&self, writes: usize) -> anyhow::Result<()> {
         let before = self.so_far(|h| h.acknowledged())?;
-        wait_through(&format!("{writes} further writes"), SOON, POLL, async || {
+        wait_through(&format!("{writes} further writes"), WAIT_TIMEOUT, POLL, async || {
             let now = self.so_far(|h| h.acknowledged())?;
             Ok(PollOutcome::when(now >= before + writes, (), || format!("{} so far", now - before)))
         })

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use serde_json::Value;
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through, wait_until};
 
 /// Timeout for one request that queries a node's state.
@@ -31,7 +31,7 @@ pub async fn leader_without(demo: &DemoMesh, left_out: Option<u64>) -> anyhow::R
     if let [only] = globals.as_slice() {
         return Ok(only.clone());
     }
-    let (leader, _) = wait_until("a leader", SOON, POLL, async || {
+    let (leader, _) = wait_until("a leader", WAIT_TIMEOUT, POLL, async || {
         let mut best: Option<RaftNodeView> = None;
         for global in globals.iter().filter(|g| Some(g.id) != left_out) {
             best = best.max(standing(demo, global).await.ok());
@@ -61,7 +61,7 @@ pub fn ids(demo: &DemoMesh) -> Vec<u64> {
 /// If the nodes do not agree in time.
 pub async fn whole(demo: &DemoMesh) -> anyhow::Result<RaftNodeView> {
     let (nodes, globals) = (demo.nodes()?, &demo.topology.globals);
-    let (seen, _) = wait_through("all nodes agree on the leader and read", START, POLL, async || {
+    let (seen, _) = wait_through("all nodes agree on the leader and read", START_TIMEOUT, POLL, async || {
         let mut seen = Vec::new();
         for (node, global) in nodes.iter().zip(globals) {
             let read = node.fork().with_deadline(REQUEST_TIMEOUT).get("/meshes/default").await;

@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use ursa_harness::mesh::programs::StoreSizes;
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{DemoMesh, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT};
 use ursa_harness::oracles;
 use ursa_harness::oracles::compaction::{self, LogIndexes};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -31,15 +31,20 @@ pub async fn kept(demo: &DemoMesh, name: &str, ip: std::net::Ipv4Addr) -> anyhow
 /// # Errors
 /// If that does not happen in time.
 pub async fn purged_beyond(demo: &DemoMesh, nodes: &[DemoGlobalNode], entry: u64) -> anyhow::Result<()> {
-    wait_through(&format!("the logs go up to beyond entry {entry}"), START, POLL, async || {
-        for node in nodes {
-            let kept = kept(demo, &node.name(), node.ip).await?;
-            if kept.purged.is_none_or(|purged| purged <= entry) {
-                return Ok(PollOutcome::NotYet(format!("{kept:?}")));
+    wait_through(
+        &format!("the logs go up to beyond entry {entry}"),
+        START_TIMEOUT,
+        POLL,
+        async || {
+            for node in nodes {
+                let kept = kept(demo, &node.name(), node.ip).await?;
+                if kept.purged.is_none_or(|purged| purged <= entry) {
+                    return Ok(PollOutcome::NotYet(format!("{kept:?}")));
+                }
             }
-        }
-        Ok(PollOutcome::Ready(()))
-    })
+            Ok(PollOutcome::Ready(()))
+        },
+    )
     .await?;
     Ok(())
 }

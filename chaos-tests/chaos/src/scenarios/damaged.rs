@@ -7,7 +7,7 @@ use std::time::Duration;
 use ursa_harness::faults::damage::{self, DamageCase, DamagedFolder, ExpectedDamageOutcome};
 use ursa_harness::faults::kill;
 use ursa_harness::mesh::topology::{DemoGlobalNode, port};
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
 use ursa_harness::oracles::damage::{DamageOutcome, judged, refusal};
 use ursa_harness::processes::logs::{self, AllowedLogLine};
@@ -61,7 +61,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, damages: &[DamageCase]) -> any
             // Wait until the log has been compacted. From then on, a restart needs a snapshot as well as the log.
             compaction::purged_beyond(stage.demo, std::slice::from_ref(&node), 0).await?;
         }
-        kill::begin(&stage.demo.fleet, &name, SOON).await?;
+        kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
         let damaged = damage.begin(&folder)?;
         stage.demo.report.injected("damage", &format!("{name}, {}", damaged.what));
         let what = damaged.what.clone();
@@ -90,11 +90,11 @@ async fn one(
         return damaged.keep();
     }
     if matches!(outcome, DamageOutcome::Neither(_)) {
-        kill::begin(&stage.demo.fleet, &name, SOON).await?;
+        kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
     }
     damaged.undo()?;
     kill::end(&stage.demo.fleet, &name)?;
-    stage.demo.fleet.wait_ready(&name, START).await?;
+    stage.demo.fleet.wait_ready(&name, START_TIMEOUT).await?;
     Ok(())
 }
 
@@ -113,7 +113,7 @@ async fn start(stage: &mut ScenarioContext<'_>, node: &DemoGlobalNode, expected:
     kill::end(&stage.demo.fleet, &name)?;
     stage.demo.fleet.may_end(&name)?;
     let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
-    let started = wait_through("the node is ready, or has ended", START, POLL, async || {
+    let started = wait_through("the node is ready, or has ended", START_TIMEOUT, POLL, async || {
         if let Some(how) = stage.demo.fleet.ended(&name)? {
             return Ok(PollOutcome::Ready(Some(how)));
         }

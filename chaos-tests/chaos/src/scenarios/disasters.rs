@@ -1,7 +1,7 @@
 //! Disasters, each mended with the commands of the manual. Callers judge: no call may fail, though they open a new connection each second.
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use ursa_harness::mesh::{DemoMesh, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 use super::background::BackgroundTraffic;
@@ -92,7 +92,7 @@ async fn ursactl(demo: &DemoMesh, words: &str) -> anyhow::Result<Output> {
 
 /// Repeats a command of `ursactl` until its output passes a test.
 async fn until(demo: &DemoMesh, what: &str, words: &str, is_done: impl Fn(&Output) -> bool) -> anyhow::Result<()> {
-    wait_through(what, START * 2, POLL * 10, async || {
+    wait_through(what, START_TIMEOUT * 2, POLL * 10, async || {
         let output = ursactl(demo, words).await?;
         Ok(PollOutcome::when(is_done(&output), (), || format!("{output:?}")))
     })

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use ursa_harness::faults::shim::FaultShim;
 use ursa_harness::faults::{disk_full, failing_sync, kill, read_only, slow_sync};
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
 use ursa_harness::oracles::leadership::{FaultAttempts, LIMIT};
 use ursa_harness::processes::logs::AllowedLogLine;
@@ -164,7 +164,7 @@ async fn of_one(stage: &mut ScenarioContext<'_>, disk: Disk, of_leader: bool) ->
     // includes this wait.
     stage.last(Duration::from_millis(500)).await;
     let took = probe
-        .accepted_after(Instant::now(), "a write is accepted", START)
+        .accepted_after(Instant::now(), "a write is accepted", START_TIMEOUT)
         .await
         .map(|_| begin.elapsed());
     probe.stop();
@@ -220,10 +220,10 @@ async fn of_one(stage: &mut ScenarioContext<'_>, disk: Disk, of_leader: bool) ->
 
 /// Sends writes to `node` until the node reports a full disk. That happens once the node has used up its reserved disk space.
 async fn refuses(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::Result<String> {
-    let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
+    let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(WAIT_TIMEOUT);
     let text = "x".repeat(MUCH);
     let secret = serde_json::json!({ "type": "Secret", "mesh": "default", "name": "filler", "data": text });
-    wait_through("a write is refused for want of space", START, POLL, async || {
+    wait_through("a write is refused for want of space", START_TIMEOUT, POLL, async || {
         let answer = api.put("/meshes/default/secrets/filler", &secret).await?;
         Ok(match (answer.status.as_u16(), answer.text()) {
             (507, text) if text.contains("make room") => PollOutcome::Ready(text),
@@ -237,8 +237,8 @@ async fn refuses(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::
 /// Waits until `node` reports that it is not ready, which makes clients use the other nodes. The other nodes keep accepting writes during
 /// the wait.
 async fn is_unready(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::Result<String> {
-    let diagnostics = stage.demo.diagnostics(node.ip).with_deadline(SOON);
-    wait_through("the node is not ready", START, POLL, async || {
+    let diagnostics = stage.demo.diagnostics(node.ip).with_deadline(WAIT_TIMEOUT);
+    wait_through("the node is not ready", START_TIMEOUT, POLL, async || {
         let answer = diagnostics.get("/ready").await?;
         Ok(match answer.status.is_success() {
             true => PollOutcome::NotYet("it is ready".into()),
@@ -251,9 +251,9 @@ async fn is_unready(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyho
 
 /// Waits until the node accepts writes again. It must do so without a restart once its disk works.
 async fn takes_writes_again(stage: &ScenarioContext<'_>, node: &DemoGlobalNode) -> anyhow::Result<()> {
-    let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
+    let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(WAIT_TIMEOUT);
     let filler = "/meshes/default/secrets/filler";
-    wait_through("the node takes writes again", START, POLL, async || {
+    wait_through("the node takes writes again", START_TIMEOUT, POLL, async || {
         let answer = api.delete(filler).await?;
         let done = answer.status.is_success() || answer.status.as_u16() == 404;
         Ok(PollOutcome::when(done, (), || answer.text()))
@@ -270,7 +270,7 @@ async fn back(stage: &mut ScenarioContext<'_>, node: &DemoGlobalNode, ended: boo
     }
     // Check in each poll whether the process has exited, because the node may notice the disk failure late and stop only then.
     let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
-    wait_through(&format!("{name} is ready"), START, POLL, async || {
+    wait_through(&format!("{name} is ready"), START_TIMEOUT, POLL, async || {
         if stage.demo.fleet.ended(&name)?.is_some() {
             kill::end(&stage.demo.fleet, &name)?;
         }
@@ -302,7 +302,7 @@ async fn all_full(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     // The current leader must still serve reads.
     let mut read = Vec::new();
     for node in &globals {
-        let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
+        let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(WAIT_TIMEOUT);
         let answer = api.get("/meshes/default").await?;
         read.push(format!("{}: {}", node.name(), answer.status.as_u16()));
     }
@@ -328,7 +328,7 @@ async fn all_full(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
         takes_writes_again(stage, node).await?;
     }
     for node in &globals {
-        stage.demo.fleet.wait_ready(&node.name(), START).await?;
+        stage.demo.fleet.wait_ready(&node.name(), START_TIMEOUT).await?;
     }
     stage.whole("every disk was full").await?;
     Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 use ursa_harness::faults::{LinkFaults, NetworkPartition};
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
 use ursa_harness::oracles::leadership::FaultAttempts;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -51,9 +51,9 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
         stage.demo.report.injected("distance", &fault);
         stage.demo.fleet.signal(&leader.name(), Signal::SIGKILL)?;
         writes_go_on(stage, limit, &fault).await;
-        stage.demo.fleet.wait_gone(&leader.name(), SOON).await?;
+        stage.demo.fleet.wait_gone(&leader.name(), WAIT_TIMEOUT).await?;
         stage.demo.fleet.restart(&leader.name())?;
-        stage.demo.fleet.wait_ready(&leader.name(), START).await?;
+        stage.demo.fleet.wait_ready(&leader.name(), START_TIMEOUT).await?;
 
         let (leader, _) = stage.leader().await?;
         let fault = format!("{what}, and the leader is cut off");
@@ -70,7 +70,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
 
 /// Waits until every node has measured the round trip and lengthened its lease. Returns the longest lease.
 async fn lease_at(stage: &ScenarioContext<'_>, round_trip_ms: u64) -> anyhow::Result<Duration> {
-    let (lease, _) = wait_through("the timings follow the round trip", START, POLL, async || {
+    let (lease, _) = wait_through("the timings follow the round trip", START_TIMEOUT, POLL, async || {
         let mut leases = Vec::new();
         for node in &stage.demo.topology.globals {
             let status = stage.demo.diagnostics(node.ip).get_json("/cluster").await?;
@@ -89,7 +89,9 @@ async fn lease_at(stage: &ScenarioContext<'_>, round_trip_ms: u64) -> anyhow::Re
 /// Checks that the cluster accepts a new write within `limit`. Writes that were sent before this call do not count.
 async fn writes_go_on(stage: &mut ScenarioContext<'_>, limit: Duration, fault: &str) {
     let probe = stage.background.slow_probe(limit);
-    let took = probe.accepted_after(Instant::now(), "a write is accepted", limit.max(START)).await;
+    let took = probe
+        .accepted_after(Instant::now(), "a write is accepted", limit.max(START_TIMEOUT))
+        .await;
     probe.stop();
     stage.demo.report.verdict(
         oracles::LEADERSHIP,

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 use ursa_harness::mesh::bring_up::start_proxy;
 use ursa_harness::mesh::topology::{DemoProxy, port};
-use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, final_checks};
 use ursa_harness::oracles::leadership;
 use ursa_harness::processes::fleet::ShutdownResult;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -100,7 +100,7 @@ pub async fn ingress(demo: &mut DemoMesh, zone: &str, both: bool) -> anyhow::Res
     let second = demo.topology.join(&format!("{}-2", first.name));
     let start = Instant::now();
     start_proxy(demo, &second).await?;
-    demo.fleet.wait_ready(&second.name, START).await?;
+    demo.fleet.wait_ready(&second.name, START_TIMEOUT).await?;
     demo.fleet.remember_new_envoys();
     wait_addressed(demo, &second, true).await?;
     demo.report.did(
@@ -134,7 +134,7 @@ async fn end_ingress(demo: &mut DemoMesh, ingress: &DemoProxy) -> anyhow::Result
         ),
     );
     demo.fleet.restart(&ingress.name)?;
-    demo.fleet.wait_ready(&ingress.name, START).await?;
+    demo.fleet.wait_ready(&ingress.name, START_TIMEOUT).await?;
     demo.fleet.remember_new_envoys();
     wait_addressed(demo, ingress, true).await
 }
@@ -148,7 +148,7 @@ async fn wait_addressed(demo: &DemoMesh, ingress: &DemoProxy, wanted: bool) -> a
         .filter(|p| p.zone != ingress.zone && p.workload == "frontend")
         .collect();
     let what = format!("{} is {} at its callers", ingress.name, if wanted { "known" } else { "withdrawn" });
-    wait_through(&what, SOON, POLL, async || {
+    wait_through(&what, WAIT_TIMEOUT, POLL, async || {
         let lists = try_join_all(callers.iter().map(async |c| demo.envoy(c).endpoints().await)).await?;
         let everywhere = lists.iter().all(|list| list.values().any(|a| a.contains(&address)) == wanted);
         Ok(PollOutcome::when(everywhere, (), || format!("{lists:?}")))
@@ -176,7 +176,7 @@ pub async fn sidecars(demo: &mut DemoMesh) -> anyhow::Result<()> {
         ended(demo, &ending);
         let start = Instant::now();
         demo.fleet.restart(&backend.name)?;
-        demo.fleet.wait_ready(&backend.name, START).await?;
+        demo.fleet.wait_ready(&backend.name, START_TIMEOUT).await?;
         outage::wait_called(demo, &backend).await?;
         returns.record(start.elapsed());
         demo.fleet.remember_new_envoys();
@@ -202,7 +202,7 @@ fn ended(demo: &mut DemoMesh, ending: &ShutdownResult) {
 async fn restart(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.fleet.restart(name)?;
-    demo.fleet.wait_ready(name, START).await?;
+    demo.fleet.wait_ready(name, START_TIMEOUT).await?;
     demo.report.did(&format!("{name} is back"), start.elapsed());
     Ok(())
 }

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, final_checks};
 use ursa_harness::oracles;
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -79,7 +79,7 @@ pub async fn kill(demo: &mut DemoMesh, background: &BackgroundTraffic, rounds: u
         let killed = Instant::now();
         demo.fleet.signal(&leader.name(), Signal::SIGKILL)?;
         let what = format!("a write is accepted after the death of {}", leader.name());
-        let pause = probe.accepted_after(killed, &what, START).await?;
+        let pause = probe.accepted_after(killed, &what, START_TIMEOUT).await?;
         probe.stop();
         pauses.record(pause);
         let successor = cluster::leader_without(demo, Some(leader.id)).await?;
@@ -95,9 +95,9 @@ pub async fn kill(demo: &mut DemoMesh, background: &BackgroundTraffic, rounds: u
         streams_stood(demo, witness, &before, &doomed, &leader).await?;
 
         let start = Instant::now();
-        demo.fleet.wait_gone(&leader.name(), SOON).await?;
+        demo.fleet.wait_gone(&leader.name(), WAIT_TIMEOUT).await?;
         demo.fleet.restart(&leader.name())?;
-        demo.fleet.wait_ready(&leader.name(), START).await?;
+        demo.fleet.wait_ready(&leader.name(), START_TIMEOUT).await?;
         caught_up(demo, &leader, witness).await?;
         returns.record(start.elapsed());
     }
@@ -148,7 +148,7 @@ async fn streams_stood(
     doomed: &str,
     leader: &DemoGlobalNode,
 ) -> anyhow::Result<()> {
-    let (now, _) = wait_through("every zone has a stream", SOON, POLL, async || {
+    let (now, _) = wait_through("every zone has a stream", WAIT_TIMEOUT, POLL, async || {
         let now = zone_streams::streams(witness).await?;
         // Wait until the streams of the dead node have moved to other nodes.
         let all = demo
@@ -179,16 +179,21 @@ async fn caught_up(demo: &DemoMesh, node: &DemoGlobalNode, witness: &TestHttpCli
     let read = "/meshes/default";
     let want = witness.get(read).await?.success()?.revision().context("no revision in an answer")?;
     let api = demo.api(&node.name(), node.ip)?;
-    wait_through(&format!("{} has caught up to {want}", node.name()), SOON, POLL, async || {
-        Ok(match api.get(read).await {
-            Ok(answer) if answer.status.is_success() => {
-                let seen = answer.revision();
-                PollOutcome::when(seen >= Some(want), (), || format!("{seen:?}"))
-            }
-            Ok(answer) => PollOutcome::NotYet(answer.status.to_string()),
-            Err(error) => PollOutcome::NotYet(error.to_string()),
-        })
-    })
+    wait_through(
+        &format!("{} has caught up to {want}", node.name()),
+        WAIT_TIMEOUT,
+        POLL,
+        async || {
+            Ok(match api.get(read).await {
+                Ok(answer) if answer.status.is_success() => {
+                    let seen = answer.revision();
+                    PollOutcome::when(seen >= Some(want), (), || format!("{seen:?}"))
+                }
+                Ok(answer) => PollOutcome::NotYet(answer.status.to_string()),
+                Err(error) => PollOutcome::NotYet(error.to_string()),
+            })
+        },
+    )
     .await?;
     Ok(())
 }

@@ -13,7 +13,7 @@ use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
 use ursa_harness::envoy_admin::{EndpointsByCluster, lost};
 use ursa_harness::mesh::bring_up::start_proxy;
 use ursa_harness::mesh::topology::{DemoGlobalNode, DemoProxy, MESH, port};
-use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, final_checks};
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::metrics::ScrapedMetrics;
 use ursa_harness::processes::stages::StageLogReader;
@@ -51,7 +51,7 @@ pub async fn kill_globals(demo: &mut DemoMesh) -> anyhow::Result<()> {
         demo.fleet.signal(name, Signal::SIGKILL)?;
     }
     for name in &names {
-        demo.fleet.wait_gone(name, SOON).await?;
+        demo.fleet.wait_gone(name, WAIT_TIMEOUT).await?;
     }
     let count = names.len();
     demo.report
@@ -82,7 +82,7 @@ pub async fn restart_zone(demo: &mut DemoMesh, name: &str, how: StopMethod) -> a
     let how = match how {
         StopMethod::Killed => {
             demo.fleet.signal(&process, Signal::SIGKILL)?;
-            demo.fleet.wait_gone(&process, SOON).await?;
+            demo.fleet.wait_gone(&process, WAIT_TIMEOUT).await?;
             format!("kill -9 of {process}")
         }
         StopMethod::Asked(grace) => {
@@ -100,23 +100,28 @@ pub async fn restart_zone(demo: &mut DemoMesh, name: &str, how: StopMethod) -> a
     let diagnostics = demo.diagnostics(zone.ip).with_mode(ConnectionMode::NewConnection);
     // Check the endpoints at every poll. Once all proxies have reconnected, continue for two more polls.
     let mut calm = 0;
-    wait_through(&format!("{process} serves its proxies again"), START, POLL_INTERVAL, async || {
-        looks += 1;
-        let now = endpoints(demo, &proxies).await?;
-        losses.extend(losses_between(&proxies, &before, &now));
-        let Ok(answer) = diagnostics.get("/ready").await else {
-            return Ok(PollOutcome::NotYet("no answer".into()));
-        };
-        if !answer.status.is_success() {
-            return Ok(PollOutcome::NotYet("not ready".into()));
-        }
-        ready.get_or_insert_with(|| start.elapsed());
-        let connected = ScrapedMetrics::parse(&diagnostics.get("/metrics").await?.text()).sum("xds_connected_proxies");
-        calm += u32::from(connected == Some(want));
-        Ok(PollOutcome::when(calm > 2, (), || {
-            format!("{connected:?} of {want} proxies connected")
-        }))
-    })
+    wait_through(
+        &format!("{process} serves its proxies again"),
+        START_TIMEOUT,
+        POLL_INTERVAL,
+        async || {
+            looks += 1;
+            let now = endpoints(demo, &proxies).await?;
+            losses.extend(losses_between(&proxies, &before, &now));
+            let Ok(answer) = diagnostics.get("/ready").await else {
+                return Ok(PollOutcome::NotYet("no answer".into()));
+            };
+            if !answer.status.is_success() {
+                return Ok(PollOutcome::NotYet("not ready".into()));
+            }
+            ready.get_or_insert_with(|| start.elapsed());
+            let connected = ScrapedMetrics::parse(&diagnostics.get("/metrics").await?.text()).sum("xds_connected_proxies");
+            calm += u32::from(connected == Some(want));
+            Ok(PollOutcome::when(calm > 2, (), || {
+                format!("{connected:?} of {want} proxies connected")
+            }))
+        },
+    )
     .await?;
     demo.report
         .did(&format!("{how}; started again, it is ready"), ready.unwrap_or_default());
@@ -158,9 +163,9 @@ pub async fn join_sidecar(demo: &mut DemoMesh, name: &str, limit: Option<Duratio
         &format!("zone {} mints a token for {name}; it is started", proxy.zone),
         start.elapsed(),
     );
-    demo.fleet.wait_ready(name, START).await?;
+    demo.fleet.wait_ready(name, START_TIMEOUT).await?;
     let (envoy, id) = (demo.envoy(&proxy), proxy.spiffe_id());
-    wait_through(&format!("{name} has its certificate {id}"), SOON, POLL, async || {
+    wait_through(&format!("{name} has its certificate {id}"), WAIT_TIMEOUT, POLL, async || {
         let (uris, listeners) = (envoy.certificate_uris().await?, envoy.listeners().await?);
         let inbound = listeners.iter().any(|l| l.port == u64::from(port::INBOUND));
         Ok(PollOutcome::when(uris.contains(&id) && inbound, (), || {
@@ -192,7 +197,7 @@ pub async fn wait_called(demo: &mut DemoMesh, proxy: &DemoProxy) -> anyhow::Resu
     let address = proxy.at(port::INBOUND).to_string();
     wait_through(
         &format!("{} is among the endpoints of its callers", proxy.name),
-        SOON,
+        WAIT_TIMEOUT,
         POLL,
         async || {
             let now = endpoints(demo, &callers).await?;
@@ -220,7 +225,7 @@ pub async fn globals_return(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let nodes: Vec<TestHttpClient> = demo.nodes()?;
     let (path, write) = registers::probe(MESH, "first-write");
     let mut turn = 0;
-    let (answer, _) = wait_through("the first accepted write", START, POLL, async || {
+    let (answer, _) = wait_through("the first accepted write", START_TIMEOUT, POLL, async || {
         turn += 1;
         let node = nodes[turn % nodes.len()].fork().with_deadline(Duration::from_secs(1));
         Ok(match node.put(&path, &write).await.map(TimedResponse::success) {
@@ -236,7 +241,7 @@ pub async fn globals_return(demo: &mut DemoMesh) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
         let mut stages = StageLogReader::new(demo.diagnostics(zone.ip));
         stages
-            .first(&format!("zone {} stores revision {revision}", zone.name), START, |e| {
+            .first(&format!("zone {} stores revision {revision}", zone.name), START_TIMEOUT, |e| {
                 e.stage == "stored" && e.revision >= revision
             })
             .await?;
@@ -246,7 +251,7 @@ pub async fn globals_return(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let what = format!("after the first accepted write, every zone reports its revision {revision} at every node");
     demo.timed(&what, accepted.elapsed(), RETURN_LIMIT);
     for global in demo.topology.globals.clone() {
-        demo.fleet.wait_ready(&global.name(), START).await?;
+        demo.fleet.wait_ready(&global.name(), START_TIMEOUT).await?;
     }
     nodes[0].delete(&path).await?.success()?;
     Ok(())
@@ -254,28 +259,33 @@ pub async fn globals_return(demo: &mut DemoMesh) -> anyhow::Result<()> {
 
 /// Waits until every node reports this revision for every zone.
 async fn reported_everywhere(demo: &DemoMesh, nodes: &[TestHttpClient], revision: u64) -> anyhow::Result<()> {
-    wait_through("every zone reports the newest revision at every node", START, POLL, async || {
-        for (node, global) in nodes.iter().zip(&demo.topology.globals) {
-            let reported = match cluster::zone_revisions(node).await {
-                Ok(reported) => reported,
-                Err(error) => return Ok(PollOutcome::NotYet(format!("{}: {error:#}", global.name()))),
-            };
-            let behind = demo
-                .topology
-                .zones
-                .iter()
-                .find(|z| reported.get(&z.name).is_none_or(|r| *r < revision));
-            if let Some(zone) = behind {
-                let at = reported.get(&zone.name);
-                return Ok(PollOutcome::NotYet(format!(
-                    "{}: {} at {at:?}, not {revision}",
-                    global.name(),
-                    zone.name
-                )));
+    wait_through(
+        "every zone reports the newest revision at every node",
+        START_TIMEOUT,
+        POLL,
+        async || {
+            for (node, global) in nodes.iter().zip(&demo.topology.globals) {
+                let reported = match cluster::zone_revisions(node).await {
+                    Ok(reported) => reported,
+                    Err(error) => return Ok(PollOutcome::NotYet(format!("{}: {error:#}", global.name()))),
+                };
+                let behind = demo
+                    .topology
+                    .zones
+                    .iter()
+                    .find(|z| reported.get(&z.name).is_none_or(|r| *r < revision));
+                if let Some(zone) = behind {
+                    let at = reported.get(&zone.name);
+                    return Ok(PollOutcome::NotYet(format!(
+                        "{}: {} at {at:?}, not {revision}",
+                        global.name(),
+                        zone.name
+                    )));
+                }
             }
-        }
-        Ok(PollOutcome::Ready(()))
-    })
+            Ok(PollOutcome::Ready(()))
+        },
+    )
     .await?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use tokio::time::Instant;
 use ursa_harness::faults::{LinkFaults, NetworkPartition};
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles::leadership::FaultAttempts;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
@@ -50,7 +50,7 @@ async fn elects_another(stage: &mut ScenarioContext<'_>, what: &str, (sent, hear
         .links
         .cut(&NetworkPartition::of_one(old.id, &cluster::ids(stage.demo), sent, heard));
     stage.check_writes_resume(probe, begin, what).await;
-    let (new, _) = wait_through("another node leads", START, POLL, async || {
+    let (new, _) = wait_through("another node leads", START_TIMEOUT, POLL, async || {
         let new = cluster::leader_without(stage.demo, Some(old.id)).await?;
         Ok(PollOutcome::when(new.id != old.id, new.clone(), || format!("{} still", new.name())))
     })
@@ -65,10 +65,15 @@ async fn elects_another(stage: &mut ScenarioContext<'_>, what: &str, (sent, hear
 /// Checks that a leader that is cut off notices it, and answers no linearizable read.
 async fn deposed(demo: &mut DemoMesh, old: &DemoGlobalNode, what: &str) -> anyhow::Result<()> {
     let start = Instant::now();
-    wait_through(&format!("{} knows that it hears no majority", old.name()), SOON, POLL, async || {
-        let standing = cluster::standing(demo, old).await?;
-        Ok(PollOutcome::when(!standing.quorum, (), || format!("{standing:?}")))
-    })
+    wait_through(
+        &format!("{} knows that it hears no majority", old.name()),
+        WAIT_TIMEOUT,
+        POLL,
+        async || {
+            let standing = cluster::standing(demo, old).await?;
+            Ok(PollOutcome::when(!standing.quorum, (), || format!("{standing:?}")))
+        },
+    )
     .await?;
     demo.report
         .did(&format!("{} knows that it hears no majority", old.name()), start.elapsed());
@@ -103,7 +108,7 @@ async fn leaves_the_leader(stage: &mut ScenarioContext<'_>, what: &str, (sent, h
             .links
             .cut(&NetworkPartition::of_one(follower.id, &cluster::ids(stage.demo), sent, heard));
         // Keep the fault long enough for many elections, so that a disruptive follower would be elected or raise the term.
-        wait_through("the follower has had time to stand for election", START, POLL, async || {
+        wait_through("the follower has had time to stand for election", START_TIMEOUT, POLL, async || {
             Ok(PollOutcome::when(begin.elapsed() > DISTURBED, (), || "not yet".into()))
         })
         .await?;
@@ -194,7 +199,7 @@ async fn zone_silent(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     stage.background.until_further(DURING).await?;
     links.of_zone("east", LinkFaults::HEALTHY);
     let begin = Instant::now();
-    wait_through("zone east is back", SOON, POLL, async || {
+    wait_through("zone east is back", WAIT_TIMEOUT, POLL, async || {
         let now = zone_streams::streams(&nodes[0]).await?;
         Ok(PollOutcome::when(now.contains_key("east"), (), || format!("{now:?}")))
     })

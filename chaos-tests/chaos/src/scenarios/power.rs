@@ -11,7 +11,7 @@ use rand::seq::SliceRandom;
 use tokio::time::Instant;
 use ursa_harness::faults::{kill, power_loss, slow_sync};
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::processes::logs::AllowedLogLine;
 
 use crate::scenarios::stage::ScenarioContext;
@@ -81,7 +81,7 @@ pub async fn lose(stage: &mut ScenarioContext<'_>, count: usize) -> anyhow::Resu
     }
     let (mut lost, mut told) = (0, Vec::new());
     for name in &names {
-        stage.demo.fleet.wait_gone(name, SOON).await?;
+        stage.demo.fleet.wait_gone(name, WAIT_TIMEOUT).await?;
         slow_sync::end(&shim, name)?;
         let bytes = power_loss::begin(&shim, name, &stage.demo.places.data.join(name), &mut stage.rng)?;
         lost += bytes;
@@ -92,7 +92,7 @@ pub async fn lose(stage: &mut ScenarioContext<'_>, count: usize) -> anyhow::Resu
         kill::end(&stage.demo.fleet, name)?;
     }
     for name in &names {
-        stage.demo.fleet.wait_ready(name, START).await?;
+        stage.demo.fleet.wait_ready(name, START_TIMEOUT).await?;
     }
     stage.whole("a loss of power").await?;
     Ok(lost)

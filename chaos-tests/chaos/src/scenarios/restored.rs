@@ -8,7 +8,7 @@ use serde_json::json;
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::faults::wipe::WipedFolder;
 use ursa_harness::mesh::topology::DemoZone;
-use ursa_harness::mesh::{DemoMesh, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT};
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
@@ -98,28 +98,33 @@ pub(super) async fn lose_and_restore(demo: &mut DemoMesh, file: &str, key: &str)
     let said = places.operate(&restore).await?;
     demo.report.note(said.lines().next().unwrap_or_default());
     demo.fleet.restart(&first)?;
-    demo.fleet.wait_ready(&first, START).await?;
+    demo.fleet.wait_ready(&first, START_TIMEOUT).await?;
     for global in demo.topology.globals.iter().skip(1) {
         places.reconfigure(&global.name(), |config| config["cluster"]["first_start"] = json!("wait"))?;
         demo.fleet.restart(&global.name())?;
     }
     for global in demo.topology.globals.iter().skip(1) {
-        demo.fleet.wait_ready(&global.name(), START).await?;
+        demo.fleet.wait_ready(&global.name(), START_TIMEOUT).await?;
     }
     cluster::whole(demo).await
 }
 
 /// Waits until every zone answers a GET of `path` with `status`.
 async fn everywhere(zones: &[(DemoZone, TestHttpClient)], path: &str, status: u16) -> anyhow::Result<()> {
-    wait_through(&format!("every zone answers GET {path} with {status}"), START, POLL, async || {
-        for (zone, api) in zones {
-            let answer = api.get(path).await?.status;
-            if answer != status {
-                return Ok(PollOutcome::NotYet(format!("{}: {answer}", zone.name)));
+    wait_through(
+        &format!("every zone answers GET {path} with {status}"),
+        START_TIMEOUT,
+        POLL,
+        async || {
+            for (zone, api) in zones {
+                let answer = api.get(path).await?.status;
+                if answer != status {
+                    return Ok(PollOutcome::NotYet(format!("{}: {answer}", zone.name)));
+                }
             }
-        }
-        Ok(PollOutcome::Ready(()))
-    })
+            Ok(PollOutcome::Ready(()))
+        },
+    )
     .await?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::faults::{LinkFaults, kill};
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::processes::wait::RateSchedule;
 use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
@@ -46,10 +46,10 @@ async fn inject_fault(stage: &mut ScenarioContext<'_>, fault: Fault, zone: &str)
         Fault::Leader => {
             let name = stage.leader().await?.0.name();
             stage.demo.report.injected("kill", &format!("{name}, the leader"));
-            kill::begin(&stage.demo.fleet, &name, SOON).await?;
+            kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
             stage.background.until_further(20).await?;
             kill::end(&stage.demo.fleet, &name)?;
-            stage.demo.fleet.wait_ready(&name, START).await?;
+            stage.demo.fleet.wait_ready(&name, START_TIMEOUT).await?;
         }
         Fault::Zone => outage::restart_zone(stage.demo, zone, StopMethod::Killed).await?,
         Fault::Network => {
@@ -101,7 +101,7 @@ async fn all_have(planes: &[TestHttpClient], round: u32) -> anyhow::Result<()> {
     for plane in planes {
         wait_through(
             &format!("the policies of round {round} are in force"),
-            START,
+            START_TIMEOUT,
             POLL_INTERVAL,
             async || {
                 let found = timeouts(&plane.get_json(POLICIES).await?["items"]);
@@ -168,7 +168,7 @@ async fn one(
     let request =
         json!({"name": "r", "waves": "east; west", "bake": "5s", "minCalls": 10, "ignore": ["slow", "volume"], "put": policies(round)});
     global.post(ROLLOUTS, &request).await?.success()?;
-    wait_through(&format!("the phase {phase:?}"), START, POLL_INTERVAL, async || {
+    wait_through(&format!("the phase {phase:?}"), START_TIMEOUT, POLL_INTERVAL, async || {
         let status = global.get_json(&format!("{ROLLOUTS}/r")).await?["status"].take();
         if status["phase"] == "Paused" {
             steer("_resume").await?;
@@ -190,7 +190,7 @@ async fn one(
         steer("_abort").await?;
     }
     for _ in 0..5 {
-        let status = settled(global, "r", START).await?;
+        let status = settled(global, "r", START_TIMEOUT).await?;
         if status["phase"] != "Paused" {
             return Ok(status);
         }
@@ -216,7 +216,7 @@ async fn rotation_is(global: &TestHttpClient, what: &str, is: impl Fn(&Value) ->
         let rotation = global.get_json("/meshes/default/_authorities").await?["rotations"][0].take();
         Ok(PollOutcome::when(is(&rotation), rotation.clone(), || rotation.to_string()))
     };
-    Ok(wait_through(what, START, POLL_INTERVAL * 5, look).await?.0)
+    Ok(wait_through(what, START_TIMEOUT, POLL_INTERVAL * 5, look).await?.0)
 }
 
 /// Rotates the CAs of both zones. Each rotation begins while zone west is cut off from the global control plane. Another fault is injected
@@ -252,7 +252,7 @@ pub async fn rotate(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Res
         rotation_is(&global, "east changes over", |rotation| rotation["step"] != "Trust").await?;
         inject_fault(stage, fault, "east").await?;
         rotation_is(&global, "the rotation is done", |rotation| rotation["step"] == "Done").await?;
-        let (after, _) = wait_through("each zone has one root", SOON, POLL_INTERVAL, async || {
+        let (after, _) = wait_through("each zone has one root", WAIT_TIMEOUT, POLL_INTERVAL, async || {
             let now = roots(&global).await?;
             Ok(PollOutcome::when(now.len() == before.len(), now.clone(), || {
                 format!("{} roots", now.len())

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;
 use ursa_harness::faults::{LinkFaults, NetworkPartition, kill};
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 
 use crate::scenarios::cluster;
 use crate::scenarios::stage::{ScenarioContext, split};
@@ -142,14 +142,14 @@ async fn kill_one(stage: &mut ScenarioContext<'_>, of_leader: bool, cut_off: Opt
         Some(_) => None,
     };
     let killed = Instant::now();
-    kill::begin(&stage.demo.fleet, &name, SOON).await?;
+    kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
     if let Some(probe) = probe {
         stage.check_writes_resume(probe, killed, &format!("{name} is killed")).await;
     }
     stage.background.until_further(10).await?;
     kill::end(&stage.demo.fleet, &name)?;
     stage.links.heal();
-    stage.demo.fleet.wait_ready(&name, START).await?;
+    stage.demo.fleet.wait_ready(&name, START_TIMEOUT).await?;
     stage.whole("a node was killed").await?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
 use ursa_harness::oracles::leadership::{self, ClusterRecovery, ExpectedLeadership, FaultAttempts, PartitionObservation};
 use ursa_harness::oracles::replicas;
@@ -94,7 +94,7 @@ impl ScenarioContext<'_> {
     /// # Errors
     /// If the node does not become the leader in time.
     pub async fn lead(&mut self, id: u64) -> anyhow::Result<()> {
-        wait_through(&format!("node {id} leads"), START, POLL, async || {
+        wait_through(&format!("node {id} leads"), START_TIMEOUT, POLL, async || {
             let standing = cluster::whole(self.demo).await?;
             if standing.leader == Some(id) {
                 return Ok(PollOutcome::Ready(()));
@@ -116,7 +116,7 @@ impl ScenarioContext<'_> {
         let start = Instant::now();
         self.links.heal();
         // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
-        let accepted = probe.accepted_after(start, "a write is accepted", START).await;
+        let accepted = probe.accepted_after(start, "a write is accepted", START_TIMEOUT).await;
         probe.stop();
         self.returns.push(ClusterRecovery {
             after: after.to_owned(),
@@ -133,7 +133,7 @@ impl ScenarioContext<'_> {
     pub async fn check_writes_resume(&mut self, probe: WriteProbe, from: Instant, after: &str) {
         let limit = leadership::LIMIT * self.slack;
         // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
-        let took = probe.accepted_after(from, "a write is accepted", limit.max(START)).await;
+        let took = probe.accepted_after(from, "a write is accepted", limit.max(START_TIMEOUT)).await;
         probe.stop();
         self.demo.report.verdict(
             oracles::LEADERSHIP,
@@ -198,7 +198,7 @@ pub fn returns_in_time(demo: &mut DemoMesh, returns: &[ClusterRecovery], slack: 
 pub async fn equal_replicas(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let nodes = demo.nodes()?;
     let names: Vec<String> = demo.topology.globals.iter().map(DemoGlobalNode::name).collect();
-    let (copies, _) = wait_through("a copy of every node at the same revision", SOON, POLL, async || {
+    let (copies, _) = wait_through("a copy of every node at the same revision", WAIT_TIMEOUT, POLL, async || {
         let mut copies = Vec::new();
         for (node, name) in nodes.iter().zip(&names) {
             match replicas::copy(node).await.with_context(|| name.clone())? {

@@ -7,7 +7,7 @@
 use ursa_harness::faults::kill;
 use ursa_harness::faults::wipe::WipedFolder;
 use ursa_harness::mesh::topology::DemoGlobalNode;
-use ursa_harness::mesh::{SOON, START};
+use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
 use ursa_harness::processes::logs::{self, AllowedLogLine};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -38,7 +38,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
         let node = if round % 2 == 0 { stage.another(leading.id)? } else { leading };
         let name = node.name();
         stage.demo.report.injected("wipe", &format!("{name} loses its data folder"));
-        kill::begin(&stage.demo.fleet, &name, SOON).await?;
+        kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
         let others: Vec<DemoGlobalNode> = stage.demo.topology.globals.iter().filter(|g| g.id != node.id).cloned().collect();
         // Use the newest log index of the other nodes as the upper bound for the log of the killed node.
         let has = newest(stage, &others).await?;
@@ -46,7 +46,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
         let wiped = WipedFolder::begin(&stage.demo.places.data.join(&name))?;
         kill::end(&stage.demo.fleet, &name)?;
         stage.demo.fleet.may_end(&name)?;
-        let ended = wait_through("the wiped node is refused and ends", START, POLL, async || {
+        let ended = wait_through("the wiped node is refused and ends", START_TIMEOUT, POLL, async || {
             Ok(match stage.demo.fleet.ended(&name)? {
                 Some(how) => PollOutcome::Ready(how),
                 None => PollOutcome::NotYet("it runs".into()),
@@ -69,13 +69,13 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
         let purged = compaction::purged_beyond(stage.demo, &others, has).await;
         let length = stage.demo.fleet.log_length(&name);
         if ended.is_err() {
-            kill::begin(&stage.demo.fleet, &name, SOON).await?;
+            kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
         }
         wiped.end()?;
         kill::end(&stage.demo.fleet, &name)?;
         writes?;
         purged?;
-        stage.demo.fleet.wait_ready(&name, START).await?;
+        stage.demo.fleet.wait_ready(&name, START_TIMEOUT).await?;
         stage.whole("the wiped node has its folder back").await?;
         let told = logs::since(&stage.demo.fleet.log(&name), length);
         let installs = told.lines().find(|line| line.contains(compaction::INSTALLS));

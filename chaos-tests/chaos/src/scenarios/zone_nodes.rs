@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use ursa_harness::client::ConnectionMode;
 use ursa_harness::mesh::topology::{DemoGlobalNode, DemoZone};
 use ursa_harness::mesh::zone_nodes::{nodes, whole};
-use ursa_harness::mesh::{DemoMesh, SOON, START};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::metrics::ScrapedMetrics;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -54,7 +54,7 @@ enum Loss {
 async fn taken_over(demo: &DemoMesh, zone: &DemoZone, lost: u64) -> anyhow::Result<u64> {
     let others: Vec<DemoGlobalNode> = nodes(zone).into_iter().filter(|node| node.id != lost).collect();
     let want = f64::from(u32::try_from(zone.proxies().count())?);
-    let (active, _) = wait_through("another node has all proxies", START, POLL, async || {
+    let (active, _) = wait_through("another node has all proxies", START_TIMEOUT, POLL, async || {
         let mut seen = Vec::new();
         for node in &others {
             let diagnostics = demo.diagnostics(node.ip).with_mode(ConnectionMode::NewConnection);
@@ -121,7 +121,7 @@ pub async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic, zone: &str
                 demo.fleet.restart(&process)?;
             }
         }
-        demo.fleet.wait_ready(&process, START).await?;
+        demo.fleet.wait_ready(&process, START_TIMEOUT).await?;
     }
     // Make node 1 the active node again, because the checks at the end of the scenario query node 1 of every zone.
     let active = whole(demo, &zone).await?;
@@ -141,7 +141,7 @@ async fn follows_the_global(demo: &mut DemoMesh, zone: &DemoZone, active: u64, f
     let start = Instant::now();
     wait_through(
         &format!("zone {} has applied revision {revision}", zone.name),
-        SOON,
+        WAIT_TIMEOUT,
         POLL,
         async || {
             let applied = cluster::zone_revisions(&global).await?;

@@ -9,7 +9,7 @@ use ursa_test_kit::patience;
 
 /// A disagreement counts if it lasts this long. The model knows no ejections, and a caller avoids an instance for up to 30 s after it has
 /// failed (`zone-cp/envoy/src/policy/failover.rs`). The report lists each agreement that came late.
-const PATIENCE: Duration = Duration::from_secs(35);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(35);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// A comparison of two things that must agree.
@@ -112,7 +112,7 @@ impl ConvergenceDeadline {
 
     /// Pauses before the next attempt. Returns false, at once, if the time is over.
     pub async fn remains(&self) -> bool {
-        let remains = self.began.elapsed() < patience::scaled(PATIENCE);
+        let remains = self.began.elapsed() < patience::scaled(CONVERGENCE_TIMEOUT);
         if remains {
             pause_until(Instant::now() + PAUSE).await;
         }

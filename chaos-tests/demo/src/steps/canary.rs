@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
-use ursa_harness::mesh::{DemoMesh, SOON, answered, echo_reply};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, answered, echo_reply};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan, LoadStats};
@@ -79,7 +79,7 @@ async fn switch(demo: &mut DemoMesh, file: &str, template: &RequestTemplate, zon
     let start = Instant::now();
     demo.apply(file).await?;
     let (api, mut row) = (TestHttpClient::new(template.target.clone()), 0);
-    wait_through(&format!("{file} takes effect"), SOON, POLL, async || {
+    wait_through(&format!("{file} takes effect"), WAIT_TIMEOUT, POLL, async || {
         while row < in_a_row {
             let answer: TimedResponse = api.get("/").await?;
             match echo_reply(&answer) {

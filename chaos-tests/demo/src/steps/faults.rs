@@ -2,7 +2,7 @@
 //! error. The application behind that sidecar and the backend in east are not affected.
 use http::StatusCode;
 use ursa_harness::client::TestHttpClient;
-use ursa_harness::mesh::{DemoMesh, SOON, describe};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, describe};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 /// Applies the fault injection, checks that calls fail, and deletes it.
@@ -30,7 +30,7 @@ pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
 }
 
 async fn wait_for(api: &TestHttpClient, status: StatusCode) -> anyhow::Result<((), std::time::Duration)> {
-    wait_through(&format!("{status} from the backend"), SOON, POLL, async || {
+    wait_through(&format!("{status} from the backend"), WAIT_TIMEOUT, POLL, async || {
         let answer = api.get("/").await?;
         Ok(PollOutcome::when(answer.status == status, (), || describe(&answer)))
     })

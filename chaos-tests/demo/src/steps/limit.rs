@@ -6,7 +6,7 @@ use anyhow::Context;
 use futures::future::join;
 use http::StatusCode;
 use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
-use ursa_harness::mesh::{DemoMesh, SOON, describe, echo_reply};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, describe, echo_reply};
 use ursa_harness::processes::metrics::ScrapedMetrics;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::RequestTemplate;
@@ -32,7 +32,7 @@ async fn of_a_caller(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let api = TestHttpClient::new(demo.call().target);
     let mut passed = 0_u32;
     demo.apply("mesh-rate-limit.yaml").await?;
-    let (limited, took) = wait_through("429 for the frontend", SOON, POLL, async || {
+    let (limited, took) = wait_through("429 for the frontend", WAIT_TIMEOUT, POLL, async || {
         // Call without a pause, so that the requests use up the limit.
         loop {
             let answer = api.get("/").await?;
@@ -59,7 +59,7 @@ async fn of_a_caller(demo: &mut DemoMesh) -> anyhow::Result<()> {
 }
 
 async fn passes_again(api: &TestHttpClient) -> anyhow::Result<()> {
-    wait_through("200 again without the policy", SOON, POLL, async || {
+    wait_through("200 again without the policy", WAIT_TIMEOUT, POLL, async || {
         let answer = api.get("/").await?;
         Ok(PollOutcome::when(answer.status == StatusCode::OK, (), || describe(&answer)))
     })
@@ -75,7 +75,7 @@ async fn of_all_zones(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.apply("mesh-global-rate-limit.yaml").await?;
     let (west, east) = (demo.call(), demo.call().with("x-canary", "yes"));
     let (mut passed, mut refused) = ([0, 0], 0);
-    let (_, took) = wait_through("429 from both zones", SOON, POLL, async || {
+    let (_, took) = wait_through("429 from both zones", WAIT_TIMEOUT, POLL, async || {
         let (of_west, of_east) = join(calls(&west), calls(&east)).await;
         for (passed, (ok, _)) in passed.iter_mut().zip([of_west, of_east]) {
             *passed += ok;

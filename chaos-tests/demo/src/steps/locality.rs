@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ursa_harness::client::{HttpTarget, TestHttpClient};
-use ursa_harness::mesh::{DemoMesh, SOON, echo_reply};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, echo_reply};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 use crate::resolve::resolve;
@@ -40,14 +40,19 @@ pub async fn run(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
         format!("{zones:?} of {CALLS}"),
     );
     let global = demo.global()?;
-    let (counted, _) = wait_through("the traffic shows the zones that the calls went to", SOON, POLL, async || {
-        let traffic = global.get_json("/traffic?to=kri_mzsvc_default___backend_&window=120s").await?;
-        let counted = &traffic["edges"][0]["zones"];
-        let has_all = zones
-            .iter()
-            .all(|(zone, calls)| counted[zone]["calls"].as_u64() >= Some((*calls).into()));
-        Ok(PollOutcome::when(has_all, counted.to_string(), || traffic.to_string()))
-    })
+    let (counted, _) = wait_through(
+        "the traffic shows the zones that the calls went to",
+        WAIT_TIMEOUT,
+        POLL,
+        async || {
+            let traffic = global.get_json("/traffic?to=kri_mzsvc_default___backend_&window=120s").await?;
+            let counted = &traffic["edges"][0]["zones"];
+            let has_all = zones
+                .iter()
+                .all(|(zone, calls)| counted[zone]["calls"].as_u64() >= Some((*calls).into()));
+            Ok(PollOutcome::when(has_all, counted.to_string(), || traffic.to_string()))
+        },
+    )
     .await?;
     demo.report.fact("the traffic shows the zones that the calls went to", counted);
     global
@@ -61,7 +66,7 @@ pub async fn run(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
 
 /// Waits until `in_a_row` answers in a row come from `zone`. Returns how long that took.
 async fn wait_for(api: &TestHttpClient, zone: &str, in_a_row: u32) -> anyhow::Result<Duration> {
-    let ((), took) = wait_through(&format!("{in_a_row} answers from {zone}"), SOON, POLL, async || {
+    let ((), took) = wait_through(&format!("{in_a_row} answers from {zone}"), WAIT_TIMEOUT, POLL, async || {
         for _ in 0..in_a_row {
             let answered = echo_reply(&api.get("/").await?).map_err(anyhow::Error::msg)?;
             if answered.zone != zone {

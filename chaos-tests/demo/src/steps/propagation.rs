@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::{DemoProxy, DemoZone};
-use ursa_harness::mesh::{DemoMesh, SOON, describe, echo_reply};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, describe, echo_reply};
 use ursa_harness::processes::stages::StageLogReader;
 use ursa_harness::report::TimingRow;
 use ursa_harness::times::DurationHistogram;
@@ -182,7 +182,7 @@ async fn prepare(demo: &mut DemoMesh) -> anyhow::Result<[Toggle; 2]> {
         _ => PolicyVersionSeen::Old,
     };
     PolicySwitchProbe::new(ConnectionMode::NewConnection)
-        .watch(&toggles[1].template, Instant::now(), SOON, side)
+        .watch(&toggles[1].template, Instant::now(), WAIT_TIMEOUT, side)
         .await
         .context("the initial rules take effect")?;
     Ok(toggles)
@@ -230,15 +230,17 @@ async fn one(
     let proxy = toggle.proxy.id();
     let since = |unix_ns: u64| Duration::from_nanos(unix_ns).saturating_sub(sent_unix);
     let at = committed
-        .first("stage committed", SOON, |e| e.stage == "committed" && e.revision == revision)
+        .first("stage committed", WAIT_TIMEOUT, |e| {
+            e.stage == "committed" && e.revision == revision
+        })
         .await?;
     times.committed.record(since(at.at_unix_ns));
     let at = zone
-        .first("stage stored", SOON, |e| e.stage == "stored" && e.revision >= revision)
+        .first("stage stored", WAIT_TIMEOUT, |e| e.stage == "stored" && e.revision >= revision)
         .await?;
     times.stored.record(since(at.at_unix_ns));
     let at = zone
-        .first("stage acked", SOON, |e| {
+        .first("stage acked", WAIT_TIMEOUT, |e| {
             e.stage == "acked" && e.revision >= revision && e.subject.contains(&proxy)
         })
         .await?;
@@ -323,7 +325,7 @@ async fn restore(demo: &mut DemoMesh, global: &TestHttpClient) -> anyhow::Result
         }
     };
     PolicySwitchProbe::new(ConnectionMode::NewConnection)
-        .watch(&demo.call(), Instant::now(), SOON, side)
+        .watch(&demo.call(), Instant::now(), WAIT_TIMEOUT, side)
         .await
         .context("the rules of step 3 are back")?;
     Ok(())

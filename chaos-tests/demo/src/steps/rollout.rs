@@ -2,7 +2,7 @@
 //! automatically.
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::mesh::{DemoMesh, SOON};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 
@@ -16,7 +16,7 @@ pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let began = Instant::now();
     let request = json!({"name": "impatient", "waves": "east; west", "bake": "59s", "put": [timeout]});
     global.post(ROLLOUTS, &request).await?.success()?;
-    let status = settled(&global, "impatient", SOON * demo.slack).await?;
+    let status = settled(&global, "impatient", WAIT_TIMEOUT * demo.slack).await?;
     demo.report.did("the rollout has ended", began.elapsed());
     let message = status["message"].as_str().unwrap_or_default();
     let is_back = status["phase"] == "TakenBack" && status["wave"] == 1 && message.contains("calls from frontend in east to backend");
@@ -30,7 +30,7 @@ pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let frontend = ursa_harness::client::TestHttpClient::new(demo.call().target);
     wait_through(
         "an event says why, and slow calls are answered again",
-        SOON * demo.slack,
+        WAIT_TIMEOUT * demo.slack,
         POLL,
         async || {
             let events: Value = global.get_json("/events?reason=RolloutTakenBack").await?;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use ursa_harness::browser::{self, BrowserTab};
 use ursa_harness::client::{ConnectionMode, TestHttpClient};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::mesh::{DemoMesh, SOON};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT};
 use ursa_harness::processes::{PollOutcome, ProcessFleet, wait_through};
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
 
@@ -58,7 +58,7 @@ async fn find(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let global = demo.global()?;
     let (_, took) = wait_through(
         "the global control plane has the calls",
-        SOON * demo.slack,
+        WAIT_TIMEOUT * demo.slack,
         POLL_INTERVAL,
         async || {
             let traffic: Value = global.get("/traffic?service=backend&window=10s").await?.success()?.json()?;
@@ -102,7 +102,7 @@ async fn find(demo: &mut DemoMesh) -> anyhow::Result<()> {
         causes.iter().all(fits),
         json!(causes).to_string(),
     );
-    let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, POLL_INTERVAL, async || {
+    let (told, _) = wait_through("an event reports the alarm", WAIT_TIMEOUT * demo.slack, POLL_INTERVAL, async || {
         let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
         let told = events["items"][0]["message"].as_str().map(str::to_owned);
         Ok(told.map_or_else(|| PollOutcome::NotYet(events.to_string()), PollOutcome::Ready))

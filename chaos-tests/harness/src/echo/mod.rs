@@ -32,7 +32,7 @@ const MAX_CONNECTIONS: usize = 4096;
 /// Maximum number of request headers that a response echoes.
 const MAX_HEADERS: usize = 32;
 /// The longest response delay that a client can request with the query parameter `takes`.
-const MOST_TIME: Duration = Duration::from_secs(10);
+const MAX_DELAY: Duration = Duration::from_secs(10);
 /// How long running requests may take to finish when the workload stops.
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -177,7 +177,7 @@ async fn serve(stream: TcpStream, config: Arc<EchoConfig>, stop: CancellationTok
 /// Parses the requested delay from the query.
 fn takes(query: &str) -> Option<Duration> {
     let asked = query.split('&').find_map(|part| part.strip_prefix("takes="))?;
-    Some(Duration::from_millis(asked.parse().ok()?).min(MOST_TIME))
+    Some(Duration::from_millis(asked.parse().ok()?).min(MAX_DELAY))
 }
 
 fn answer(config: &EchoConfig, request: &Request<Incoming>) -> Response<Full<Bytes>> {
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn query_parameter_sets_a_bounded_response_delay() {
         assert_eq!(takes("a=b&takes=50"), Some(Duration::from_millis(50)));
-        assert_eq!(takes("takes=99999999"), Some(MOST_TIME));
+        assert_eq!(takes("takes=99999999"), Some(MAX_DELAY));
         assert_eq!((takes(""), takes("takes=soon")), (None, None));
     }
 

@@ -1,7 +1,7 @@
 //! A TCP proxy that can have a fault in each direction, set by a [`LinkFaults`] that may change at any time.
 //!
 //! The fault `Silent` buffers bytes and delivers them when the fault ends, as TCP does after a partition. Only the fault `cut` closes
-//! connections. Each direction of a connection buffers at most [`QUEUE`] chunks of [`PIECE`] bytes. `ursa_chaos::scenarios` sets up the
+//! connections. Each direction of a connection buffers at most [`QUEUE`] chunks of [`CHUNK_BYTES`] bytes. `ursa_chaos::scenarios` sets up the
 //! links of each scenario.
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::processes::wait::pause_until;
 
 /// Maximum number of bytes that are read at once.
-const PIECE: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 /// Maximum number of buffered chunks in one direction of a connection. Together the chunks hold 1 MiB, which is enough that an injected
 /// delay does not limit throughput in the scenarios.
 const QUEUE: usize = 64;
@@ -239,7 +239,7 @@ async fn pass(
     let seen = weather.clone();
     let read = async {
         loop {
-            let mut piece = bytes::BytesMut::with_capacity(PIECE);
+            let mut piece = bytes::BytesMut::with_capacity(CHUNK_BYTES);
             let length = from.read_buf(&mut piece).await?;
             let delay = match way(&seen.borrow()) {
                 DirectionFault::Delayed(delay) => delay,
@@ -417,7 +417,7 @@ mod tests {
     async fn delay_keeps_the_throughput() {
         let delay = Duration::from_millis(200);
         let (_weather, seen) = watch::channel(LinkFaults::slow(delay));
-        let (sent, mut received, start) = (vec![7; 30 * PIECE], Vec::new(), Instant::now());
+        let (sent, mut received, start) = (vec![7; 30 * CHUNK_BYTES], Vec::new(), Instant::now());
         pass(&mut &sent[..], &mut received, seen, |w| w.there, &AtomicU64::new(0))
             .await
             .unwrap();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::zone_nodes;
 use crate::mesh::topology::DemoProxy;
-use crate::mesh::{DemoMesh, SOON, START};
+use crate::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
 use crate::processes::{POLL, PollOutcome, wait_through};
 
 /// Starts the global control plane, the zones and the proxies.
@@ -56,7 +56,7 @@ async fn globals(demo: &mut DemoMesh) -> anyhow::Result<()> {
         demo.fleet.start(demo.places.global(&demo.topology, &global)?)?;
     }
     for global in demo.topology.globals.clone() {
-        demo.fleet.wait_ready(&global.name(), START).await?;
+        demo.fleet.wait_ready(&global.name(), START_TIMEOUT).await?;
         demo.report.did(&format!("{} is ready", global.name()), start.elapsed());
     }
     let (revision, _) = demo.apply("mesh.yaml").await?;
@@ -81,10 +81,10 @@ pub async fn zones(demo: &mut DemoMesh) -> anyhow::Result<()> {
         demo.fleet.start(demo.places.zone(&demo.topology, zone)?)?;
     }
     let names: Vec<String> = zones.iter().map(|z| z.control_plane()).collect();
-    try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START))).await?;
+    try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START_TIMEOUT))).await?;
     demo.report.did("both zone control planes are ready", start.elapsed());
 
-    let (seen, _) = wait_through("both zones are online at GET /zones/_overview", SOON, POLL, async || {
+    let (seen, _) = wait_through("both zones are online at GET /zones/_overview", WAIT_TIMEOUT, POLL, async || {
         let overview = global.get_json("/zones/_overview").await?;
         let online = online_zones(&overview);
         Ok(PollOutcome::when(
@@ -119,7 +119,7 @@ pub async fn proxies(demo: &mut DemoMesh) -> anyhow::Result<()> {
         .map(DemoProxy::application)
         .chain(demo.topology.proxies().map(|p| p.name.clone()))
         .collect();
-    try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START))).await?;
+    try_join_all(names.iter().map(|name| demo.fleet.wait_ready(name, START_TIMEOUT))).await?;
     demo.report
         .did("three workloads with sidecars and two zone ingresses are ready", start.elapsed());
 

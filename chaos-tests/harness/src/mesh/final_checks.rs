@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::mesh::programs::OUTSIDE;
 use crate::mesh::topology::{DemoGlobalNode, DemoProxy, DemoZone};
-use crate::mesh::{DemoMesh, SOON};
+use crate::mesh::{DemoMesh, WAIT_TIMEOUT};
 use crate::oracles;
 use crate::processes::fleet::ShutdownResult;
 use crate::processes::logs::{self, AllowedLogLine, LogScanResult, UnexpectedLogLine};
@@ -215,7 +215,7 @@ async fn counters(demo: &mut DemoMesh, process: &str, show: bool) {
 async fn insights(demo: &mut DemoMesh) {
     let proxies: Vec<DemoProxy> = demo.topology.proxies().cloned().collect();
     // Poll, because the API shows changed counts with a short delay.
-    let waited = wait_through("every proxy has acknowledged configuration", SOON, POLL, async || {
+    let waited = wait_through("every proxy has acknowledged configuration", WAIT_TIMEOUT, POLL, async || {
         let mut seen = Vec::new();
         for zone in &demo.topology.zones {
             let insights = demo.zone(zone)?.get_json("/meshes/default/dataplane-insights").await?;
@@ -245,7 +245,7 @@ async fn insights(demo: &mut DemoMesh) {
         format!("{rejected} rejections in {} insights", seen.len()),
     );
 
-    let waited = global_knows_the_proxies(demo, SOON).await;
+    let waited = global_knows_the_proxies(demo, WAIT_TIMEOUT).await;
     let detail = waited.as_ref().err().map(|e| format!("{e:#}")).unwrap_or_default();
     demo.report
         .check("the global control plane knows every proxy", waited.is_ok(), detail);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::client::{ConnectionMode, TestHttpClient, TimedResponse};
 use crate::mesh::topology::port;
-use crate::mesh::{DemoMesh, SOON, answered, describe, echo_reply};
+use crate::mesh::{DemoMesh, WAIT_TIMEOUT, answered, describe, echo_reply};
 use crate::processes::{POLL, PollOutcome, wait_through};
 use crate::traffic::load::{LoadGenerator, LoadPlan, ResponseValidator};
 
@@ -35,10 +35,15 @@ async fn certificates(demo: &mut DemoMesh) -> anyhow::Result<()> {
     demo.apply("mesh-identity.yaml").await?;
     for sidecar in demo.topology.sidecars().cloned().collect::<Vec<_>>() {
         let (envoy, id) = (demo.envoy(&sidecar), sidecar.spiffe_id());
-        wait_through(&format!("{} has the certificate {id}", sidecar.name), SOON, POLL, async || {
-            let uris = envoy.certificate_uris().await?;
-            Ok(PollOutcome::when(uris.contains(&id), (), || format!("{uris:?}")))
-        })
+        wait_through(
+            &format!("{} has the certificate {id}", sidecar.name),
+            WAIT_TIMEOUT,
+            POLL,
+            async || {
+                let uris = envoy.certificate_uris().await?;
+                Ok(PollOutcome::when(uris.contains(&id), (), || format!("{uris:?}")))
+            },
+        )
         .await?;
         demo.report.check(&format!("{} has its certificate", sidecar.name), true, id);
     }
@@ -47,12 +52,17 @@ async fn certificates(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let zones = demo.topology.zones.clone();
     for zone in &zones {
         let api = demo.zone(zone)?;
-        wait_through(&format!("zone {} knows the CAs of all zones", zone.name), SOON, POLL, async || {
-            let trusts = api.get_json("/meshes/default/meshtrusts").await?;
-            Ok(PollOutcome::when(trusts["total"].as_u64() == Some(zones.len() as u64), (), || {
-                trusts.to_string()
-            }))
-        })
+        wait_through(
+            &format!("zone {} knows the CAs of all zones", zone.name),
+            WAIT_TIMEOUT,
+            POLL,
+            async || {
+                let trusts = api.get_json("/meshes/default/meshtrusts").await?;
+                Ok(PollOutcome::when(trusts["total"].as_u64() == Some(zones.len() as u64), (), || {
+                    trusts.to_string()
+                }))
+            },
+        )
         .await?;
     }
     demo.report.did("every zone trusts the CAs of both zones", start.elapsed());
@@ -67,12 +77,17 @@ fn is_denied(answer: &TimedResponse) -> bool {
 async fn denied(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     let api = TestHttpClient::new(demo.call().target);
-    wait_through("the call reaches the backend in west and is denied there", SOON, POLL, async || {
-        Ok(match api.get("/").await {
-            Ok(answer) => PollOutcome::when(is_denied(&answer), (), || describe(&answer)),
-            Err(error) => PollOutcome::NotYet(error.to_string()),
-        })
-    })
+    wait_through(
+        "the call reaches the backend in west and is denied there",
+        WAIT_TIMEOUT,
+        POLL,
+        async || {
+            Ok(match api.get("/").await {
+                Ok(answer) => PollOutcome::when(is_denied(&answer), (), || describe(&answer)),
+                Err(error) => PollOutcome::NotYet(error.to_string()),
+            })
+        },
+    )
     .await?;
     demo.report.did("the call is denied", start.elapsed());
     let judge: ResponseValidator = std::sync::Arc::new(|answer| {
@@ -112,7 +127,7 @@ async fn allowed(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.apply("allow-frontend.yaml").await?;
     let api = TestHttpClient::new(demo.call().target);
-    let (said, _) = wait_through("the call is answered", SOON, POLL, async || {
+    let (said, _) = wait_through("the call is answered", WAIT_TIMEOUT, POLL, async || {
         let answer = api.get("/hello").await?;
         Ok(echo_reply(&answer).map_or_else(PollOutcome::NotYet, PollOutcome::Ready))
     })

@@ -29,9 +29,9 @@ use crate::traffic::load::ResponseValidator;
 
 /// Timeout of a wait for a condition that is normally met in tens of milliseconds. It is generous, because the same wait may take seconds
 /// on two busy cores. Checks that measure a duration use their own limits.
-pub const SOON: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for the start of a process.
-pub const START: Duration = Duration::from_secs(120);
+pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Where times are not judged, a call between workloads that takes this long hangs, and so has failed.
 const HUNG_CALL: Duration = Duration::from_secs(10);
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::topology::{DemoGlobalNode, DemoZone, port};
-use super::{DemoMesh, START};
+use super::{DemoMesh, START_TIMEOUT};
 use crate::processes::{POLL, PollOutcome, wait_through};
 
 /// Adds the other nodes of a zone's control plane to the Raft group of its first node. Each node joins with a token, and then becomes a
@@ -21,7 +21,7 @@ pub async fn join(demo: &mut DemoMesh, zone: &DemoZone) -> anyhow::Result<()> {
         let token = answer["token"].as_str().context("no token for the node")?;
         demo.places.builder().write(demo.places.token_file(&zone.node(id)), token)?;
         demo.fleet.start(demo.places.zone_node(&demo.topology, zone, (id, ip))?)?;
-        demo.fleet.wait_ready(&zone.node(id), START).await?;
+        demo.fleet.wait_ready(&zone.node(id), START_TIMEOUT).await?;
     }
     whole(demo, zone).await?;
     demo.report.did(
@@ -43,7 +43,7 @@ pub fn nodes(zone: &DemoZone) -> Vec<DemoGlobalNode> {
 /// If the nodes do not agree in time.
 pub async fn whole(demo: &DemoMesh, zone: &DemoZone) -> anyhow::Result<DemoGlobalNode> {
     let nodes = nodes(zone);
-    let (active, _) = wait_through("all nodes of the zone agree on the active one", START, POLL, async || {
+    let (active, _) = wait_through("all nodes of the zone agree on the active one", START_TIMEOUT, POLL, async || {
         let mut leaders = Vec::new();
         for node in &nodes {
             let seen = demo.diagnostics(node.ip).get_json("/cluster").await?;

@@ -96,7 +96,7 @@ impl Installation {
 
 /// Returns a CA that expires tomorrow, as PEM.
 fn expiring_ca() -> String {
-    let made = OffsetDateTime::now_utc() - ursa_pki::ca::CA_LIFE + Duration::days(1);
+    let made = OffsetDateTime::now_utc() - ursa_pki::ca::CA_LIFETIME + Duration::days(1);
     ursa_pki::CertificateAuthority::generate(&"old.example".parse().unwrap(), made)
         .unwrap()
         .cert_pem

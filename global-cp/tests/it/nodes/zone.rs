@@ -99,7 +99,7 @@ impl FakeZone {
             expect: WritePrecondition::Any,
         };
         let set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), vec![WriteOp::Put(put)]);
-        assert!(self.plane.propose(set).await.unwrap().rejected.is_none());
+        assert!(self.plane.propose_to_store(set).await.unwrap().rejected.is_none());
     }
 
     /// Meshes whose deletion is pending until the operator decides.

@@ -9,7 +9,7 @@ use ursa_policy::defaults::HTTP_RETRY_ON as RETRY_ON;
 use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
 /// The end of an advice that is a shell command. A client appends the flags that select its control plane.
-pub const APPLY: &str = "| ursactl apply -f -";
+pub const APPLY_COMMAND: &str = "| ursactl apply -f -";
 
 /// Returns the policies of a kind that may be initial policies, in the form of the REST API.
 pub(super) fn initial(evidence: &IncidentEvidence, kind: Kind) -> Vec<Value> {
@@ -56,7 +56,7 @@ pub(super) fn offer_update(policy: &Value, prefix: &str, problem: &str, updated:
     // The stored name differs from the display name if the policy was synced from another control plane. Only the control plane that
     // created a policy can change it.
     let advice = match (stored_name == name, zone) {
-        (true, _) => format!("printf %s {} {APPLY}", quoted(&updated.to_string())),
+        (true, _) => format!("printf %s {} {APPLY_COMMAND}", quoted(&updated.to_string())),
         (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
         (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),
     };

@@ -250,7 +250,7 @@ pub struct CallExplanation {
 
 impl CallExplanation {
     /// Lets good calls outrank the control plane's view: a proxy that has lost its control plane still passes calls on.
-    pub fn weigh(&mut self, newest_calls: &crate::Assessment) {
+    pub fn apply_call_evidence(&mut self, newest_calls: &crate::Assessment) {
         // The calls prove nothing about one path, and the permissions of disconnected proxies were not checked.
         let names_path = self.ends.as_ref().is_some_and(|ends| ends.names_path);
         for step in self

@@ -197,7 +197,7 @@ impl ResourceSpec for MeshRateLimit {
                 "rules",
                 format!(
                     "must not be defined with targetRef of kind Mesh: write kind Dataplane, which without labels means all proxies; {}",
-                    crate::read::CONVERTER
+                    crate::read::MIGRATE_HINT
                 ),
             );
         }

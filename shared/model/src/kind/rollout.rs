@@ -13,7 +13,7 @@ use super::{Kind, ResourceSpec, common::validate_len};
 use crate::{Labels, Resource, ResourceKey, Timestamp, duration::GoDuration, validate::FieldViolations};
 
 /// The percentage that means all proxies of a zone.
-pub const WHOLE: u8 = 100;
+pub const FULL_PERCENT: u8 = 100;
 /// Maximum number of resources of one rollout.
 pub const MAX_CHANGES: usize = 200;
 /// Maximum number of waves of one rollout.
@@ -221,7 +221,11 @@ impl ResourceSpec for Rollout {
     fn validate(&self, out: &mut FieldViolations) {
         validate_len("changes", &self.changes, MAX_CHANGES, out);
         validate_len("waves", &self.waves, MAX_WAVES, out);
-        if self.waves.last().is_none_or(|last| !last.zones.is_empty() || last.percent != WHOLE) {
+        if self
+            .waves
+            .last()
+            .is_none_or(|last| !last.zones.is_empty() || last.percent != FULL_PERCENT)
+        {
             out.add("waves", "the last wave must have all zones");
         }
     }

@@ -296,7 +296,7 @@ fn fields_of_kuma_2_are_ignored_with_a_warning_unless_they_narrow_something() {
             "networking.inbound[0].tags has no effect, only Kuma 2 has this field: labels of the Dataplane took their place",
             "probes has no effect, only Kuma 2 has this field: policies took its place",
         ]
-        .map(|warning| format!("{warning}; {}", super::CONVERTER))
+        .map(|warning| format!("{warning}; {}", super::MIGRATE_HINT))
     );
     assert_eq!(
         read.spec,

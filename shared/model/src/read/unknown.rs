@@ -38,7 +38,7 @@ const fn refused(of: &'static str, fields: &'static [&'static str], instead: &'s
 }
 
 /// The end of every message about a form of Kuma 2.
-pub const CONVERTER: &str = "`ursactl migrate` converts the files of Kuma 2";
+pub const MIGRATE_HINT: &str = "`ursactl migrate` converts the files of Kuma 2";
 
 const SELECTORS: &[&str] = &["name", "namespace", "mesh", "tags"];
 const BY_LABELS: &str = "select by labels, such as kuma.io/display-name";
@@ -106,7 +106,7 @@ static FORMER: [RemovedFields; 30] = [
 
 impl RemovedFields {
     pub(super) fn refusal(&self) -> String {
-        format!("only Kuma 2 has this field: {}; {CONVERTER}", self.instead)
+        format!("only Kuma 2 has this field: {}; {MIGRATE_HINT}", self.instead)
     }
 
     /// Returns the violation if ignoring this value of the field loses a protection. Source: `MTLSEnabled` of Kuma 2's `MeshResource`.
@@ -124,13 +124,13 @@ impl RemovedFields {
             _ => return None,
         };
         Some(format!(
-            "only Kuma 2 has this field, and without it {lost}. Here {}: set that up, then remove the field; {CONVERTER}",
+            "only Kuma 2 has this field, and without it {lost}. Here {}: set that up, then remove the field; {MIGRATE_HINT}",
             self.instead
         ))
     }
 
     pub(super) fn warning(&self, at: &str) -> String {
-        format!("{at} has no effect, only Kuma 2 has this field: {}; {CONVERTER}", self.instead)
+        format!("{at} has no effect, only Kuma 2 has this field: {}; {MIGRATE_HINT}", self.instead)
     }
 }
 
@@ -151,7 +151,7 @@ pub(super) fn former(of: &str, field: &str) -> Option<&'static RemovedFields> {
         .find(|former| former.of.split(' ').any(|name| name == of) && former.fields.contains(&field))
 }
 
-/// Adds [`CONVERTER`] to each violation about a value that Kuma 2 allows in that place of `spec`.
+/// Adds [`MIGRATE_HINT`] to each violation about a value that Kuma 2 allows in that place of `spec`.
 pub(super) fn name_converter(mut found: FieldViolations, spec: &Value) -> FieldViolations {
     for violation in &mut found.0 {
         let field = violation.field.as_str();
@@ -163,7 +163,7 @@ pub(super) fn name_converter(mut found: FieldViolations, spec: &Value) -> FieldV
             _ => false,
         };
         if is_former {
-            violation.reason += &format!("; {CONVERTER}");
+            violation.reason += &format!("; {MIGRATE_HINT}");
         }
     }
     found
@@ -174,7 +174,7 @@ pub fn unknown_field(name: &str, known: &[&str]) -> String {
     match nearest(name, known) {
         // Kuma 2's MeshGateway has no `spec` on machines.
         _ if ["conf", "selectors"].contains(&name) && known.contains(&"spec") => {
-            format!("unknown field, the settings belong in spec; {CONVERTER}")
+            format!("unknown field, the settings belong in spec; {MIGRATE_HINT}")
         }
         Some(near) => format!("unknown field, did you mean {near:?}?"),
         None if known.is_empty() => "unknown field, there are none here".to_owned(),
@@ -224,7 +224,7 @@ mod tests {
                 "unknown field, known here are: kind, labels, sectionName, proxyTypes"
             );
         }
-        assert!(unknown_field("conf", &["spec"]).ends_with(CONVERTER) && !unknown_field("conf", TARGET).contains(CONVERTER));
+        assert!(unknown_field("conf", &["spec"]).ends_with(MIGRATE_HINT) && !unknown_field("conf", TARGET).contains(MIGRATE_HINT));
         assert_eq!(unknown_field("a", &[]), "unknown field, there are none here");
     }
 }

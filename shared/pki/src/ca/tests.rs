@@ -165,7 +165,7 @@ fn generated_ca_names_its_domain() {
     assert_eq!(parsed.subject().to_string(), "O=Ursa, OU=Mesh, CN=default.east.mesh.local");
     assert_eq!(ca.trust_domain(), Some(&domain()));
     assert_eq!(parsed.validity().not_before.timestamp(), (now() - BACKDATE).unix_timestamp());
-    assert_eq!(ca.not_after(), now() + CA_LIFE);
+    assert_eq!(ca.not_after(), now() + CA_LIFETIME);
     let usage = parsed.key_usage().unwrap().unwrap().value;
     assert!(parsed.is_ca() && usage.key_cert_sign() && !usage.digital_signature());
 }
@@ -265,7 +265,7 @@ fn svid_with_invalid_id_or_validity_is_not_issued() {
     let ca = new_ca(KeyType::EcP256);
     assert!(matches!(ca.issue(&domain().id(), DAY, now()), Err(Error::NoPath { .. })));
     assert!(matches!(ca.issue(&frontend(), StdDuration::ZERO, now()), Err(Error::Validity(_))));
-    for at in [now() - Duration::days(1), now() + CA_LIFE, now() + CA_LIFE * 2] {
+    for at in [now() - Duration::days(1), now() + CA_LIFETIME, now() + CA_LIFETIME * 2] {
         assert!(
             matches!(ca.issue(&frontend(), DAY, at), Err(Error::OutsideCaValidity { .. })),
             "{at}"

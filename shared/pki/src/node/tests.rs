@@ -49,7 +49,7 @@ fn node_certificate_works_as_client_and_server() {
         .issue(
             3,
             &addresses(&["127.0.100.3", "::1", "Global-3.example.com", "localhost"]),
-            NODE_LIFE,
+            NODE_CERT_LIFETIME,
             now(),
         )
         .unwrap();
@@ -62,9 +62,9 @@ fn node_certificate_works_as_client_and_server() {
         verify_server_name(&parsed, &ServerName::try_from(name).unwrap()).unwrap();
     }
     assert!(verify_server_name(&parsed, &ServerName::try_from("127.0.100.1").unwrap()).is_err());
-    assert_eq!(node.not_after, now() + NODE_LIFE);
-    verify(&node.cert_pem, &material.cert_pem, now() + NODE_LIFE - Duration::SECOND).unwrap();
-    assert!(verify(&node.cert_pem, &material.cert_pem, now() + NODE_LIFE + Duration::SECOND).is_err());
+    assert_eq!(node.not_after, now() + NODE_CERT_LIFETIME);
+    verify(&node.cert_pem, &material.cert_pem, now() + NODE_CERT_LIFETIME - Duration::SECOND).unwrap();
+    assert!(verify(&node.cert_pem, &material.cert_pem, now() + NODE_CERT_LIFETIME + Duration::SECOND).is_err());
     assert!(!format!("{node:?}").contains("PRIVATE"));
 }
 
@@ -72,17 +72,17 @@ fn node_certificate_works_as_client_and_server() {
 fn certificate_of_a_same_named_cluster_is_rejected() {
     let (mine, _) = ca("demo");
     let (_, theirs) = ca("demo");
-    let foreign = theirs.issue(1, &addresses(&["localhost"]), NODE_LIFE, now()).unwrap();
+    let foreign = theirs.issue(1, &addresses(&["localhost"]), NODE_CERT_LIFETIME, now()).unwrap();
     assert!(verify(&foreign.cert_pem, &mine.cert_pem, now()).is_err());
 }
 
 #[test]
 fn node_certificate_never_outlives_its_ca() {
     let (_, ca) = ca("demo");
-    let late = now() + CA_LIFE - Duration::days(10);
-    let node = ca.issue(1, &addresses(&["localhost"]), NODE_LIFE, late).unwrap();
+    let late = now() + CA_LIFETIME - Duration::days(10);
+    let node = ca.issue(1, &addresses(&["localhost"]), NODE_CERT_LIFETIME, late).unwrap();
     assert_eq!(node.not_after, ca.not_after());
-    let after = ca.issue(1, &addresses(&["localhost"]), NODE_LIFE, ca.not_after());
+    let after = ca.issue(1, &addresses(&["localhost"]), NODE_CERT_LIFETIME, ca.not_after());
     assert!(matches!(after, Err(Error::OutsideCaValidity { .. })), "{after:?}");
 }
 
@@ -90,11 +90,11 @@ fn node_certificate_never_outlives_its_ca() {
 fn invalid_certificate_request_is_rejected_with_a_reason() {
     let (material, ca) = ca("demo");
     let issue = |id, all: &[&str], life| ca.issue(id, &addresses(all), life, now()).unwrap_err();
-    assert_eq!(issue(0, &["a"], NODE_LIFE), Error::NodeId);
-    assert_eq!(issue(1, &[], NODE_LIFE), Error::NoAddress);
+    assert_eq!(issue(0, &["a"], NODE_CERT_LIFETIME), Error::NodeId);
+    assert_eq!(issue(1, &[], NODE_CERT_LIFETIME), Error::NoAddress);
     assert_eq!(issue(1, &["a"], Duration::ZERO), Error::Validity(Duration::ZERO));
     for bad in ["", "a:5683", "127.0.0.256", "1.2.3", "a b", "-a", "a..b", "https://a", "*", "[::1]"] {
-        assert_eq!(issue(1, &[bad], NODE_LIFE), Error::Address(bad.to_owned()));
+        assert_eq!(issue(1, &[bad], NODE_CERT_LIFETIME), Error::Address(bad.to_owned()));
     }
     for bad in ["", "A", "a_b", "-a", "a-", "a/b", &"a".repeat(64)] {
         assert_eq!(bad.parse::<ClusterName>(), Err(Error::ClusterName(bad.to_owned())));
@@ -110,7 +110,7 @@ fn invalid_certificate_request_is_rejected_with_a_reason() {
             .to_string()
             .contains("does not belong to the key")
     );
-    let leaf = ca.issue(1, &addresses(&["a"]), NODE_LIFE, now()).unwrap();
+    let leaf = ca.issue(1, &addresses(&["a"]), NODE_CERT_LIFETIME, now()).unwrap();
     let no_ca = CaMaterial {
         cert_pem: leaf.cert_pem,
         key_pem: leaf.key_pem,

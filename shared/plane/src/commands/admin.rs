@@ -16,7 +16,7 @@ use hyper::{HeaderMap, Method, StatusCode, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use time::OffsetDateTime;
-use ursa_client::{AdminChange, CONNECT, RESPONSE_TIMEOUT, RestConnection, request};
+use ursa_client::{AdminChange, CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, request};
 use ursa_pki::token::{UserClaims, visible_fault};
 use ursa_runtime::{
     address::{self, ServerKind},
@@ -138,7 +138,7 @@ impl AdminApiClient {
     }
 
     async fn connect(&self) -> Result<RestConnection, ursa_client::Error> {
-        RestConnection::open(&self.address, self.tls.clone(), CONNECT).await
+        RestConnection::open(&self.address, self.tls.clone(), CONNECT_TIMEOUT).await
     }
 
     /// Turns an unsuccessful response into an error.
@@ -147,7 +147,7 @@ impl AdminApiClient {
         let text = |field: &str| value.get(field).and_then(Value::as_str).unwrap_or_default();
         match head.status {
             status if status.is_success() => Ok(()),
-            StatusCode::NOT_FOUND if text("title").is_empty() => bail!(ServerKind::Api.is_not_at(&self.address)),
+            StatusCode::NOT_FOUND if text("title").is_empty() => bail!(ServerKind::Api.wrong_address_message(&self.address)),
             StatusCode::UNAUTHORIZED => {
                 let fault = visible_fault::<UserClaims>(&self.token, OffsetDateTime::now_utc());
                 let why = fault.map_or_else(

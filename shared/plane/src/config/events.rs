@@ -7,7 +7,7 @@ use ursa_runtime::config::ConfigProblems;
 use ursa_store::local::events::EventRetention;
 
 /// Minimum of `max_bytes`. It is enough for a few thousand events.
-const LEAST: u64 = 1 << 20;
+const MIN_BYTES: u64 = 1 << 20;
 
 /// The events that this node keeps for `GET /events`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +32,8 @@ impl Default for EventsConfig {
 
 impl EventsConfig {
     pub fn validate(&self, problems: &mut ConfigProblems) {
-        problems.check(self.max_bytes == 0 || self.max_bytes >= LEAST, || {
-            format!("events.max_bytes must be {LEAST} or more, or 0 to keep no events")
+        problems.check(self.max_bytes == 0 || self.max_bytes >= MIN_BYTES, || {
+            format!("events.max_bytes must be {MIN_BYTES} or more, or 0 to keep no events")
         });
     }
 
@@ -62,8 +62,8 @@ mod tests {
             problems.into_result().err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!(events(5, 0).keep(), None);
-        assert_eq!(events(0, LEAST).keep().unwrap().max_age, None);
-        assert_eq!(events(5, LEAST).keep().unwrap().max_age, Some(Duration::from_secs(5)));
+        assert_eq!(events(0, MIN_BYTES).keep().unwrap().max_age, None);
+        assert_eq!(events(5, MIN_BYTES).keep().unwrap().max_age, Some(Duration::from_secs(5)));
         assert_eq!([events(0, 0), EventsConfig::default()].map(|events| problems(&events)), ["", ""]);
         assert!(problems(&events(5, 1000)).contains("events.max_bytes must be 1048576 or more, or 0"));
     }

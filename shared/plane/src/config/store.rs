@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::ConfigProblems;
 
 /// Minimum of `max_bytes`. It is a little more than the default resources of an empty control plane need.
-const LEAST: u64 = 1 << 20;
+const MIN_BYTES: u64 = 1 << 20;
 
 /// Minimum number of log entries between two snapshots. Snapshots are expensive, because each contains the whole state.
-const LEAST_ENTRIES: u64 = 100;
+const MIN_SNAPSHOT_ENTRIES: u64 = 100;
 /// Smallest size of a log file.
-const LEAST_SEGMENT: u64 = 64 << 10;
+const MIN_SEGMENT_BYTES: u64 = 64 << 10;
 
 /// Limits of the store. Set the same values on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +40,8 @@ impl StoreLimits {
         let mut least = |name: &str, value: u64, least: u64| {
             problems.check(value >= least, || format!("store.{name} must be {least} or more"));
         };
-        least("max_bytes", self.max_bytes, LEAST);
-        least("snapshot_every", self.snapshot_every, LEAST_ENTRIES);
-        least("segment_bytes", self.segment_bytes, LEAST_SEGMENT);
+        least("max_bytes", self.max_bytes, MIN_BYTES);
+        least("snapshot_every", self.snapshot_every, MIN_SNAPSHOT_ENTRIES);
+        least("segment_bytes", self.segment_bytes, MIN_SEGMENT_BYTES);
     }
 }

@@ -76,7 +76,7 @@ pub(crate) struct Checkpoint {
     local: LocalDb,
     written: BTreeMap<String, Written>,
     round: u64,
-    /// Value of [`LocalDb::emptied`] when the rows were written.
+    /// Value of [`LocalDb::loss_count`] when the rows were written.
     emptied: u64,
     /// The folder with the checkpoint files of an earlier Ursa version, if it still exists.
     files: Option<PathBuf>,
@@ -95,7 +95,7 @@ impl Checkpoint {
     /// Loads the saved copies into the observed tier, marked as unconfirmed. `files` is the folder in which earlier versions saved them.
     pub(crate) async fn load(local: LocalDb, files: PathBuf, observed: &ObservedTier) -> Self {
         let read = within(LOAD_TIMEOUT, read(&local, observed)).await;
-        let emptied = local.emptied();
+        let emptied = local.loss_count();
         let problem = match read {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(ErrorChain(&error).to_string()),
@@ -175,7 +175,7 @@ impl Checkpoint {
     /// Performs one pass, which writes the changed rows.
     async fn write(&mut self, view: ObservedView, limit: usize) -> anyhow::Result<()> {
         self.round += 1;
-        let emptied = self.local.emptied();
+        let emptied = self.local.loss_count();
         if std::mem::replace(&mut self.emptied, emptied) != emptied {
             self.forget_written();
         }
@@ -199,7 +199,7 @@ impl Checkpoint {
             }
         }
         self.local.flush().await?;
-        ensure!(self.local.emptied() == emptied, "the local database was reset during the write");
+        ensure!(self.local.loss_count() == emptied, "the local database was reset during the write");
         Ok(())
     }
 }
@@ -311,7 +311,7 @@ async fn read(local: &LocalDb, observed: &ObservedTier) -> Result<(), local::Err
     let copies = local.all(LocalTable::Copies).await?;
     // If the database was reset, rows may be missing. Then give each loaded copy the lowest version, so that any other copy counts as
     // newer.
-    let is_doubtful = local.emptied() > 0;
+    let is_doubtful = local.loss_count() > 0;
     for (_, content) in copies {
         if let Ok(mut head) = serde_json::from_slice::<Head>(&content) {
             if is_doubtful {

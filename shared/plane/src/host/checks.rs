@@ -49,7 +49,7 @@ pub(super) fn watch_tokens(plane: &ControlPlane, registry: &SharedRegistry) -> W
 
 impl ControlPlaneProcess {
     /// Sets the source of the tokens that the zone and its proxies use. Only the first call has an effect.
-    pub fn show_tokens(&self, in_use: impl Fn() -> Vec<TokenInfo> + Send + Sync + 'static) {
+    pub fn set_token_source(&self, in_use: impl Fn() -> Vec<TokenInfo> + Send + Sync + 'static) {
         let _is_first = self.tokens.in_use.set(Box::new(in_use)).is_ok();
     }
 
@@ -85,7 +85,7 @@ impl ControlPlaneProcess {
     }
 
     /// Returns the function that collects what this node knows about itself.
-    pub fn plane_source(&self) -> SelfCheckSource {
+    pub fn self_check_source(&self) -> SelfCheckSource {
         let (status, pending, added) = (self.shown.clone(), self.pending_deletions.clone(), self.added_checks.clone());
         let (role, ca_pem) = (self.plane.role, self.tls.ca_pem().to_owned());
         let (watched, settings) = (self.tokens.clone(), self.production.clone());
@@ -131,11 +131,11 @@ impl ControlPlaneProcess {
     }
 
     /// Returns the respondent for the questions of the global control plane. It passes the questions about proxies on to `proxies`.
-    pub fn answers_for_global(&self, zone: &ZoneName, proxies: Arc<dyn QueryHandler>) -> Arc<dyn QueryHandler> {
+    pub fn global_query_handler(&self, zone: &ZoneName, proxies: Arc<dyn QueryHandler>) -> Arc<dyn QueryHandler> {
         Arc::new(ZoneAnswers {
             zone: zone.to_string(),
             plane: self.plane.clone(),
-            state: self.plane_source(),
+            state: self.self_check_source(),
             pending: self.pending_deletions.clone(),
             proxies,
         })

@@ -69,7 +69,7 @@ impl ControlPlaneProcess {
     }
 
     /// Forwards this zone's warnings to the global.
-    pub fn tell_global(&self, zone: &ZoneName, global: EventUploader) {
+    pub fn forward_warnings(&self, zone: &ZoneName, global: EventUploader) {
         let Some(events) = self.plane.events() else { return };
         let (zone, store) = (zone.clone(), self.plane.store.clone());
         self.tasks.spawn("events-for-global", OnExit::Ignore, |cancel| {

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_traffic::call_log::{self, SWITCH};
+use ursa_traffic::call_log::{self, SAMPLING_KEY};
 use ursa_traffic::tap::{self, LEASE_SECONDS, MAX_CALLS, TapRequest, TappedCall};
 
 use crate::admin::EnvoyAdminClient;
@@ -71,7 +71,7 @@ impl ActiveTaps {
         };
         if !*is_on {
             self.0.logging.send_replace(Some(admin.clone()));
-            if let Err(error) = admin.set_runtime(SWITCH, 100).await {
+            if let Err(error) = admin.set_runtime(SAMPLING_KEY, 100).await {
                 return (StatusCode::BAD_GATEWAY, ErrorChain(&error).to_string().into());
             }
             *is_on = true;
@@ -110,7 +110,7 @@ impl ActiveTaps {
             self.0.taps.lock().retain(|_, tap| !tap.lease.has_passed());
             if self.0.taps.lock().is_empty() {
                 *is_on = false;
-                if admin.set_runtime(SWITCH, 0).await.is_ok() {
+                if admin.set_runtime(SAMPLING_KEY, 0).await.is_ok() {
                     self.0.logging.send_replace(None);
                 }
             }

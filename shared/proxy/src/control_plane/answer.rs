@@ -136,7 +136,7 @@ impl FetchedBootstrap {
     ///
     /// # Errors
     /// The body is not a valid bootstrap response.
-    pub fn from_answer(body: &[u8]) -> Result<Self, InvalidBootstrap> {
+    pub fn from_response(body: &[u8]) -> Result<Self, InvalidBootstrap> {
         let answer: Answer = serde_json::from_slice(body).map_err(|_| InvalidBootstrap::Json)?;
         let yaml = STANDARD.decode(answer.bootstrap.trim()).map_err(|_| InvalidBootstrap::Encoding)?;
         let yaml = String::from_utf8(yaml).map_err(|_| InvalidBootstrap::Encoding)?;
@@ -195,20 +195,20 @@ mod tests {
 
     #[test]
     fn admin_address_is_read_from_the_bootstrap() {
-        let bootstrap = FetchedBootstrap::from_answer(&answer(YAML)).unwrap_or_else(|error| panic!("{error}"));
+        let bootstrap = FetchedBootstrap::from_response(&answer(YAML)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(bootstrap.admin, AdminAddress::Unix("/run/w/a.sock".into()));
         assert_eq!(bootstrap.yaml, YAML, "byte for byte");
         assert_eq!(bootstrap.address.as_deref(), Some("127.0.1.10"));
         assert_eq!(bootstrap.warnings, ["a field has no effect"]);
         let tcp = "admin:\n  address:\n    socketAddress: {address: 127.0.0.1, portValue: 9901}\n";
-        let bootstrap = FetchedBootstrap::from_answer(&answer(tcp)).unwrap_or_else(|error| panic!("{error}"));
+        let bootstrap = FetchedBootstrap::from_response(&answer(tcp)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(bootstrap.admin, AdminAddress::Tcp("127.0.0.1:9901".parse().unwrap()));
     }
 
     #[test]
     fn malformed_bootstrap_response_is_rejected_with_a_reason() {
         let problem = |body: &[u8]| {
-            FetchedBootstrap::from_answer(body)
+            FetchedBootstrap::from_response(body)
                 .err()
                 .map(|error| error.to_string())
                 .unwrap_or_default()

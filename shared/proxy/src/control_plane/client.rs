@@ -154,7 +154,7 @@ pub enum Error {
         command: String,
     },
     /// The server at this address is not the control plane's server for proxies.
-    #[error("{}", ServerKind::Proxies.is_not_at(control_plane))]
+    #[error("{}", ServerKind::Proxies.wrong_address_message(control_plane))]
     OtherServer { control_plane: ControlPlaneAddress },
     /// The response is not a bootstrap.
     #[error("{control_plane} answered, but not with a bootstrap")]
@@ -197,7 +197,7 @@ pub enum RetryableFailure {
     #[error("{0} (--ca-cert-file names the CA, --cp-address the name or address)")]
     Certificate(String),
     /// The server speaks another protocol. Retrying it will not help, but another address may work.
-    #[error("{}", ServerKind::Proxies.is_not_at(.0))]
+    #[error("{}", ServerKind::Proxies.wrong_address_message(.0))]
     OtherServer(ControlPlaneAddress),
     /// The TLS handshake failed.
     #[error("{0}")]
@@ -465,7 +465,7 @@ fn handshake_failure(control_plane: &ControlPlaneAddress, error: &std::io::Error
 fn judge(control_plane: &ControlPlaneAddress, status: StatusCode, body: &[u8]) -> Outcome<FetchedBootstrap> {
     let control_plane = || control_plane.clone();
     match status {
-        StatusCode::OK => match FetchedBootstrap::from_answer(body) {
+        StatusCode::OK => match FetchedBootstrap::from_response(body) {
             Ok(bootstrap) => Outcome::Done(bootstrap),
             Err(source) => Outcome::Final(Error::Answer {
                 control_plane: control_plane(),

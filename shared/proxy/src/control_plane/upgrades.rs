@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use ursa_runtime::hot_restart::{MAX_MESSAGE, ORDERS};
+use ursa_runtime::hot_restart::{MAX_MESSAGE, ORDERS_SOCKET};
 use ursa_runtime::lease::within;
 
 /// The path of an admin query that is such an order. Its query string is the order.
@@ -15,7 +15,7 @@ pub(super) const ROUTE: &str = "/ursa/upgrade";
 /// Returns the installer's answer. Without an installer, the answer has the version of this program.
 pub(super) async fn pass_on(order: &str) -> (StatusCode, Bytes) {
     let exchange = async {
-        let mut installer = match UnixStream::connect(ORDERS).await {
+        let mut installer = match UnixStream::connect(ORDERS_SOCKET).await {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
                 return Ok(serde_json::json!({"unstaged": crate::VERSION}).to_string().into_bytes());
             }
@@ -28,7 +28,7 @@ pub(super) async fn pass_on(order: &str) -> (StatusCode, Bytes) {
     };
     match within(crate::admin::DEADLINE, exchange).await {
         Ok(Ok(answer)) => (StatusCode::OK, answer.into()),
-        Ok(Err(error)) => (StatusCode::BAD_GATEWAY, format!("cannot use {ORDERS}: {error}").into()),
-        Err(_) => (StatusCode::GATEWAY_TIMEOUT, format!("nothing answers at {ORDERS}").into()),
+        Ok(Err(error)) => (StatusCode::BAD_GATEWAY, format!("cannot use {ORDERS_SOCKET}: {error}").into()),
+        Err(_) => (StatusCode::GATEWAY_TIMEOUT, format!("nothing answers at {ORDERS_SOCKET}").into()),
     }
 }

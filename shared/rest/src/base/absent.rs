@@ -2,7 +2,7 @@
 //! subresource that a kind does not have. Ursa has all kinds of Kuma 3.0. This module does no I/O.
 
 use ursa_api::kuma_2;
-use ursa_model::{FieldViolations, read::CONVERTER};
+use ursa_model::{FieldViolations, read::MIGRATE_HINT};
 
 use super::error::Error;
 
@@ -24,7 +24,7 @@ pub(crate) fn explain(path: &str) -> Error {
     };
     if let Some((_, name, now)) = kuma_2::KINDS.iter().find(|(p, ..)| *p == segment) {
         return Error::no_kind(format!(
-            "{name} is a kind of Kuma 2 that was replaced by {now}; {CONVERTER}, and GET /_resources lists all kinds of this version"
+            "{name} is a kind of Kuma 2 that was replaced by {now}; {MIGRATE_HINT}, and GET /_resources lists all kinds of this version"
         ));
     }
     Error::no_route()

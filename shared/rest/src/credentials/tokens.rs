@@ -196,7 +196,7 @@ async fn holder(call: &RequestContext, body: TypedBody<RenewalRequest>) -> Resul
     } else {
         let known = keys::known(&call.catalog, &TokenSecretFamily::dataplane(&claimed.mesh), &claimed.mesh);
         token::validate::<DataplaneClaims>(shown, &known.keys, &known.revoked, now).and_then(|valid| match &valid.claims.machine {
-            Some(machine) if !fleet::holds_place(&call.catalog.durable, machine) => Err(token::Error::Revoked { jti: valid.jti }),
+            Some(machine) if !fleet::is_enrolled_machine(&call.catalog.durable, machine) => Err(token::Error::Revoked { jti: valid.jti }),
             _ => Ok(Holder::Proxy(valid)),
         })
     };

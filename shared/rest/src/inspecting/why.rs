@@ -93,7 +93,7 @@ async fn get(call: RequestContext) -> HandlerResult<why::ExplanationBody> {
         ..TrafficQuery::default()
     };
     let latest = TrafficQuery {
-        window: call_results::LATEST,
+        window: call_results::LATEST_SECONDS,
         ..minute.clone()
     };
     let all_changes = Changes::UpTo(call.catalog.durable.at_global());
@@ -114,7 +114,7 @@ async fn get(call: RequestContext) -> HandlerResult<why::ExplanationBody> {
             why::add_loading(&mut explanation.steps, &ends, &loaded);
         }
         let minute = call_results::counted(&ends, &evidence.calls);
-        explanation.weigh(&Assessment::of_calls(&call_results::counted(&ends, &latest)));
+        explanation.apply_call_evidence(&Assessment::of_calls(&call_results::counted(&ends, &latest)));
         if minute.failed() + minute.refused() > 0 && !ends.edge.to.is_host() {
             explanation.steps.extend(counted(&call, &ends, &minute).await);
         }

@@ -20,7 +20,7 @@ use crate::routing::{RequestContext, Shared};
 
 const AGAIN: &str = "watch without revision and Last-Event-ID to start again with the full list";
 /// Target size in bytes of one chunk of the initial list. A single resource may be larger.
-const PIECE: usize = 32 * 1024;
+const CHUNK_BYTES: usize = 32 * 1024;
 /// Maximum number of resources examined before yielding to other tasks.
 const AT_ONCE: usize = 1000;
 
@@ -257,7 +257,7 @@ impl Watcher {
                 };
                 message.extend_from_slice(&self.form.message(None, &item));
             }
-            if message.len() >= PIECE {
+            if message.len() >= CHUNK_BYTES {
                 break;
             }
         }

@@ -325,7 +325,7 @@ async fn compressed_old_revisions_are_readable() {
     let server = Server::global().await;
     let first = server.put_p("first").await;
     let second = server.put_p("second").await;
-    for n in 0..ursa_state::RECENT + 200 {
+    for n in 0..ursa_state::RECENT_REVISIONS + 200 {
         server.store(Kind::Zone, "", "z", &[], json!({"enabled": n % 2 == 0}));
     }
     assert!(server.memory.now().durable.floor() > second, "nothing was packed");

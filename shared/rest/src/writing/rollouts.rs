@@ -188,7 +188,7 @@ fn step(call: &RequestContext, stored: &Arc<Resource>, action: Action) -> Result
         Action::Pause => Ok(RolloutStep::Pause(why("paused"))),
         Action::Resume => Ok(RolloutStep::Resume(why("resumed"))),
         Action::Abort => Ok(RolloutStep::Abort(why("aborted"))),
-        Action::Promote => match rollout.overtaken(&call.catalog.durable) {
+        Action::Promote => match rollout.conflict_reason(&call.catalog.durable) {
             Some(why) => Err(why),
             None if all && rollout.spec.is_upgrade() => Err("an upgrade of proxies cannot skip waves: promote each one".to_owned()),
             None if all => Ok(RolloutStep::Commit(why("promoted"))),

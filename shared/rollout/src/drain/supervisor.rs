@@ -14,7 +14,7 @@ use ursa_model::{
 };
 use ursa_questions::question::QueryHandler;
 use ursa_state::ResourceCatalog;
-use ursa_traffic::{CallCounts, TrafficEdge, TrafficQuery, ledger::RECENT};
+use ursa_traffic::{CallCounts, TrafficEdge, TrafficQuery, ledger::RECENT_SECONDS};
 
 use super::{
     DrainDirection, DrainPeriodStats, DrainPhase, DrainRecord, ZoneDrain,
@@ -312,7 +312,7 @@ impl Check<'_> {
         // The window must hold a report of every caller, or their silence would look as if their calls had left.
         let late = of_step.late(|edge| self.services.index_of(edge).is_some()) + 2;
         let window = (record.bake.0.as_secs() / 2).clamp(LAST_CALLS.0, LAST_CALLS.1);
-        let sample = self.statistics.last(window.max(late).min(RECENT)).await;
+        let sample = self.statistics.last(window.max(late).min(RECENT_SECONDS)).await;
         let remaining = sample.edges.iter().filter_map(|(edge, counts)| {
             let service = self.services.spanning.get(self.services.index_of(edge)?)?;
             let is_accepted = record.without.contains(&edge.from.zone) || (record.forced && service.takers.is_empty());

@@ -4,7 +4,7 @@
 //! The stored history depends only on the calls that add and forget revisions, so every replica packs the same revisions into the same blocks.
 //! Clones share all data. Memory is always bounded ([`MAX_REVISIONS`], [`MAX_BYTES`]). `apply` never reads a block.
 //!
-//! Memory use per revision, not counting its Raft log entry: each of the newest [`RECENT`] revisions takes 2 to 4 KiB for the values that
+//! Memory use per revision, not counting its Raft log entry: each of the newest [`RECENT_REVISIONS`] revisions takes 2 to 4 KiB for the values that
 //! it replaced. An older revision stores those values as compressed JSON, plus 4 bytes of index per change. For policies of half a KiB, an
 //! older revision takes 90 to 250 bytes, as measured by `tests/it/history_cost.rs`.
 mod block;
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) use block::{Block, Damaged, Packed, PackedChange, hash};
 
 /// Number of recent revisions that are kept uncompressed. Watchers, reconnecting zones and the cache read these revisions to catch up.
-pub const RECENT: usize = 10_000;
+pub const RECENT_REVISIONS: usize = 10_000;
 /// Maximum total number of resource changes in the uncompressed recent revisions. This limit is needed because one revision may change many
 /// resources. The newest revision is never compressed, even if it exceeds the limit.
 const RECENT_CHANGES: usize = 50_000;
@@ -56,7 +56,7 @@ pub(crate) struct HistoryLimits {
 impl Default for HistoryLimits {
     fn default() -> Self {
         Self {
-            recent: RECENT,
+            recent: RECENT_REVISIONS,
             recent_changes: RECENT_CHANGES,
             recent_bytes: RECENT_BYTES,
             block: BLOCK,

@@ -72,7 +72,7 @@ pub(super) async fn start_new_history(
         index: first.index,
         ..anew
     };
-    let state = state.begin_anew(&anew);
+    let state = state.with_new_history(&anew);
     save(disk, snapshots, &member, first, &state).await?;
     // The snapshot that was just saved has switched the folder to the new history. The remaining steps write a log that starts after that
     // snapshot, and a second snapshot.

@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use ursa_model::Timestamp;
 use ursa_runtime::lease;
 use ursa_runtime::lock::{self, DataLock};
-use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, StoreState};
+use ursa_state::{HistoryId, HistoryOrigin, OriginKind, REVISION_GAP, RecoveryOrigin, StoreState};
 use uuid::Uuid;
 
 use super::disk::Overlay;
@@ -30,7 +30,7 @@ use crate::raft::payload;
 use crate::store::{Opening, StoreConfig, Stored, open_stored};
 
 /// Maximum number of bytes of log entries that are read in one call.
-const PIECE: usize = 4 << 20;
+const CHUNK_BYTES: usize = 4 << 20;
 /// Maximum size of `node.json`, in bytes.
 const MAX_NODE: u64 = 64 << 10;
 /// Timeout for checking whether another member is still running. A running member responds in far less time.
@@ -121,7 +121,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(DataFolderRepor
     let mut next = covered.map_or(0, |covered| covered.index + 1);
     let end = known.last.map_or(0, |last| last.index + 1);
     while next < end {
-        let entries = log.read(next..end, PIECE).await.map_err(OpenError::from)?;
+        let entries = log.read(next..end, CHUNK_BYTES).await.map_err(OpenError::from)?;
         let Some(newest) = entries.last().map(|entry| entry.id().index) else {
             break;
         };
@@ -264,7 +264,7 @@ pub fn recover<'a>(
             by: OriginKind::Recover,
             history: HistoryId(Uuid::new_v4().as_u128()),
             index: 0,
-            gap: GAP,
+            gap: REVISION_GAP,
             at,
             forget: of_the_group(&state),
         };

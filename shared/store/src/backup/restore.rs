@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, StoreState, records::RecordKind};
+use ursa_state::{HistoryId, HistoryOrigin, OriginKind, REVISION_GAP, RecoveryOrigin, StoreState, records::RecordKind};
 use uuid::Uuid;
 
 use super::BackupHeader;
@@ -154,7 +154,7 @@ pub fn restore<'a>(
             by: OriginKind::Restore,
             history: HistoryId(Uuid::new_v4().as_u128()),
             index: 0,
-            gap: GAP,
+            gap: REVISION_GAP,
             at,
             forget: [of_the_group(state), left_out].concat(),
         };

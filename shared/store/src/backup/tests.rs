@@ -4,7 +4,7 @@ use std::sync::Arc;
 use ursa_model::Timestamp;
 use ursa_pki::age::AgeIdentity;
 use ursa_runtime::tasks::TaskGroup;
-use ursa_state::{GAP, HistoryId, OriginKind, StoreState};
+use ursa_state::{HistoryId, OriginKind, REVISION_GAP, StoreState};
 
 use super::recover::{self, DataFolderReport};
 use super::restore::{self, RestoreError};
@@ -170,7 +170,7 @@ async fn restored_node_starts_a_new_history() {
     assert_eq!(view.origin(), Some(&origin));
     assert_eq!(view.revision(), origin.begins);
     let next = put(&store, "c", 3).await.unwrap();
-    assert!(next > GAP && next > origin.begins);
+    assert!(next > REVISION_GAP && next > origin.begins);
     store.shutdown().await.unwrap();
     // The restored folder opens as a node, and a second restore into it is refused.
     let disk = disk.power_loss();
@@ -311,7 +311,7 @@ async fn recovery_is_atomic_under_power_loss() {
         if is_new {
             let origin = view.origin().unwrap();
             assert_eq!((origin.by, origin.history, origin.revision), (OriginKind::Recover, old, revision));
-            assert!(next > GAP);
+            assert!(next > REVISION_GAP);
         }
         let history = view.history_id();
         drop(store);

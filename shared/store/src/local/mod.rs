@@ -3,7 +3,7 @@
 //!
 //! Writes to the store never wait for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database
 //! is therefore reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact
-//! values are copied to a new database, and [`LocalDb::emptied`] shows that it may be incomplete.
+//! values are copied to a new database, and [`LocalDb::loss_count`] shows that it may be incomplete.
 mod compaction;
 mod db;
 pub mod events;
@@ -276,7 +276,7 @@ impl LocalDb {
     }
 
     /// A counter that increases whenever earlier writes may have been lost.
-    pub fn emptied(&self) -> u64 {
+    pub fn loss_count(&self) -> u64 {
         self.0.emptied.load(Ordering::Acquire)
     }
 

@@ -28,7 +28,7 @@ async fn count(local: &LocalDb) -> usize {
     local.all(LocalTable::Observed).await.unwrap().len()
 }
 
-/// After a clean close, or within the same boot, the database is complete. Otherwise its intact values are kept, and `emptied` reports the possible loss.
+/// After a clean close, or within the same boot, the database is complete. Otherwise its intact values are kept, and `loss_count` reports the possible loss.
 #[tokio::test]
 async fn restart_keeps_all_rows_and_flags_possible_loss() {
     for (clean, boot, whole) in [
@@ -51,7 +51,7 @@ async fn restart_keeps_all_rows_and_flags_possible_loss() {
         drop(local);
         let local = open(dir.path(), boot);
         assert_eq!(count(&local).await, 40, "{context}");
-        assert_eq!(local.emptied(), u64::from(!whole), "{context}");
+        assert_eq!(local.loss_count(), u64::from(!whole), "{context}");
         let log = keep(&local, KEEP, [report(EventReason::ProxyConnected, "c", "")]).await;
         assert_eq!(names(&all(&log).await), ["c", "a", "b"], "{context}");
         assert_eq!(log.told().await.unwrap(), Some(7), "{context}");
@@ -60,7 +60,7 @@ async fn restart_keeps_all_rows_and_flags_possible_loss() {
         // Simulate a power loss: drop the database without closing it. Opening it has already removed the `clean` marker file.
         drop((local, log));
         let local = open(dir.path(), "boot-3");
-        assert_eq!((count(&local).await, local.emptied()), (50, 1), "{context}");
+        assert_eq!((count(&local).await, local.loss_count()), (50, 1), "{context}");
         assert_eq!(marks::databases(dir.path()).len(), 1, "{context}");
         let log = EventLog::new(local, 7, KEEP);
         assert_eq!(names(&all(&log).await), ["c", "a", "b"], "{context}");
@@ -105,7 +105,7 @@ async fn corruption_loses_rows_but_the_database_still_opens() {
             let n = u32::from_be_bytes(key.try_into().unwrap());
             assert_eq!(value, format!("value {n}").into_bytes(), "round {round}");
         }
-        noticed += local.emptied();
+        noticed += local.loss_count();
         // sled drops everything that it wrote after the damaged position. The remaining events must be readable.
         let events = all(&EventLog::new(local.clone(), 7, KEEP)).await;
         assert!(events.is_sorted_by(|a, b| a.id > b.id), "round {round}");
@@ -151,7 +151,7 @@ async fn database_stays_small_with_mixed_long_and_short_lived_rows() {
     assert_eq!(marks::databases(dir.path()).len(), 1);
     drop(local);
     let local = open(dir.path(), "boot");
-    assert_eq!((count(&local).await, local.emptied()), (1200, 0));
+    assert_eq!((count(&local).await, local.loss_count()), (1200, 0));
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use ursa_runtime::lease::{self, Deadline};
 use ursa_state::{ApplyOutcome, Changeset, CommitCondition, StoreCommand, StoreView};
 
 use super::Store;
-use super::forward::{millis, patience, upload_time};
+use super::forward::{leader_timeout, millis, upload_time};
 use super::leader_write::{LeaderWriteError, outcome};
 use super::submit::replaced;
 use crate::codec::RaftProposal;
@@ -71,17 +71,19 @@ impl Store {
         let (peers, leader) = self.heard_leader().ok_or(LeaderWriteError::Deposed)?;
         let proposal = self.proposal(&StoreCommand::Change(set)).map_err(LeaderWriteError::Failed)?;
         let deadline = Deadline::after(self.outlasting_a_failover(self.inner.config.propose_timeout) + upload_time(&proposal));
-        let wait = deadline.remaining().min(patience(peers) + upload_time(&proposal));
+        let wait = deadline.remaining().min(leader_timeout(peers) + upload_time(&proposal));
         let answer = tokio::select! {
             biased;
             answer = ask(peers, leader, only_at, &proposal, wait) => answer,
             () = replaced(&mut leads, leader) => return Err(LeaderWriteError::OutcomeUnknown("the leader changed".to_owned())),
         };
         match answer {
-            Ok(IfCurrent::Behind { term, revision }) => Err(match self.wait_applied(revision, Deadline::after(patience(peers))).await {
-                Ok(_) => LeaderWriteError::Behind(CommitCondition::CaughtUp { term }),
-                Err(_) => LeaderWriteError::Deposed,
-            }),
+            Ok(IfCurrent::Behind { term, revision }) => {
+                Err(match self.wait_applied(revision, Deadline::after(leader_timeout(peers))).await {
+                    Ok(_) => LeaderWriteError::Behind(CommitCondition::CaughtUp { term }),
+                    Err(_) => LeaderWriteError::Deposed,
+                })
+            }
             Ok(IfCurrent::Proposed(proposed)) => {
                 if let Proposed::Done { index, .. } = &proposed {
                     self.seen_here(*index, deadline).await.map_err(LeaderWriteError::Failed)?;

@@ -49,7 +49,7 @@ pub(super) fn millis(wait: Duration) -> u64 {
 }
 
 pub(super) async fn pass_on(peers: &RaftPeers, route: Route, proposal: &RaftProposal, deadline: Deadline) -> Result<Proposed, CallError> {
-    let wait = deadline.remaining().min(patience(peers) + upload_time(proposal));
+    let wait = deadline.remaining().min(leader_timeout(peers) + upload_time(proposal));
     let head = ProposeHead {
         wait_ms: millis(wait),
         relay: route.via != route.leader,
@@ -62,7 +62,7 @@ pub(super) async fn pass_on(peers: &RaftPeers, route: Route, proposal: &RaftProp
 }
 
 pub(super) async fn ask_barrier(peers: &RaftPeers, route: Route, deadline: Deadline) -> Barrier {
-    let wait = deadline.remaining().min(patience(peers));
+    let wait = deadline.remaining().min(leader_timeout(peers));
     let call = BarrierCall {
         wait_ms: millis(wait),
         relay: route.via != route.leader,
@@ -76,7 +76,7 @@ pub(super) async fn ask_barrier(peers: &RaftPeers, route: Route, deadline: Deadl
 
 /// Returns how long to wait for a response from the leader: [`LEADER_TIMEOUT`], or at least two leader leases if the latency between the
 /// members is high. That is enough, because a read barrier takes up to four round trips, and one lease lasts five.
-pub(super) fn patience(peers: &RaftPeers) -> Duration {
+pub(super) fn leader_timeout(peers: &RaftPeers) -> Duration {
     match peers.shared.clock.scale() {
         1 => LEADER_TIMEOUT,
         _ => LEADER_TIMEOUT.max(peers.shared.lease() * 2),

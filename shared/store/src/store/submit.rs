@@ -22,7 +22,7 @@ use ursa_state::{ApplyOutcome, Changeset, HistoryId, RequestId, Revision, StoreC
 
 use super::Store;
 use super::disk_space::WriteCapacity;
-use super::forward::{Route, Routes, ask_barrier, pass_on, patience, upload_time};
+use super::forward::{Route, Routes, ask_barrier, leader_timeout, pass_on, upload_time};
 use crate::codec::RaftProposal;
 use crate::defects::{self, InjectedDefect};
 use crate::error::Error;
@@ -441,7 +441,7 @@ impl Store {
         let shared = share.join(|| {
             let (inner, peers) = (Arc::downgrade(&self.inner), peers.clone());
             async move {
-                let deadline = Deadline::after(patience(&peers));
+                let deadline = Deadline::after(leader_timeout(&peers));
                 if route.via != peers.node_id() {
                     return ask_barrier(&peers, route, deadline).await;
                 }

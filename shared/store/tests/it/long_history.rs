@@ -14,7 +14,7 @@ use ursa_store::{OpenError, Store, StoreConfig, folder};
 use ursa_test_kit::patience;
 
 /// The maximum memory that the test allows, in MiB. It is twice the measured memory use.
-const MOST_MEMORY: u64 = 3 * 1024;
+const MAX_MEMORY_MIB: u64 = 3 * 1024;
 /// Number of concurrent writers. Concurrent writes share one disk sync. Without that, writing a million revisions would take an hour.
 const WRITERS: u64 = 256;
 
@@ -80,7 +80,7 @@ async fn open(dir: &Path) -> (Store, TaskGroup) {
     let (took, revision) = (begin.elapsed(), store.view().revision());
     let memory = resident();
     line(&format!("  open: {took:.1?}, at revision {revision}, {memory} MiB of memory"));
-    assert!(memory <= MOST_MEMORY, "{memory} MiB");
+    assert!(memory <= MAX_MEMORY_MIB, "{memory} MiB");
     (store, tasks)
 }
 

@@ -14,7 +14,7 @@ use ursa_model::{Kind, ResourceKey};
 use ursa_proto::kds::{
     AdminOutputFormat, ClustersResponse, StatsResponse, XdsConfigResponse, clusters_response, stats_response, xds_config_response,
 };
-use ursa_questions::question::{DiagnosticQuery, MAX_ANSWER, MAX_QUESTIONS, QueryReply};
+use ursa_questions::question::{DiagnosticQuery, MAX_QUESTIONS, MAX_REPLY_BYTES, QueryReply};
 use ursa_traffic::TrafficWindow;
 
 use super::session::{Session, failure};
@@ -177,7 +177,7 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
         let answer = respondent.ask(&dataplane, question).await.map_err(|why| why.to_string())?;
         // A Kuma global closes the connection if a message is too large, so use a lower size limit for a Kuma global.
         let limit = if session.is_ours() {
-            MAX_ANSWER
+            MAX_REPLY_BYTES
         } else {
             MAX_MESSAGE_BYTES - MESSAGE_OVERHEAD
         };

@@ -317,7 +317,7 @@ impl KdsClient {
         };
         let connecting = endpoint.connect_with_connector(TcpConnector::from_environment().metered(progress));
         let channel = connecting.await.map_err(|err| match tls::cause(&err) {
-            TlsFailureCause::Protocol => ServerKind::ZoneSync.is_not_at(address),
+            TlsFailureCause::Protocol => ServerKind::ZoneSync.wrong_address_message(address),
             TlsFailureCause::Certificate => format!(
                 "{}; `global.ca_file` names the CA, and `global.addresses` the name or address",
                 tls::reason(&err)

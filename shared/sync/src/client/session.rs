@@ -164,7 +164,7 @@ pub(super) async fn run(
 /// Describes why a call or stream failed. Recognises a wrong server by unimplemented calls, or by a response that is not gRPC.
 pub(super) fn failure(address: &str, status: &Status) -> String {
     if status.message().contains(NO_GRPC) || status.code() == Code::Unimplemented {
-        return ServerKind::ZoneSync.is_not_at(address);
+        return ServerKind::ZoneSync.wrong_address_message(address);
     }
     // The global's error message explains how to create a token. Add the name of the zone's setting for the token, which the global does
     // not know.

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     distribution::KdsSnapshotBuilder,
-    testing::{MemoryTiers, key, labels_of, made_at},
+    testing::{MemoryTiers, key, labels_of, labels_written_at},
 };
 use serde_json::json;
 use ursa_model::{
@@ -172,7 +172,7 @@ fn global_only_secrets_and_kinds_are_not_synced() {
         json!({"ports": []}),
     );
     let disabled = key(Kind::Secret, "default", "not-synced");
-    let mut labels = made_at(WritingControlPlane::Global, &disabled);
+    let mut labels = labels_written_at(WritingControlPlane::Global, &disabled);
     labels.insert(KDS_SYNC.into(), "disabled".into());
     memory.put_with(disabled, labels, serde_json::to_value(Secret::of(b"x")).unwrap());
     assert_eq!(seen(&memory, &TO_V3, "east", Kind::GlobalSecret), ["mine."]);
@@ -352,7 +352,7 @@ fn zone_sends_its_own_resources_under_its_name() {
     let zone: ZoneName = "west".parse().unwrap();
     let memory = MemoryTiers::new(ControlPlaneRole::Zone, 2);
     let own = key(Kind::MeshService, "default", "backend");
-    let mut labels = made_at(WritingControlPlane::Zone("west"), &own);
+    let mut labels = labels_written_at(WritingControlPlane::Zone("west"), &own);
     labels.insert(ZONE.into(), "somewhere-else".into());
     labels.insert(ursa_model::labels::DELETION_GRACE.into(), "x".into());
     memory.put_with(own, labels, json!({"ports": []}));

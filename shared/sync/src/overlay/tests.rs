@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     distribution::{KdsSnapshot, KdsSnapshotBuilder},
     peer::ReleaseLine,
-    testing::{MemoryTiers, key, made_at, put_op},
+    testing::{MemoryTiers, key, labels_written_at, put_op},
 };
 
 const CLASS: PeerClass = PeerClass::ToZones {
@@ -34,7 +34,7 @@ fn global() -> MemoryTiers {
 /// Returns the operation that stores a test rollout. The rollout sets the idle timeout of the policies `changed` and `created` to 2 s, and
 /// deletes the policy `deleted`.
 fn rollout(phase: &str, wave: usize) -> WriteOp {
-    let put = |name| json!({"type": KIND, "name": name, "labels": made_at(WritingControlPlane::Global, &key(KIND, "default", name)), "spec": timeout(2)});
+    let put = |name| json!({"type": KIND, "name": name, "labels": labels_written_at(WritingControlPlane::Global, &key(KIND, "default", name)), "spec": timeout(2)});
     let changes = json!([put("changed"), put("created"), {"type": KIND, "name": "deleted"}]);
     let waves = json!([{"zones": ["east"], "percent": 10}, {"zones": ["east"], "percent": 100}, {"percent": 100}]);
     let spec = json!({"changes": changes, "waves": waves, "bake": "1m", "minCalls": 1});
@@ -101,7 +101,7 @@ fn change_log_and_past_views_are_correct_for_every_zone() {
     let stored = |name, seconds| {
         put_op(
             key(KIND, "default", name),
-            made_at(WritingControlPlane::Global, &key(KIND, "default", name)),
+            labels_written_at(WritingControlPlane::Global, &key(KIND, "default", name)),
             timeout(seconds),
         )
     };

@@ -137,7 +137,7 @@ fn unused_quotas_are_forgotten_and_bad_questions_refused() {
     assert!(ledger.quotas.len() <= 64, "{}", ledger.quotas.len());
     let request = |asks| QuotaRequest { zone: "a".into(), asks };
     let none = QuotaAsk { window_ms: 0, ..ask(1, 1) };
-    for asks in [vec![none], vec![ask(1, 1); MAX_ASKS + 1]] {
+    for asks in [vec![none], vec![ask(1, 1); MAX_QUOTAS_PER_REQUEST + 1]] {
         assert!(ledger.take(START, &request(asks)).is_err());
     }
 }

@@ -35,7 +35,7 @@ use ursa_proto::{
     },
     peer::{events_server::EventsServer, quotas_server::QuotasServer, recovery_kits_server::RecoveryKitsServer},
 };
-use ursa_questions::question::{MAX_ANSWER, MAX_QUESTIONS};
+use ursa_questions::question::{MAX_QUESTIONS, MAX_REPLY_BYTES};
 use ursa_runtime::{OnExit, PropagationLog, TaskGroup, lease::Deadline};
 use ursa_state::GlobalRevision;
 
@@ -224,7 +224,7 @@ impl KdsServer {
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip)
             // Allow for an Envoy config dump plus the rest of its message.
-            .max_decoding_message_size(MAX_ANSWER + MAX_MESSAGE_BYTES);
+            .max_decoding_message_size(MAX_REPLY_BYTES + MAX_MESSAGE_BYTES);
         Routes::new(sync)
             .add_service(other)
             .add_service(QuotasServer::new(self.clone()))

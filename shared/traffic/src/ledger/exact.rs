@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{EdgeTraffic, RECENT, Reporter, SILENT, STEP, Series, TrafficCounters, TrafficWindow};
+use super::{EdgeTraffic, RECENT_SECONDS, Reporter, SILENT, STEP, Series, TrafficCounters, TrafficWindow};
 use crate::edge::{CallingWorkload, TrafficEdge};
 use crate::report::{ClusterTraffic, TrafficReport};
 
@@ -69,7 +69,11 @@ impl Timing {
             Some(period) => *period = (period.0.max(now), period.1.min(began)),
             None => self.periods.push_back((now, began)),
         }
-        while self.periods.front().is_some_and(|(arrived, _)| arrived + STEP + RECENT <= now) {
+        while self
+            .periods
+            .front()
+            .is_some_and(|(arrived, _)| arrived + STEP + RECENT_SECONDS <= now)
+        {
             self.periods.pop_front();
         }
     }
@@ -97,7 +101,7 @@ impl Series {
 }
 
 impl TrafficCounters {
-    /// The calls of the `wanted` edges that were made in the last `seconds`, at most [`RECENT`]. An edge is listed also without calls, if
+    /// The calls of the `wanted` edges that were made in the last `seconds`, at most [`RECENT_SECONDS`]. An edge is listed also without calls, if
     /// it had a recent report or if a report is late. `is_connected` takes a proxy's mesh and name: nobody waits for a proxy that has left.
     pub fn exact_window(
         &self,
@@ -106,7 +110,7 @@ impl TrafficCounters {
         wanted: impl Fn(&TrafficEdge) -> bool,
         is_connected: impl Fn(&str, &str) -> bool,
     ) -> TrafficWindow {
-        let seconds = seconds.min(RECENT);
+        let seconds = seconds.min(RECENT_SECONDS);
         let mut lateness: HashMap<(&str, &CallingWorkload), u64> = HashMap::new();
         for ((mesh, name), reporter) in &self.reporters {
             if reporter.expected_until > now && is_connected(mesh, name) {
@@ -119,7 +123,7 @@ impl TrafficCounters {
         let (open, mut flows) = (self.open(now), Vec::new());
         for (edge, series) in self.listed().filter(|(edge, _)| wanted(edge)) {
             let late = lateness.get(&(edge.mesh.as_str(), &edge.from)).copied().unwrap_or(0);
-            if series.last + RECENT + late <= now {
+            if series.last + RECENT_SECONDS + late <= now {
                 continue;
             }
             let mut flow = EdgeTraffic {

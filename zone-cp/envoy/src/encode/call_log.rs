@@ -18,7 +18,7 @@ use crate::plan::{ListenerPlan, listener::CallStatsPlan};
 /// Source: Envoy, `RuntimeFilter` in `config/accesslog/v3/accesslog.proto`.
 pub(super) fn of_calls(counting: &CallStatsPlan, is_http: bool) -> Option<AccessLog> {
     let switch = FilterSpecifier::RuntimeFilter(RuntimeFilter {
-        runtime_key: call_log::SWITCH.into(),
+        runtime_key: call_log::SAMPLING_KEY.into(),
         percent_sampled: None,
         // Otherwise Envoy would parse the request's id for each call.
         use_independent_randomness: true,

@@ -28,7 +28,7 @@ use envoy_types::{
     util::pack_any,
 };
 use serde::Serialize;
-use ursa_zone_xds::names::WANTED;
+use ursa_zone_xds::names::ON_DEMAND_PREFIX;
 
 use super::{
     caller,
@@ -39,7 +39,7 @@ use crate::plan::FilterExtension;
 /// Builds the filter that selects a connection's cluster. The cluster name is a fixed prefix followed by the connection's destination IP
 /// address.
 pub(crate) fn name_cluster() -> FilterExtension {
-    FilterExtension::new("envoy.filters.network.set_filter_state", WANTED, |prefix| {
+    FilterExtension::new("envoy.filters.network.set_filter_state", ON_DEMAND_PREFIX, |prefix| {
         let name = format!("{prefix}%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%");
         pack_any(Config {
             on_new_connection: vec![caller::value("envoy.tcp_proxy.cluster", &name)],

@@ -35,7 +35,8 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_traffic::outcome::{
-    BRIEF, CALLS, CLUSTER, FAILURES, HOST, HTTP_NO_FAILURE, HTTP_RESULT, INBOUND, OPENED, PASSTHROUGH, SILENT, TCP_BYTES, TCP_RESULT, TIME,
+    BRIEF, CALLS, CLUSTER, DURATION_HISTOGRAM, FAILURES, HOST, HTTP_NO_FAILURE, HTTP_RESULT, INBOUND, OPENED, PASSTHROUGH, SILENT,
+    TCP_BYTES, TCP_RESULT,
 };
 
 use super::{
@@ -62,7 +63,7 @@ pub(super) fn of_requests(counted: &CallStatsPlan) -> Vec<AccessLog> {
     // The histogram of an inbound's cluster also has the callers of the mesh.
     calls.histograms.extend(listener.starts_with(INBOUND).then(|| Histogram {
         stat: Some(Stat {
-            name: TIME.into(),
+            name: DURATION_HISTOGRAM.into(),
             tags: vec![tag("at", &escape(listener))],
         }),
         unit: Unit::Milliseconds.into(),

@@ -25,7 +25,7 @@ use ursa_model::{
 use ursa_policy::{DestinationPort, ParsedResource};
 use ursa_zone_world::world::MeshSnapshot;
 
-use super::{Groups, REMOTE_PRIORITY, SILENT_PRIORITY};
+use super::{Groups, REMOTE_PRIORITY, UNREACHABLE_PRIORITY};
 use crate::plan::{
     endpoint::{EndpointPlan, HASH_KEY},
     protocol::HttpProtocol,
@@ -95,7 +95,7 @@ impl RemoteEndpoints {
             // If a zone has no ready instance, keep its endpoints at the lowest priority. The zone's reported state may be out of date, or
             // a call may scale the service up from zero.
             let is_empty = service.spec.state == ServiceState::Unavailable;
-            let priority = if is_empty { SILENT_PRIORITY } else { priority };
+            let priority = if is_empty { UNREACHABLE_PRIORITY } else { priority };
             let Some(suffix) = suffix.as_ref().filter(|_| !ids.is_empty()) else {
                 let (weight, lane) = (ingress.weight * count, relayed.clone());
                 self.all.push((priority, zone.to_owned(), EndpointPlan { weight, lane, ..ingress }));
@@ -133,7 +133,7 @@ impl RemoteEndpoints {
 
     /// Whether another zone has a ready instance behind an ingress that responds.
     pub(super) fn is_usable(&self) -> bool {
-        self.all.iter().any(|(priority, ..)| *priority < SILENT_PRIORITY)
+        self.all.iter().any(|(priority, ..)| *priority < UNREACHABLE_PRIORITY)
     }
 
     /// Adds the remote endpoints to `groups`, which already has the local ones. Every instance gets
@@ -185,7 +185,7 @@ fn ingresses(mesh: &MeshSnapshot, zone: &str, service: &Resource, warnings: &mut
         silent.clear();
     }
     let mut all = Vec::new();
-    for (priority, sockets) in [(REMOTE_PRIORITY, answering), (SILENT_PRIORITY, silent)] {
+    for (priority, sockets) in [(REMOTE_PRIORITY, answering), (UNREACHABLE_PRIORITY, silent)] {
         let weight = (INSTANCE_WEIGHT / u32::try_from(sockets.len()).unwrap_or(u32::MAX).max(1)).max(1);
         all.extend(sockets.into_iter().map(|(socket, other)| {
             let tags = BTreeMap::from([(labels::ZONE.to_owned(), zone.to_owned())]);

@@ -73,7 +73,7 @@ impl<'a> Backends<'a> {
             }
             return found;
         }
-        builder.reads.looked_for(label(labels::DISPLAY_NAME));
+        builder.reads.record_lookup(label(labels::DISPLAY_NAME));
         let found = resolve_backend(backend, &route.namespace, builder.destinations)?;
         outbound::build_cluster(builder, &found);
         let kri = found.kri();

@@ -59,7 +59,7 @@ pub(super) fn guards(builder: &mut Builder<'_>, rules: &InboundRules, entrance: 
     let waived: Vec<String> = checks.iter().filter(is_own).map(|(_, policy)| policy.namespace.clone()).collect();
     let mut guards = Vec::new();
     for (conf, policy) in checks {
-        builder.reads.looked_for(display_name(&conf));
+        builder.reads.record_lookup(display_name(&conf));
         if waived.contains(&policy.namespace) {
             continue;
         }
@@ -114,7 +114,7 @@ fn display_name(auth: &ExternalAuth) -> Option<&str> {
 
 /// Adds the cluster of an authorization service in the mesh to the plan, and returns its name.
 pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &Kri) -> Result<String, UnresolvedAuthService> {
-    builder.reads.looked_for(display_name(auth));
+    builder.reads.record_lookup(display_name(auth));
     let service = resolve_guard(&auth.backend_ref, &policy.namespace, builder.destinations)?;
     // If the HTTP authorization service has a port that is declared as TCP, call it with HTTP/1. Its sidecar then only forwards bytes, so
     // the service gets exactly the protocol that this proxy sends.

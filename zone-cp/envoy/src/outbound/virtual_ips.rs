@@ -56,7 +56,7 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<DnsRecords>> {
     match &listed {
         None if mesh.is_closed => return Some(Arc::new(mesh.directory.records_of(std::iter::empty()))),
         None => builder.reads.everything(),
-        Some(names) => names.iter().for_each(|name| builder.reads.looked_for(name.as_deref())),
+        Some(names) => names.iter().for_each(|name| builder.reads.record_lookup(name.as_deref())),
     }
     let networking = &builder.dataplane.spec.networking;
     let own = own_addresses(builder);

@@ -118,7 +118,7 @@ impl Collector {
             (false, _) => Ok(None),
             (true, true) => Err(format!("the collector {host} is in the mesh, so it needs a port without HTTPS")),
             (true, false) => {
-                builder.reads.looked_for(None);
+                builder.reads.record_lookup(None);
                 Err(format!("the mesh has no service {host} with port {}", self.port))
             }
         }

@@ -19,7 +19,7 @@ use envoy_types::{
 };
 use ursa_model::kind::mesh_service::ServiceState;
 use ursa_zone_world::services::scaled_deployment;
-use ursa_zone_xds::holds::{LONGEST, ScaleFromZeroHold};
+use ursa_zone_xds::holds::{MAX_HOLD_TIME, ScaleFromZeroHold};
 
 use super::http_route::RouteBackend;
 use crate::encode::grpc;
@@ -33,7 +33,7 @@ use crate::{
 /// a real authorization filter with that name.
 const FILTER: &str = "ursa.scale_from_zero";
 /// How long Envoy holds a request while the control plane starts a Pod. It is longer than the control plane's own timeout for that start.
-const RESPONSE_TIMEOUT: Duration = LONGEST.saturating_add(Duration::from_secs(5));
+const RESPONSE_TIMEOUT: Duration = MAX_HOLD_TIME.saturating_add(Duration::from_secs(5));
 
 /// Returns the HTTP filter that holds requests while a service scales up from zero. The filter does nothing until a route enables it.
 pub(crate) fn of_listener() -> FilterExtension {

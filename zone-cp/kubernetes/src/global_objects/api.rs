@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use ursa_api::in_effect::PropagationStatus;
 use ursa_api::owned::{OwnedResource, OwnedResources};
-use ursa_client::{CONNECT, RESPONSE_TIMEOUT, RestConnection, part, request};
+use ursa_client::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, part, request};
 use ursa_model::{ResourceKey, ownership::HEADER};
 use ursa_runtime::{address, error::ErrorChain, text, tls};
 
@@ -72,7 +72,7 @@ impl<'a> GlobalConnection<'a> {
             .map_err(|why| invalid("token_file", why))?;
         let tls = tls::read_pem(&config.ca_file).and_then(|pem| tls::client_config(pem.as_bytes(), &["http/1.1"]));
         let tls = tls.map_err(|why| invalid("ca_file", ErrorChain(&why).to_string()))?;
-        let connection = RestConnection::open(&address, tls, CONNECT)
+        let connection = RestConnection::open(&address, tls, CONNECT_TIMEOUT)
             .await
             .map_err(|why| Failure::Unavailable(why.to_string()))?;
         Ok(Self {

@@ -24,8 +24,8 @@ use time::OffsetDateTime;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use ursa_model::envoy;
-use ursa_pki::node::{CA_LIFE, ClusterCa, ClusterName, node_uri};
-use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, PROXY_TIMEOUT, QueryError};
+use ursa_pki::node::{CA_LIFETIME, ClusterCa, ClusterName, node_uri};
+use ursa_questions::question::{EnvoyRequest, MAX_REPLY_BYTES, PROXY_TIMEOUT, QueryError};
 use ursa_runtime::{Backoff, CancellationToken, lease::within};
 use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
@@ -69,7 +69,7 @@ impl AdminListenerCa {
         let name: ClusterName = "proxies".parse().map_err(text)?;
         let material = ClusterCa::generate(&name, now).map_err(text)?;
         let ca = ClusterCa::load(&material).map_err(text)?;
-        let own = ca.issue(ASKER, &["kuma-cp".to_owned()], CA_LIFE, now).map_err(text)?;
+        let own = ca.issue(ASKER, &["kuma-cp".to_owned()], CA_LIFETIME, now).map_err(text)?;
         let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(text);
         let mut roots = RootCertStore::empty();
         roots.add(certificate(&material.cert_pem)?).map_err(text)?;
@@ -112,7 +112,7 @@ impl AdminListener {
     pub fn new(authority: &AdminListenerCa, at: SocketAddr, now: OffsetDateTime) -> Result<Self, String> {
         let certificate = authority
             .ca
-            .issue(PROXY, &[at.ip().to_string()], CA_LIFE, now)
+            .issue(PROXY, &[at.ip().to_string()], CA_LIFETIME, now)
             .map_err(|error| error.to_string())?;
         let text = |text: &str| json!({"inlineString": text});
         let asker = node_uri(authority.ca.cluster(), ASKER);
@@ -234,7 +234,7 @@ impl AdminListener {
         let answer = async {
             let response = sender.send_request(request).await.map_err(text)?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(text)?;
+            let body = Limited::new(response.into_body(), MAX_REPLY_BYTES).collect().await.map_err(text)?;
             Ok::<_, String>((status, body.to_bytes()))
         };
         // Drives the HTTP connection. This future stays pending after the connection ends, so that the result always comes from the

@@ -138,7 +138,7 @@ impl ProxyAuthenticator {
         }
         let valid = verifier.validate(token, now)?;
         match valid.claims.machine {
-            Some(machine) if !fleet::holds_place(&self.views.borrow(), &machine) => Err(ProxyAuthError::NoPlace(machine)),
+            Some(machine) if !fleet::is_enrolled_machine(&self.views.borrow(), &machine) => Err(ProxyAuthError::NoPlace(machine)),
             _ => Ok(valid.claims),
         }
     }

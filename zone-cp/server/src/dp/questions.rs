@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use ursa_model::{Kind, ResourceKey};
-use ursa_questions::question::{EnvoyRequest, MAX_ANSWER, PROXY_TIMEOUT, QueryError};
+use ursa_questions::question::{EnvoyRequest, MAX_REPLY_BYTES, PROXY_TIMEOUT, QueryError};
 use ursa_runtime::{lease::within, serve::ShutdownSignal};
 use ursa_zone_world::proxy::ProxyId;
 
@@ -234,7 +234,7 @@ async fn question(
         Ok(Ok(Some(PendingRequest { id, request }))) => Json(QuestionBody {
             id: format!("{id:032x}"),
             request,
-            limit: MAX_ANSWER,
+            limit: MAX_REPLY_BYTES,
         })
         .into_response(),
         Ok(Err(denied)) => {
@@ -257,12 +257,12 @@ async fn answer(
         return StatusCode::NOT_FOUND;
     };
     let status = StatusCode::from_u16(outcome.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    let said = match within(PROXY_TIMEOUT, axum::body::to_bytes(body, MAX_ANSWER)).await {
+    let said = match within(PROXY_TIMEOUT, axum::body::to_bytes(body, MAX_REPLY_BYTES)).await {
         Ok(Ok(body)) => (status, body),
         Ok(Err(_)) | Err(_) => (
             StatusCode::PAYLOAD_TOO_LARGE,
             Bytes::from(format!(
-                "the answer did not arrive whole in {PROXY_TIMEOUT:?}, or has more than {MAX_ANSWER} bytes"
+                "the answer did not arrive whole in {PROXY_TIMEOUT:?}, or has more than {MAX_REPLY_BYTES} bytes"
             )),
         ),
     };

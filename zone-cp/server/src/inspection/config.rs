@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use ursa_model::envoy;
 use ursa_policy::ShadowPolicies;
-use ursa_questions::question::{DiagnosticQuery, MAX_ANSWER, QueryError};
+use ursa_questions::question::{DiagnosticQuery, MAX_REPLY_BYTES, QueryError};
 use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 use ursa_zone_xds::{
     ProxyConfigGenerator,
@@ -41,10 +41,10 @@ pub(super) fn answer(
     }
     answer.insert("xds".into(), xds);
     let bytes = serde_json::to_vec(&answer).map_err(QueryError::unanswered)?;
-    match bytes.len() <= MAX_ANSWER {
+    match bytes.len() <= MAX_REPLY_BYTES {
         true => Ok(bytes.into()),
         false => Err(QueryError::unanswered(format_args!(
-            "the configuration has {} bytes, more than {MAX_ANSWER}",
+            "the configuration has {} bytes, more than {MAX_REPLY_BYTES}",
             bytes.len()
         ))),
     }
@@ -66,7 +66,7 @@ fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {
     for kind in XdsType::ALL {
         let mut resources = Map::new();
         for (key, resource) in snapshot.of(kind).iter() {
-            resources.insert(key.to_string(), without_keys(kind, resource)?);
+            resources.insert(key.to_string(), redact_keys(kind, resource)?);
         }
         if !resources.is_empty() {
             types.insert(kind.type_url().to_owned(), Value::Object(resources));
@@ -79,9 +79,9 @@ fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {
 ///
 /// # Errors
 /// Fails if the resource is not a valid Envoy message.
-pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, String> {
+pub fn redact_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, String> {
     let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
-    let mut json = envoy::to_shown_json(envoy::decode(message, &resource.bytes)?)?;
+    let mut json = envoy::to_display_json(envoy::decode(message, &resource.bytes)?)?;
     match kind {
         XdsType::Secret => hide_key(&mut json),
         XdsType::Route => hide_credentials(&mut json),

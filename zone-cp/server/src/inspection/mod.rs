@@ -40,7 +40,7 @@ mod redact;
 mod tap;
 mod upgrade;
 
-pub use config::without_keys;
+pub use config::redact_keys;
 
 /// Answers inspection requests about this zone's proxies. Clones share the concurrency limit.
 #[derive(Clone)]

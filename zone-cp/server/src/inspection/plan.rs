@@ -208,7 +208,7 @@ impl Comparer {
 
 fn compare(kind: XdsType, name: &str, resources: [Option<&XdsResource>; 2]) -> Compared {
     let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
-    let json = |resource: &XdsResource| super::config::without_keys(kind, resource).unwrap_or_default();
+    let json = |resource: &XdsResource| super::config::redact_keys(kind, resource).unwrap_or_default();
     let (operation, mut fields) = match resources {
         [Some(before), Some(after)] => ("update", fields(&json(before), &json(after))),
         [None, _] => ("create", Vec::new()),

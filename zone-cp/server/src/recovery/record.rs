@@ -85,7 +85,7 @@ pub(crate) fn expired_roots(world: &ZoneSnapshot, view: &StoreView, now: Timesta
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::{Changeset, GAP, HistoryId, OriginKind, RecoveryOrigin, RequestId, StoreCommand, StoreState};
+    use ursa_state::{Changeset, HistoryId, OriginKind, REVISION_GAP, RecoveryOrigin, RequestId, StoreCommand, StoreState};
 
     use super::*;
 
@@ -110,11 +110,11 @@ mod tests {
     #[test]
     fn only_a_restore_replaces_an_unreadable_record() {
         let state = state_with("{");
-        let restored = state.begin_anew(&RecoveryOrigin {
+        let restored = state.with_new_history(&RecoveryOrigin {
             by: OriginKind::Restore,
             history: HistoryId(8),
             index: 0,
-            gap: GAP,
+            gap: REVISION_GAP,
             at: Timestamp(2),
             forget: Vec::new(),
         });

@@ -12,7 +12,7 @@ use ursa_traffic::{
     TrafficCounters, TrafficQuery, TrafficWindow,
     coverage::CoveredPeriods,
     history::{self, HistoryAccumulator, HistoryResolution, HistoryRowKey, SHARDS, TrafficSums},
-    ledger::{EdgeTraffic, RECENT},
+    ledger::{EdgeTraffic, RECENT_SECONDS},
     monitor::AlarmMemory,
 };
 
@@ -37,7 +37,7 @@ pub(super) struct Archive {
 /// An index of the traffic history rows on disk, with their sizes.
 #[derive(Default)]
 struct Rows {
-    /// The value of [`LocalDb::emptied`] when the sizes were read, or `None` if they must still be read.
+    /// The value of [`LocalDb::loss_count`] when the sizes were read, or `None` if they must still be read.
     read_at: Option<u64>,
     /// Bytes in each shard, by tier and start time.
     sizes: BTreeMap<(HistoryResolution, u64), [u64; SHARDS as usize]>,
@@ -143,7 +143,7 @@ impl Archive {
     /// Takes the lock, and reads the row sizes if they were not read since the database was last recreated.
     async fn lock(&self, local: &LocalDb) -> Result<tokio::sync::MutexGuard<'_, Rows>, Error> {
         let mut rows = self.rows.lock().await;
-        if rows.read_at != Some(local.emptied()) {
+        if rows.read_at != Some(local.loss_count()) {
             let mut found = Rows::default();
             for (tier, shard) in HistoryResolution::ALL
                 .into_iter()
@@ -154,7 +154,7 @@ impl Archive {
                 };
                 found = local.fold(LocalTable::Traffic, range(tier, shard, 0), found, note).await?;
             }
-            found.read_at = Some(local.emptied());
+            found.read_at = Some(local.loss_count());
             *rows = found;
         }
         Ok(rows)
@@ -232,7 +232,7 @@ impl Archive {
         }
         let (unsaved, recent) = {
             let (ledger, wanted) = (self.ledger.lock(), |edge: &_| query.wants(edge));
-            (ledger.unsaved(from..u64::MAX, wanted), ledger.window(now, RECENT, wanted))
+            (ledger.unsaved(from..u64::MAX, wanted), ledger.window(now, RECENT_SECONDS, wanted))
         };
         let oldest_unsaved = unsaved.iter().map(|(begin, _)| *begin).min();
         unsaved.into_iter().for_each(|(begin, flow)| reading.add(begin, flow));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::{RedactedValue, config::ConfigProblems, outbound};
 
 /// Minimum value of `max_bytes`. This size holds about a week of history for a few pairs of caller and service.
-const LEAST: u64 = 1 << 20;
+const MIN_BYTES: u64 = 1 << 20;
 /// The default path at which a collector receives metrics. Source:
 /// <https://opentelemetry.io/docs/specs/otlp/#otlphttp-request>.
 const METRICS_PATH: &str = "/v1/metrics";
@@ -69,8 +69,8 @@ impl Default for OtlpSettings {
 
 impl TrafficSettings {
     pub fn validate(&self, problems: &mut ConfigProblems) {
-        problems.check(self.max_bytes == 0 || self.max_bytes >= LEAST, || {
-            format!("traffic.max_bytes must be {LEAST} or more, or 0 to keep no history on disk")
+        problems.check(self.max_bytes == 0 || self.max_bytes >= MIN_BYTES, || {
+            format!("traffic.max_bytes must be {MIN_BYTES} or more, or 0 to keep no history on disk")
         });
         problems.check((1..=3600).contains(&self.otlp.interval.as_secs()), || {
             "traffic.otlp.interval must be from 1s to 1h".to_owned()

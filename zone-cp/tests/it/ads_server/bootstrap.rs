@@ -165,7 +165,7 @@ async fn proxy_may_call_any_node_of_the_zone() {
     zone.nodes.lock().extend(["127.0.0.1".to_owned(), "zone-2.example".to_owned()]);
     let (status, text) = ask().await;
     assert_eq!(status, 200, "{text}");
-    let bootstrap = ursa_proxy::control_plane::FetchedBootstrap::from_answer(text.as_bytes()).unwrap_or_else(|error| panic!("{error}"));
+    let bootstrap = ursa_proxy::control_plane::FetchedBootstrap::from_response(text.as_bytes()).unwrap_or_else(|error| panic!("{error}"));
     let hosts: Vec<&str> = bootstrap.control_planes.iter().map(|(host, _)| host.as_str()).collect();
     assert_eq!(hosts, ["zone-2.example", "127.0.0.1"]);
 }
@@ -247,7 +247,7 @@ async fn only_a_capable_sidecar_gets_on_demand_destinations() {
         let request =
             json!({"dataplaneToken": zone.token_for("dp-1", "backend"), "dataplaneResource": dataplane.to_string(), "features": features});
         let (_, text) = zone.post_for("application/json", "/bootstrap", request.to_string()).await;
-        let bootstrap = ursa_proxy::control_plane::FetchedBootstrap::from_answer(text.as_bytes()).unwrap();
+        let bootstrap = ursa_proxy::control_plane::FetchedBootstrap::from_response(text.as_bytes()).unwrap();
         assert!(bootstrap.is_sidecar);
         bootstrap.yaml.contains("ursa.onDemand")
     };

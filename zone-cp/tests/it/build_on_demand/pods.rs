@@ -90,7 +90,7 @@ fn pods_change_concerns_only_the_sidecars_that_called_its_address() {
     let concerns = |change: &dyn Fn(&mut ZoneFixture)| {
         let mut zone = zone.clone();
         change(&mut zone);
-        reads.is_concerned(&zone.next_world(&first).changes[MESH])
+        reads.is_affected_by(&zone.next_world(&first).changes[MESH])
     };
     assert!(!concerns(&|zone| put_pod(zone, "cart-3", 5, Value::Null)));
     assert!(!concerns(&|zone| zone.delete(Kind::Dataplane, "cart-2")));
@@ -119,14 +119,14 @@ fn only_a_denial_of_all_calls_closes_the_undeclared_ports_of_a_pod() {
     let (first, demand) = (zone.world(), demand(&["10.244.0.3", "10.244.0.9"]));
     // Returns the addresses that a listener refuses, and the ports that it spares.
     let refused = |world: &ZoneSnapshot, name: &str| {
-        let listener = without_keys(XdsType::Listener, &generate(world, &demand).0.of(XdsType::Listener)[name]).unwrap();
+        let listener = redact_keys(XdsType::Listener, &generate(world, &demand).0.of(XdsType::Listener)[name]).unwrap();
         let matchers = listener["filterChainMatcher"]["matcherList"]["matchers"].as_array().unwrap();
         let text = String::from_iter(matchers.iter().map(Value::to_string).filter(|one| one.contains("denied-pods")));
         Vec::from_iter(text.split('"').filter(|word| word.starts_with(char::is_numeric))).join(" ")
     };
     deny(&mut zone, |_| {});
     let denied = zone.next_world(&first);
-    assert!(generate(&first, &demand).1.is_concerned(&denied.changes[MESH]));
+    assert!(generate(&first, &demand).1.is_affected_by(&denied.changes[MESH]));
     for listener in [OUTBOUND, "self_on_demand"] {
         assert_eq!(refused(&denied, listener), "10.244.0.3 8081 5670");
     }
@@ -156,7 +156,7 @@ fn sidecar_with_a_list_calls_only_the_pods_of_its_services() {
 fn on_demand_address_is_held_until_envoy_has_its_listeners() {
     let world = cluster("/run/web").world();
     let waits = |demand: &OnDemandState| {
-        let listener = without_keys(XdsType::Listener, &generate(&world, demand).0.of(XdsType::Listener)[OUTBOUND]).unwrap();
+        let listener = redact_keys(XdsType::Listener, &generate(&world, demand).0.of(XdsType::Listener)[OUTBOUND]).unwrap();
         let condition = listener["filterChainMatcher"]["matcherList"]["matchers"][1].to_string();
         Vec::from_iter(condition.split('"').filter(|word| word.starts_with("10."))).join(" ")
     };

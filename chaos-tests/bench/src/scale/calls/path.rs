@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -83,7 +83,7 @@ impl CallPath {
 
         let through_proxies = TestHttpClient::new(HttpTarget::Tcp((east.ip, port::OUTBOUND).into()));
         let look = async || Ok(PollOutcome::Ready(through_proxies.get("/").await.and_then(TimedResponse::success)?));
-        wait_through("a call to the other zone is answered", START, POLL, look).await?;
+        wait_through("a call to the other zone is answered", START_TIMEOUT, POLL, look).await?;
         Ok(Self {
             direct: TestHttpClient::new(HttpTarget::Tcp((west.ip, port::APPLICATION).into())),
             through_proxies,

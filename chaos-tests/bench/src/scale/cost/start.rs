@@ -17,7 +17,7 @@ use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 use super::figures::Figures;
 use super::{START, Zone};
 use crate::scale::process::MESH;
-use crate::scale::topology::{MOST, dataplane, service_name};
+use crate::scale::topology::{MAX_PROXIES, dataplane, service_name};
 use crate::store::usage::ProcessUsage;
 
 /// The name of the Envoy's Dataplane and process.
@@ -36,7 +36,7 @@ pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Pa
     let request = json!({
         "mesh": MESH, "name": NAME, "proxyType": "dataplane", "caCert": zone.ca,
         "dataplaneToken": zone.api.issue("dataplane", &claims).await?,
-        "dataplaneResource": dataplane(zone.name, NAME, MOST, services, Some(&called)).to_string(),
+        "dataplaneResource": dataplane(zone.name, NAME, MAX_PROXIES, services, Some(&called)).to_string(),
         "workdir": fleet.dir(), "readinessPort": port::READINESS,
     });
     let server = TestHttpClient::new(HttpTarget::Tls(zone.server, zone.trust.of_many("http/1.1")));

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_harness::clouds::proxies::resource;
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
@@ -123,7 +123,7 @@ async fn measure_size(
             .sum(|name| name.starts_with("cluster.kri_extsvc_") && name.ends_with(".membership_total"));
         Ok(PollOutcome::when(hosts > 0, (), String::new))
     };
-    wait_through("the egress has the external service", START, POLL, is_egress).await?;
+    wait_through("the egress has the external service", START_TIMEOUT, POLL, is_egress).await?;
     for (name, own) in &processes {
         let bytes = own.iter().map(|pid| own_memory(*pid)).sum::<anyhow::Result<u64>>()?;
         // With a cluster for each of 200 services, the ratio would be above 2.

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use ursa_harness::client::{ConnectionMode, HttpTarget, TestHttpClient};
 use ursa_harness::echo::{EchoConfig, EchoWorkload};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::mesh::{START, describe, echo_reply};
+use ursa_harness::mesh::{START_TIMEOUT, describe, echo_reply};
 use ursa_harness::processes::{PollOutcome, ProcessSpec, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
@@ -164,7 +164,7 @@ impl RolloutBenchMesh {
         for call in mesh.calls() {
             let api = TestHttpClient::new(call.target);
             let look = async || Ok(echo_reply(&api.get("/").await?).map_or_else(PollOutcome::NotYet, PollOutcome::Ready));
-            wait_through("a service answers", START, POLL_INTERVAL, look).await?;
+            wait_through("a service answers", START_TIMEOUT, POLL_INTERVAL, look).await?;
         }
         Ok(mesh)
     }
@@ -263,7 +263,7 @@ impl RolloutBenchMesh {
                 .count();
             Ok(PollOutcome::when(well == ZONES.len(), (), || picture["edges"].to_string()))
         };
-        wait_through("the calls of a service are well", START, POLL_INTERVAL, look)
+        wait_through("the calls of a service are well", START_TIMEOUT, POLL_INTERVAL, look)
             .await
             .map(drop)
     }

@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use mesh::{BenchMeshOptions, RolloutBenchMesh, ZONES};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_harness::times::DurationHistogram;
@@ -64,7 +64,7 @@ async fn roll_out(
     let began = Instant::now();
     let started: Value = api.post(ROLLOUTS, &request).await?.success().context(sort)?.json()?;
     let name = started["name"].as_str().unwrap_or_default();
-    let status = settled(api, name, START + Duration::from_secs(3 * options.bake)).await?;
+    let status = settled(api, name, START_TIMEOUT + Duration::from_secs(3 * options.bake)).await?;
     let took = began.elapsed();
     if status["phase"] == "Paused" {
         api.post(&format!("{ROLLOUTS}/{name}/_abort"), &Value::Null).await?.success()?;

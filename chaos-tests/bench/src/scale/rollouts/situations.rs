@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::report::ScenarioReport;
 use ursa_harness::rollout::{ROLLOUTS, settled};
@@ -38,7 +38,7 @@ impl Bench<'_> {
         }
         let started: Value = api.post(ROLLOUTS, &request).await?.success()?.json()?;
         let name = started["name"].as_str().unwrap_or_default();
-        let status = settled(api, name, START + Duration::from_secs(3 * self.options.bake)).await?;
+        let status = settled(api, name, START_TIMEOUT + Duration::from_secs(3 * self.options.bake)).await?;
         if status["phase"] == "Paused" {
             api.post(&format!("{ROLLOUTS}/{name}/_abort"), &Value::Null).await?.success()?;
         } else if status["phase"] == "Succeeded" {
@@ -58,7 +58,9 @@ impl Bench<'_> {
             let resting = edges.as_array().into_iter().flatten().filter(rests).count();
             Ok(PollOutcome::when(resting == ZONES.len(), (), || edges.to_string()))
         };
-        wait_through("the pools rest", START * 2, POLL_INTERVAL, look).await.map(drop)
+        wait_through("the pools rest", START_TIMEOUT * 2, POLL_INTERVAL, look)
+            .await
+            .map(drop)
     }
 
     async fn pooled(&self) -> anyhow::Result<Vec<Verdict>> {
@@ -80,7 +82,7 @@ impl Bench<'_> {
             let answer = self.mesh.global().post("/zones/east/_drain", &json!({"now": true})).await?;
             Ok(PollOutcome::Ready(answer.success()?))
         };
-        wait_through("east is drained", START, POLL_INTERVAL, drain).await?;
+        wait_through("east is drained", START_TIMEOUT, POLL_INTERVAL, drain).await?;
         let request = |waves: &str, policy: Value| json!({"waves": waves, "minCalls": 20, "put": [policy]});
         let (mut verdicts, reason) = (Vec::new(), format!("in east to {}:http in east were refused", service_name(JOINED)));
         for (what, request, end) in [

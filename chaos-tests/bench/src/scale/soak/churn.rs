@@ -10,14 +10,14 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use ursa_harness::builder::{TokenIssuer as _, merge};
 use ursa_harness::client::TestHttpClient;
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::RateSchedule;
 
 use crate::scale::calls::path::CallPath;
 use crate::scale::process::{BenchControlPlane, MESH, put, put_timeout};
 use crate::scale::sidecar::{SharedSidecarState, SimulatedSidecar, TrafficReportControl};
-use crate::scale::topology::{MOST, dataplane, service_name};
+use crate::scale::topology::{MAX_PROXIES, dataplane, service_name};
 
 /// The zone of the Pods. It has the real ingress.
 const ZONE: &str = "west";
@@ -48,7 +48,7 @@ impl<'a> Churn<'a> {
         let zone_cp = &path.west;
         for service in SERVICES {
             let name = format!("still-{service}");
-            let still = dataplane(ZONE, &name, MOST - service, service, Some(&[]));
+            let still = dataplane(ZONE, &name, MAX_PROXIES - service, service, Some(&[]));
             put(zone_cp.api(), &format!("/meshes/{MESH}/dataplanes/{name}"), &still).await?;
         }
         let mut own = dataplane(ZONE, "neighbour", 0, 1, Some(&SERVICES));
@@ -59,7 +59,7 @@ impl<'a> Churn<'a> {
         zone_cp
             .fleet()
             .start(zone_cp.sidecar(&own, port::READINESS + 2, bin, envoy).await?)?;
-        zone_cp.fleet().wait_ready("neighbour", START).await?;
+        zone_cp.fleet().wait_ready("neighbour", START_TIMEOUT).await?;
         Ok(Self {
             global: path.federation.global.api(),
             zone_cp,
@@ -117,7 +117,7 @@ impl<'a> Churn<'a> {
         // A day of the month lasts two minutes. The zone keeps a record of each token until it expires.
         let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "2m"});
         let token = self.zone_cp.api().issue("dataplane", &claims).await?;
-        let own = dataplane(ZONE, &name, number % (MOST / 2), service, Some(&called));
+        let own = dataplane(ZONE, &name, number % (MAX_PROXIES / 2), service, Some(&called));
         let sidecar = Arc::new(SimulatedSidecar::new(self.shared.clone(), name.clone(), token, own.to_string()));
         let counted = |service: usize| {
             let counts = json!({"requests": 1000, "status5xx": number % 3, "latency": [(91 + number % 50, 1000)]});

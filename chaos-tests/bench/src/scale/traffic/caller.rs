@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
-use ursa_harness::mesh::START;
+use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::RateSchedule;
 use ursa_harness::processes::{POLL, PollOutcome, ProcessSpec, procfs, wait_through};
@@ -70,12 +70,12 @@ impl CallingSidecar {
         zone_cp.each(services, store).await?;
         let addresses: Vec<SocketAddr> = (port::OUTBOUND..).take(services).map(|port| (ip, port).into()).collect();
         zone_cp.fleet().start(spec(zone_cp, zone, services, bin, envoy).await?)?;
-        zone_cp.fleet().wait_ready(NAME, START).await?;
+        zone_cp.fleet().wait_ready(NAME, START_TIMEOUT).await?;
         let (dataplane, envoy) = pids(zone_cp, NAME)?;
         // Probe each listener with a bare connection, which does not count as a call.
         for address in &addresses {
             let listens = async || Ok(PollOutcome::Ready(TcpStream::connect(address).await?));
-            wait_through("the sidecar has all services", START, POLL, listens).await?;
+            wait_through("the sidecar has all services", START_TIMEOUT, POLL, listens).await?;
         }
         Ok(Self {
             outbounds: addresses

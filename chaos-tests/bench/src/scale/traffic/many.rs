@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_harness::client::TimedResponse;
-use ursa_harness::mesh::SOON;
+use ursa_harness::mesh::WAIT_TIMEOUT;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::report::{ScenarioReport, TimingRow};
@@ -22,7 +22,7 @@ use crate::scale::topology::ZoneSize;
 
 /// Maximum number of services. A zone keeps statistics for a limited number of caller-to-service pairs. With five outbounds for each
 /// service, this many services reach that limit.
-const MOST_SERVICES: usize = 2000;
+const MAX_SERVICES: usize = 2000;
 /// Time limit for all sidecars to get their configuration.
 const JOIN: Duration = Duration::from_secs(300);
 /// The longest pause between two reports of a sidecar.
@@ -43,12 +43,12 @@ const ASKED: usize = 10;
 pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let size = ZoneSize {
         proxies,
-        services: proxies.clamp(5, MOST_SERVICES) + 1,
+        services: proxies.clamp(5, MAX_SERVICES) + 1,
         callers: 0,
         by_name: false,
     };
     size.check()?;
-    let title = format!("{proxies} sidecars report {} edges", 5 * proxies.min(MOST_SERVICES));
+    let title = format!("{proxies} sidecars report {} edges", 5 * proxies.min(MAX_SERVICES));
     report.step(&title);
     let zone_cp = start(bin, data).await?;
     let mut sidecars = SimulatedSidecarFleet::new(&zone_cp)?;
@@ -112,7 +112,7 @@ pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report
         let (found, sent) = (counted(zone_cp.api()).await?, reports.calls.load(Ordering::Relaxed));
         Ok(PollOutcome::when(found == sent && sent > 0, sent, || format!("{found} of {sent}")))
     };
-    let same = wait_through("the zone has every call", SOON, PERIOD / 10, same).await;
+    let same = wait_through("the zone has every call", WAIT_TIMEOUT, PERIOD / 10, same).await;
     let detail = same
         .as_ref()
         .map_or_else(ToString::to_string, |(calls, _)| format!("{calls} calls"));

@@ -9,7 +9,7 @@ use futures::future::{try_join, try_join3};
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_harness::client::TestHttpClient;
-use ursa_harness::mesh::SOON;
+use ursa_harness::mesh::WAIT_TIMEOUT;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
@@ -28,7 +28,7 @@ const RATE: u32 = 200;
 /// Number of services that get a single call, to measure when it appears in the statistics.
 const SAMPLES: usize = 10;
 /// Maximum number of services that a sidecar lists separately in one report of call statistics.
-const MOST: usize = 1000;
+const MAX_LISTED_SERVICES: usize = 1000;
 /// Poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -47,8 +47,8 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let title = format!("A sidecar that calls {services} services, {RATE} times a second");
     report.step(&title);
-    // A sidecar's report lists at most `MOST` services separately, and merges all further services into one total.
-    let services = services.min(MOST - SAMPLES);
+    // A sidecar's report lists at most `MAX_LISTED_SERVICES` services separately, and merges all further services into one total.
+    let services = services.min(MAX_LISTED_SERVICES - SAMPLES);
     let mut federation = MultiZoneDeployment::start(bin, data, ADDRESS).await?;
     // Create the mesh without a MeshIdentity, because the server behind the services has no sidecar for mutual TLS.
     put(
@@ -145,7 +145,7 @@ async fn soon(
                 let is_there = picture["total"]["calls"] == 1 && !picture["total"][field].is_null();
                 Ok(PollOutcome::when(is_there, (), || picture.to_string()))
             };
-            anyhow::Ok(wait_through("the call is counted", SOON * 2, POLL_INTERVAL, look).await?.1)
+            anyhow::Ok(wait_through("the call is counted", WAIT_TIMEOUT * 2, POLL_INTERVAL, look).await?.1)
         };
         let took = Box::pin(try_join3(seen(zone, "calls"), seen(zone, "latency"), seen(global, "latency"))).await?;
         for ((_, times), took) in rows.iter_mut().zip([took.0, took.1, took.2]) {
@@ -172,7 +172,7 @@ async fn count(
     let made = caller.calls();
     let all = async || Ok(PollOutcome::when(counted(zone_cp.api()).await? >= made, (), String::new));
     // Ignore a timeout here, because the check below reports it.
-    let _waited = wait_through("all calls are counted", SOON, POLL_INTERVAL, all).await;
+    let _waited = wait_through("all calls are counted", WAIT_TIMEOUT, POLL_INTERVAL, all).await;
     let found = counted(zone_cp.api()).await?;
     let name = format!("miscounted calls in 1,000, after {time:?} with a restart");
     report.judge(

@@ -2,7 +2,7 @@
 //! caller, and a denial that was deleted since. Zone west returns late.
 use serde_json::{Value, json};
 use ursa_harness::faults::kill;
-use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, final_checks};
 
 use super::{BackgroundTraffic, NEW_CONNECTIONS, back_up, roots, until, ursactl};
 use crate::scenarios::restored;
@@ -31,7 +31,7 @@ pub(super) async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic) -> 
     ursactl(demo, "ca rotate identity --follow").await?.ok()?;
     let (west, rotated) = (demo.topology.zone("west").control_plane(), roots(demo, "west").await?);
     final_checks::counters_before_the_end_of(demo, &west).await;
-    kill::begin(&demo.fleet, &west, SOON).await?;
+    kill::begin(&demo.fleet, &west, WAIT_TIMEOUT).await?;
     demo.report
         .injected("backup", "all nodes are lost, and restored from an old backup while west is down");
     let path = |name: &str| demo.places.data.join(name).display().to_string();
@@ -54,7 +54,7 @@ pub(super) async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic) -> 
     );
 
     kill::end(&demo.fleet, &west)?;
-    demo.fleet.wait_ready(&west, START).await?;
+    demo.fleet.wait_ready(&west, START_TIMEOUT).await?;
     let is_back = |list: &super::Output| list.says("east, west") && !list.says("of zone west") && !list.says("of zone east");
     until(demo, "west is back, and holds the same changes", "zone deletions", is_back).await?;
     let now = roots(demo, "west").await?;

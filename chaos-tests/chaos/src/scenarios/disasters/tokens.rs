@@ -1,7 +1,7 @@
 //! Tokens leak, and are replaced as `docs/operate/tokens.md` says.
 use anyhow::Context as _;
 use serde_json::Value;
-use ursa_harness::mesh::{DemoMesh, SOON};
+use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT};
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::metrics::ScrapedMetrics;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
@@ -32,7 +32,7 @@ async fn id_of(demo: &DemoMesh, holder: &str) -> anyhow::Result<String> {
 /// Waits until a metric of zone west has this value.
 async fn west_has(demo: &mut DemoMesh, what: &str, metric: &str, wanted: usize) -> anyhow::Result<()> {
     let (diagnostics, wanted) = (demo.diagnostics(demo.topology.zone("west").ip), f64::from(u32::try_from(wanted)?));
-    let (_, took) = wait_through(what, SOON, POLL, async || {
+    let (_, took) = wait_through(what, WAIT_TIMEOUT, POLL, async || {
         let value = ScrapedMetrics::parse(&diagnostics.get("/metrics").await?.text()).sum(metric);
         Ok(PollOutcome::when(value == Some(wanted), (), || format!("{metric} is {value:?}")))
     })

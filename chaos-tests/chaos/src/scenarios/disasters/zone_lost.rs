@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use ursa_harness::faults::kill;
-use ursa_harness::mesh::{DemoMesh, SOON, START, final_checks};
+use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, final_checks};
 use ursa_harness::processes::logs::{self, AllowedLogLine};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
@@ -37,7 +37,7 @@ const ALLOWED: [AllowedLogLine; 4] = [
 async fn lose(demo: &mut DemoMesh, background: &BackgroundTraffic, backup: Option<&str>) -> anyhow::Result<()> {
     let name = demo.topology.zone("west").control_plane();
     final_checks::counters_before_the_end_of(demo, &name).await;
-    kill::begin(&demo.fleet, &name, SOON).await?;
+    kill::begin(&demo.fleet, &name, WAIT_TIMEOUT).await?;
     std::fs::remove_dir_all(demo.places.data.join(&name))?;
     demo.report
         .injected("wipe", &format!("{name} loses its data folder; the backup: {backup:?}"));
@@ -57,7 +57,7 @@ async fn lose(demo: &mut DemoMesh, background: &BackgroundTraffic, backup: Optio
     }
     let length = demo.fleet.log_length(&name);
     kill::end(&demo.fleet, &name)?;
-    let (_, took) = wait_through("the recovery is over", START, POLL, async || {
+    let (_, took) = wait_through("the recovery is over", START_TIMEOUT, POLL, async || {
         let is_over = logs::since(&demo.fleet.log(&name), length).contains("the recovery is over");
         Ok(PollOutcome::when(is_over, (), || "it is not".to_owned()))
     })
@@ -103,7 +103,7 @@ async fn change(demo: &DemoMesh, name: &str, exists: bool) -> anyhow::Result<()>
 }
 
 async fn saved(demo: &DemoMesh, text: &str, is_wanted: bool) -> anyhow::Result<()> {
-    wait_through("the recovery kit is saved", SOON, POLL, async || {
+    wait_through("the recovery kit is saved", WAIT_TIMEOUT, POLL, async || {
         let secret = demo.global()?.get_json("/globalsecrets/zone-recovery.west.resources").await?;
         let kit = serde_json::from_value::<ursa_model::kind::secret::Secret>(secret)?
             .bytes()
@@ -167,7 +167,7 @@ pub(super) async fn run(demo: &mut DemoMesh, background: &BackgroundTraffic) -> 
     global.put(path, &identity).await?.success()?;
     let (_, took) = wait_through(
         "the old roots are gone, after their certificates",
-        START * 3,
+        START_TIMEOUT * 3,
         POLL * 10,
         async || {
             let now = roots(demo, "west").await?;

@@ -210,7 +210,7 @@ fn only_later_successful_calls_override_a_proxy_disconnect() {
             json!({"subscriptions": [left]}),
         );
         let mut explanation = mesh.why("frontend", "backend");
-        explanation.weigh(&crate::Assessment::of_calls(&counts(calls, bad, Reason::Unreachable)));
+        explanation.apply_call_evidence(&crate::Assessment::of_calls(&counts(calls, bad, Reason::Unreachable)));
         assert_eq!(explanation.answer().works, works, "{ago} s, {bad} of {calls}");
     }
 }

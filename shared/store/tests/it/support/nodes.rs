@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::net::TcpListener;
 use ursa_pki::CaMaterial;
-use ursa_pki::node::{ClusterCa, ClusterName, NODE_LIFE};
+use ursa_pki::node::{ClusterCa, ClusterName, NODE_CERT_LIFETIME};
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::{FileSystem, RealDisk};
@@ -27,11 +27,11 @@ pub struct TestNodeCa(pub CaMaterial);
 impl TestNodeCa {
     pub fn new(cluster: &str) -> Self {
         let name: ClusterName = cluster.parse().unwrap();
-        Self(ClusterCa::generate(&name, OffsetDateTime::now_utc() - NODE_LIFE).unwrap())
+        Self(ClusterCa::generate(&name, OffsetDateTime::now_utc() - NODE_CERT_LIFETIME).unwrap())
     }
 
     pub fn tls(&self, node: u64) -> NodeTls {
-        self.tls_from(node, OffsetDateTime::now_utc(), NODE_LIFE)
+        self.tls_from(node, OffsetDateTime::now_utc(), NODE_CERT_LIFETIME)
     }
 
     /// A certificate that expired yesterday.

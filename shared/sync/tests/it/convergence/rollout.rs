@@ -4,7 +4,7 @@ use ursa_model::share;
 use ursa_state::WriteOp;
 
 use super::*;
-use crate::testing::{made_at, put_op};
+use crate::testing::{labels_written_at, put_op};
 
 /// Each rollout changes one policy of each of these kinds, which travel in different messages.
 const KINDS: [Kind; 2] = [Kind::MeshTimeout, Kind::MeshRetry];
@@ -56,7 +56,7 @@ impl ScriptedRollouts {
     }
 
     fn labels(&self, kind: Kind) -> Labels {
-        let mut labels = made_at(WritingControlPlane::Global, &key(kind, "default", NAME));
+        let mut labels = labels_written_at(WritingControlPlane::Global, &key(kind, "default", NAME));
         labels.insert(NUMBER.into(), self.number.to_string());
         labels
     }

@@ -11,7 +11,7 @@ use ursa_model::{
 };
 use ursa_policy::{
     DestinationIndex, DestinationPort, ProxyPolicies,
-    zones::{self, CrossZoneUse, LOCAL_PRIORITY, SILENT_PRIORITY},
+    zones::{self, CrossZoneUse, LOCAL_PRIORITY, UNREACHABLE_PRIORITY},
 };
 
 use crate::plan::{
@@ -22,7 +22,7 @@ use crate::plan::{
 /// Default overprovisioning factor, in percent: failover begins when half of the endpoints are unhealthy.
 const OVERPROVISIONING: u64 = 200;
 /// Upper limit of the factor, for thresholds near 0. Envoy multiplies it by the number of hosts, in 32 bits.
-const MOST_OVERPROVISIONING: u64 = 100_000;
+const MAX_OVERPROVISIONING: u64 = 100_000;
 
 /// One caller's order of preference among the endpoints of one destination.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -144,7 +144,7 @@ impl Order {
                         endpoint,
                     );
                 }
-            } else if let Some(priority) = self.far.priority(&group.zone, group.priority == SILENT_PRIORITY) {
+            } else if let Some(priority) = self.far.priority(&group.zone, group.priority == UNREACHABLE_PRIORITY) {
                 // Give the group the sum of its endpoints' weights, so that each endpoint gets the same share of traffic as it would
                 // without groups.
                 let weight = group.endpoints.iter().fold(0, |sum: u32, e| sum.saturating_add(e.weight));
@@ -176,7 +176,7 @@ fn overprovisioning(cross: Option<&CrossZoneFailover>) -> u32 {
         None | Some(0) => OVERPROVISIONING,
         Some(percentage) => (100 * 100 * 1_000_000_u64).div_ceil(percentage),
     };
-    u32::try_from(factor.clamp(100, MOST_OVERPROVISIONING)).unwrap_or(100)
+    u32::try_from(factor.clamp(100, MAX_OVERPROVISIONING)).unwrap_or(100)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use ursa_zone_world::{
     demand::{MAX_POD_LOOKUPS, OnDemandServices, OnDemandState},
     world::MeshSnapshot,
 };
-use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
+use ursa_zone_xds::{names::ON_DEMAND_PREFIX, snapshot::XdsType};
 
 /// Maximum number of addresses without a service for which one Envoy's on-demand requests are served. Each such address adds a cluster to
 /// that Envoy.
@@ -54,7 +54,7 @@ pub(super) struct News {
 }
 
 fn address(cluster: &str) -> Option<IpAddr> {
-    cluster.strip_prefix(WANTED)?.parse().ok()
+    cluster.strip_prefix(ON_DEMAND_PREFIX)?.parse().ok()
 }
 
 impl OnDemand {
@@ -97,7 +97,7 @@ impl OnDemand {
         let held = request.initial_resource_versions.keys().filter_map(|name| address(name));
         self.demand.released.extend(held.take(MAX_ASKED));
         let asked: Vec<IpAddr> = request.resource_names_subscribe.iter().filter_map(|name| address(name)).collect();
-        request.resource_names_subscribe.retain(|name| !name.starts_with(WANTED));
+        request.resource_names_subscribe.retain(|name| !name.starts_with(ON_DEMAND_PREFIX));
         for address in asked {
             let is_vacant = mesh.directory.at(address).is_none() && mesh.pods.at(address).is_none();
             if (is_vacant && self.demand.asked.len() >= MAX_ASKED) || !self.demand.asked.insert(address) {
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     fn asks(addresses: impl IntoIterator<Item = u32>) -> DeltaDiscoveryRequest {
-        let name = |number: u32| format!("{WANTED}{}", std::net::Ipv4Addr::from_bits((241 << 24) + number));
+        let name = |number: u32| format!("{ON_DEMAND_PREFIX}{}", std::net::Ipv4Addr::from_bits((241 << 24) + number));
         DeltaDiscoveryRequest {
             type_url: XdsType::Cluster.type_url().into(),
             resource_names_subscribe: addresses.into_iter().map(name).collect(),

@@ -10,7 +10,7 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
-use super::{super::config::without_keys, SHOWN};
+use super::{super::config::redact_keys, SHOWN};
 
 /// Returns the listeners whose connections close when a proxy goes from one configuration to another.
 pub(super) fn between(before: &ProxySnapshot, after: &ProxySnapshot) -> Vec<ClosedConnections> {
@@ -58,7 +58,7 @@ fn at_listener(listener: &XdsResource, next: Option<&XdsResource>, narrowed: &[u
 
 /// Returns a listener's own fields and its filter chains, as JSON.
 fn split(listener: &XdsResource) -> (Value, Vec<Value>) {
-    let mut own = without_keys(XdsType::Listener, listener).unwrap_or_default();
+    let mut own = redact_keys(XdsType::Listener, listener).unwrap_or_default();
     own.sort_all_objects();
     let mut take = |field: &str| own.as_object_mut().and_then(|fields| fields.remove(field));
     take("filterChainMatcher");
