@@ -1,19 +1,13 @@
-//! Checks wording: a doc comment must be understandable alone in a tooltip, and a type must be named by a noun.
+//! Checks wording: a doc comment must be understandable alone in a tooltip, and a type's name must work alone in a search.
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{NONE, Text};
+use super::{NONE, Source, Text, sources};
 
 /// A doc comment that begins with one of these depends on the text before it.
 const DEPENDENT_OPENINGS: [&str; 4] = ["Of ", "Those ", "The same", "See the module"];
-/// Type names that do not say what the type is.
-#[rustfmt::skip]
-const VAGUE_NAMES: [&str; 56] = [
-    "Again", "Asking", "Broken", "By", "Claimed", "Conversation", "Copies", "Decide", "Desk", "Door", "Ends", "Folded", "ForAll",
-    "Former", "Good", "Heard", "Held", "How", "Keeper", "Listening", "Live", "Look", "Lookout", "Made", "MadeFor", "Meaning", "Met",
-    "NotEarly", "NotLogging", "Noted", "Notes", "Noticed", "Passed", "Pauses", "Picture", "Place", "Places", "Return", "Room", "Said",
-    "Seen", "Served", "Shown", "Sighting", "Stocks", "Story", "Surroundings", "Take", "Taken", "Told", "Typed", "Unheard", "Usual",
-    "Valued", "Wanted", "Weather",
-];
+/// One-word type names that many crates have by convention.
+const CONVENTIONAL_NAMES: [&str; 4] = ["Cli", "Config", "Error", "Result"];
 
 pub(super) fn rust_files() -> Vec<Text> {
     let mut texts = Text::all();
@@ -40,18 +34,22 @@ fn dependent_comments(file: &Text) -> Vec<String> {
     found
 }
 
-fn vague_types(file: &Text) -> Vec<String> {
-    let declares_one = |line: &str| {
-        let code = line.split(['"', '/']).next().unwrap_or_default();
-        let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-        words
-            .windows(2)
-            .any(|pair| ["struct", "enum", "type", "trait", "as"].contains(&pair[0]) && VAGUE_NAMES.contains(&pair[1]))
-    };
-    let lines = (1..).zip(file.text.lines()).filter(|(_, line)| declares_one(line));
-    lines
-        .map(|(number, line)| format!("{}:{number}: {}", file.path.display(), line.trim()))
-        .collect()
+/// Returns each one-word name that several public types have, with their files.
+fn shared_type_names(sources: &[Source]) -> Vec<String> {
+    let mut files = BTreeMap::<&str, Vec<&str>>::new();
+    for source in sources {
+        for (_, line) in &source.lines {
+            let mut words = line.trim_start().split([' ', '<', '(', ':', ';']);
+            if let [Some("pub"), Some("struct" | "enum" | "trait" | "type"), Some(name)] = [words.next(), words.next(), words.next()]
+                && name.matches(char::is_uppercase).count() == 1
+                && !CONVENTIONAL_NAMES.contains(&name)
+            {
+                files.entry(name).or_default().push(&source.path);
+            }
+        }
+    }
+    files.retain(|_, files| files.len() > 1);
+    files.iter().map(|(name, files)| format!("{name}: {}", files.join(", "))).collect()
 }
 
 /// Checks that no doc comment begins with words that refer to earlier text. If this test fails, write a sentence that names the item.
@@ -61,19 +59,22 @@ fn doc_comments_do_not_refer_to_preceding_text() {
     assert_eq!(rust_files().iter().flat_map(dependent_comments).collect::<Vec<_>>(), NONE);
 }
 
+/// If this test fails, add a word that tells the types apart: `CheckStatus`, not a second `Verdict`.
 #[test]
-fn types_have_no_vague_names() {
-    assert_eq!(rust_files().iter().flat_map(vague_types).collect::<Vec<_>>(), NONE);
+fn public_types_share_no_one_word_name() {
+    let mut product = sources();
+    product.retain(|source| !source.path.starts_with("chaos-tests/"));
+    assert_eq!(shared_type_names(&product), NONE);
 }
 
 #[test]
 fn wording_checks_detect_violations() {
     let lines = [
         "/// Of the last call.",
-        "pub(crate) struct Seen<T>(T);",
+        "struct Last;",
         "/// Offset in the file.",
         "/// The same value is used after a restart.",
-        "struct SeenRequests; // not a struct Seen",
+        "struct Offset;",
         "    /// Those that failed.",
     ];
     let file = Text {
@@ -84,5 +85,15 @@ fn wording_checks_detect_violations() {
         dependent_comments(&file),
         ["a.rs:1: /// Of the last call.", "a.rs:6: /// Those that failed."]
     );
-    assert_eq!(vague_types(&file), ["a.rs:2: pub(crate) struct Seen<T>(T);"]);
+    let types = [
+        Source::new(
+            "a.rs",
+            "pub struct Seen<T>(T);\npub enum Error {}\npub struct SeenRequests;\npub trait Sink: Send {}",
+        ),
+        Source::new(
+            "b.rs",
+            "pub type Seen = u8;\npub enum Error {}\npub struct SeenRequests;\npub(crate) struct Sink;",
+        ),
+    ];
+    assert_eq!(shared_type_names(&types), ["Seen: a.rs, b.rs"]);
 }
